@@ -53,6 +53,9 @@ section "Protocols"
 section "Beside Kafka"
 "$python" -B benches/beside_kafka.py "$cairnlog" "$dir" --jars "$jars"
 
+section "Partitions in a request"
+"$python" -B benches/partitions.py "$cairnlog" "$dir"
+
 section "Transactions"
 "$python" -B benches/beside_kafka.py "$cairnlog" "$dir" --jars "$jars" --target cairnlog --target kafka \
     --only transactions-1 --only transactions-16

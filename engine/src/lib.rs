@@ -186,6 +186,7 @@ pub mod internals {
     pub use crate::jobs::{Job, Jobs};
     #[cfg(feature = "sim")]
     pub use crate::log::job_control::JobControl;
+    pub use crate::replica::raw_reader::PackedPart;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::stats::{Backlogs, JobBacklog};
     pub use crate::streams::server::{

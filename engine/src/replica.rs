@@ -22,7 +22,7 @@ mod checkpoint_repair;
 mod directory_reader;
 mod lineage;
 mod packing;
-mod raw_reader;
+pub(crate) mod raw_reader;
 mod room;
 mod segment_repair;
 mod snapshot;

@@ -9,8 +9,9 @@ use std::path::Path;
 use arbitrary::{Arbitrary, Unstructured};
 
 use crate::{
-    batch, durable, envelope, frame, groups, image, kafka_batch, kafka_request, manifest,
-    operations, producers, protobuf, protocol, request, root, s2, session, states, streams,
+    batch, compressed, durable, envelope, frame, groups, image, kafka_batch, kafka_request,
+    manifest, operations, producers, protobuf, protocol, request, root, s2, session, states,
+    streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -46,6 +47,11 @@ fn envelope_decode() {
 #[test]
 fn frame_decode() {
     replay("frame_decode", frame::check);
+}
+
+#[test]
+fn compressed_decode() {
+    replay("compressed_decode", compressed::check);
 }
 
 #[test]

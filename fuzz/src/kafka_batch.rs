@@ -34,9 +34,8 @@ fn check_batch(bytes: &[u8]) {
     if let Some(too_few) = unpacked.len().checked_sub(1) {
         assert!(batch.unpack(too_few).is_err_and(|error| error.is_too_large()), "B2");
     }
-    let Ok(records) = batch.records(&unpacked) else { return };
-    assert_eq!(records.len(), batch.record_count as usize, "B3");
-    records.iter().for_each(check_round_trip);
+    let Ok(records) = batch.records(unpacked.into_owned().into(), check_round_trip) else { return };
+    assert_eq!(records.iter().count(), batch.record_count as usize, "B3");
 }
 
 fn check_round_trip(record: &Record<'_>) {
@@ -49,7 +48,8 @@ fn check_round_trip(record: &Record<'_>) {
 
     let batch = Batch::parse(&bytes).expect("B4");
     let unpacked = batch.unpack(usize::MAX).expect("B4");
-    let read = batch.records(&unpacked).expect("B4").remove(0);
+    let records = batch.records(unpacked.into_owned().into(), |_| ()).expect("B4");
+    let read = records.iter().next().expect("B4");
     let lowered = i64::try_from(timestamp).unwrap_or(i64::MAX);
     assert_eq!((read.timestamp, read.key, read.value), (lowered, key, value), "B4");
     assert_eq!(read.headers.len(), record.headers.len(), "B4");

@@ -48,6 +48,8 @@ pub use crate::transport::{Limits, PeerLink};
 #[doc(inline)]
 pub use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
 #[doc(inline)]
+pub use crate::wire::compressed::decompress_log_data;
+#[doc(inline)]
 pub use crate::wire::frame::{FRAME_BYTES_MAX, MEMBERS_MAX};
 #[doc(inline)]
 pub use crate::wire::fuzzing::{normalize_json_request, reencode_request, reencode_response};

@@ -3,6 +3,7 @@
 
 mod basins;
 mod many;
+mod ordered;
 mod receipts;
 mod replays;
 mod responses;

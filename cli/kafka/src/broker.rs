@@ -48,8 +48,14 @@ pub(super) const SUBSCRIPTIONS_BYTES_MAX: usize = 32 << 20;
 /// With its prefix, an id is the name of a stream.
 const TRANSACTIONAL_ID_BYTES_MAX: usize = 1000;
 
-/// The memory of a request: in the two shares, and in the budget of all front ends.
-pub(super) type FrameMemory = [Reservation; 3];
+/// The memory of a request, in the budget of all front ends and in this one's shares of it.
+#[derive(Default)]
+pub(super) struct FrameMemory {
+    pub(super) frame: Reservation,
+    pub(super) frame_share: Reservation,
+    pub(super) decoded: Reservation,
+    pub(super) decoded_share: Reservation,
+}
 
 /// The settings of the front end.
 pub struct BrokerConfig {

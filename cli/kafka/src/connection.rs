@@ -258,9 +258,13 @@ async fn read_within_budget(
     }
 
     let decoded_bytes = (length * DECODED_FACTOR).min(DECODED_BYTES_MAX);
-    let decoded = broker.decoded.reserve(decoded_bytes).await.map_err(exhausted)?;
-    reserved.merge(budget.reserve(decoded_bytes).await.map_err(exhausted)?);
-    Ok(Frame::Whole(frame.into(), [incoming.into_reservation(), decoded, reserved]))
+    let memory = FrameMemory {
+        decoded_share: broker.decoded.reserve(decoded_bytes).await.map_err(exhausted)?,
+        decoded: budget.reserve(decoded_bytes).await.map_err(exhausted)?,
+        frame: reserved,
+        frame_share: incoming.into_reservation(),
+    };
+    Ok(Frame::Whole(frame.into(), memory))
 }
 
 /// Reads a long frame, and keeps only its start.

@@ -119,10 +119,30 @@ impl Guards {
         self.0.iter().map(remark).collect()
     }
 
+    pub(super) fn limits(&self) -> Limits {
+        let limit_of = |name| self.0.get(name).copied().unwrap_or(u64::MAX);
+        Limits {
+            bytes: limit_of(MESSAGE_BYTES_MAX),
+            before_ms: limit_of(BEFORE_MS_MAX),
+            after_ms: limit_of(AFTER_MS_MAX),
+        }
+    }
+}
+
+/// Guards in the form in which each batch is checked.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    bytes: u64,
+    before_ms: u64,
+    after_ms: u64,
+}
+
+impl Limits {
     /// Also refuses a timestamp before 1970, which a record cannot store.
     pub(super) fn check(&self, batch: &BatchFacts) -> Result<(), Refusal> {
-        if let Some(limit) = self.exceeded(MESSAGE_BYTES_MAX, batch.bytes) {
-            let text = format!("the batch is larger than {limit} allows");
+        let Limits { bytes, before_ms, after_ms } = *self;
+        if batch.bytes > bytes {
+            let text = format!("the batch is larger than {MESSAGE_BYTES_MAX}={bytes} allows");
             return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text));
         }
 
@@ -130,20 +150,17 @@ impl Guards {
         if batch.timestamps.has_negative {
             return invalid("a timestamp is before 1970: put that date into the value".to_owned());
         }
-        if let Some(limit) = self.exceeded(BEFORE_MS_MAX, batch.timestamps.before_ms) {
-            return invalid(format!("a timestamp is older than {limit} allows"));
-        }
-        if let Some(limit) = self.exceeded(AFTER_MS_MAX, batch.timestamps.after_ms) {
+        if batch.timestamps.before_ms > before_ms {
             return invalid(format!(
-                "a timestamp is further ahead than {limit} allows: check the producer's clock, and \
-                 that it sends milliseconds"
+                "a timestamp is older than {BEFORE_MS_MAX}={before_ms} allows"
+            ));
+        }
+        if batch.timestamps.after_ms > after_ms {
+            return invalid(format!(
+                "a timestamp is further ahead than {AFTER_MS_MAX}={after_ms} allows: check the \
+                 producer's clock, and that it sends milliseconds"
             ));
         }
         Ok(())
-    }
-
-    /// The setting as `name=limit`, if the value exceeds it.
-    fn exceeded(&self, name: &str, value: u64) -> Option<String> {
-        self.0.get(name).filter(|limit| value > **limit).map(|limit| format!("{name}={limit}"))
     }
 }

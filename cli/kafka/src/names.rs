@@ -3,11 +3,14 @@
 //! Each `.` of a topic is a `/` of its stream. Partition 0 is that stream itself, and partition N
 //! has the suffix `~N`, which no topic can have.
 
+use std::fmt::Write;
+
 use super::refusal::Refusal;
 use super::wire::ErrorCode;
 
 /// The most partitions of a topic.
 pub const PARTITIONS_MAX: i32 = 1000;
+const SUFFIX_BYTES_MAX: usize = "~999".len();
 const TOPIC_BYTES_MAX: usize = 249;
 /// Topics that hold the state of Kafka's own brokers.
 const INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
@@ -56,17 +59,27 @@ pub fn partition_of_stream(stream: &str) -> (&str, i32) {
 
 /// The stream of a partition. `first` is the stream of partition 0.
 pub fn stream_of_partition(first: &str, partition: i32) -> String {
-    if partition == 0 { first.to_owned() } else { format!("{first}~{partition}") }
+    let mut stream = String::with_capacity(first.len() + SUFFIX_BYTES_MAX);
+    stream.push_str(first);
+    if partition != 0 {
+        write!(stream, "~{partition}").expect("a string takes any text");
+    }
+    stream
 }
 
 /// The stream of a partition that a client has named.
 pub(super) fn stream_of(topic: &str, partition: i32) -> Result<String, Refusal> {
     let first = stream_of_topic(topic)?;
+    check_partition(topic, partition)?;
+    Ok(stream_of_partition(&first, partition))
+}
+
+pub(super) fn check_partition(topic: &str, partition: i32) -> Result<(), Refusal> {
     if !(0..PARTITIONS_MAX).contains(&partition) {
         let text = format!("the topic {topic:?} has no partition {partition}");
         return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, text));
     }
-    Ok(stream_of_partition(&first, partition))
+    Ok(())
 }
 
 /// The topic whose partition 0 is this stream. `None` if no topic can have that name.

@@ -15,7 +15,7 @@ use super::broker::{Broker, Client, FrameMemory};
 use super::fetch::{Fetches, fetch};
 use super::groups::Groups;
 use super::login::Login;
-use super::produce::{Producer, Submitted};
+use super::produce::{KeptFrame, Producer, Submitted};
 use super::refusal::Refusal;
 use super::waking::Stage;
 use super::wire::messages::{ApiVersionsResponse, EndTxnRequest, ProduceRequest, ProduceResponse};
@@ -219,14 +219,15 @@ impl Session {
         memory: FrameMemory,
     ) -> PendingReply {
         let acks = request.acks;
-        let submitted =
-            self.producer.submit(&self.client, header.version, request, frame_bytes).await;
-        // The frame is gone, but its partitions take memory until the response (PRODUCE-2).
-        let [_, decoded, mut total] = memory;
-        total.shrink_to(decoded.bytes().min(submitted.partition_count() * PRODUCE_ENTRY_BYTES));
+        let FrameMemory { frame, frame_share, mut decoded, decoded_share } = memory;
+        let frame = KeptFrame { bytes: frame_bytes, memory: Arc::new(frame) };
+        let submitted = self.producer.submit(&self.client, header.version, request, frame).await;
+        drop((frame_share, decoded_share));
+        // The partitions take memory until the response (PRODUCE-2).
+        decoded.shrink_to(submitted.partition_count() * PRODUCE_ENTRY_BYTES);
         let reply = reply_to_producer(header, acks, submitted);
         Box::pin(async move {
-            let _memory = total;
+            let _memory = decoded;
             reply.await
         })
     }
@@ -419,8 +420,6 @@ fn release_unused(memory: &mut FrameMemory, request: &ProduceRequest) {
     for topic in &request.topic_data {
         needed_bytes += topic.name.len() + (1 + topic.partition_data.len()) * PRODUCE_ENTRY_BYTES;
     }
-    let [_, decoded, total] = memory;
-    let unused_bytes = decoded.bytes().saturating_sub(needed_bytes);
-    decoded.shrink_to(needed_bytes);
-    total.shrink_to(total.bytes().saturating_sub(unused_bytes));
+    memory.decoded.shrink_to(needed_bytes);
+    memory.decoded_share.shrink_to(needed_bytes);
 }

@@ -28,6 +28,12 @@ pub(super) fn is_note(name: &str) -> bool {
     CLASSES.iter().any(|(note, _)| *note == name)
 }
 
+/// Whether `note` covers a greater skew than `other`.
+pub(super) fn exceeds(note: &str, other: &str) -> bool {
+    let class_of = |name| CLASSES.iter().position(|(note, _)| *note == name);
+    class_of(note) > class_of(other)
+}
+
 fn noted_ms(info: &StreamInfo) -> u64 {
     let noted = CLASSES.iter().rfind(|(note, _)| info.options.notes.contains_key(*note));
     noted.map_or(0, |(_, skew_ms)| *skew_ms)
@@ -40,7 +46,8 @@ pub(super) fn bound_ms(info: &StreamInfo) -> u64 {
 
 /// The note that a partition lacks for a timestamp that is this far ahead.
 pub(super) fn missing_note(info: &StreamInfo, ahead_ms: u64) -> Option<&'static str> {
-    if ahead_ms <= noted_ms(info) + UNNOTED_MS_MAX {
+    // The first condition spares most batches the search among the notes.
+    if ahead_ms <= UNNOTED_MS_MAX || ahead_ms <= noted_ms(info) + UNNOTED_MS_MAX {
         return None;
     }
     CLASSES.iter().find(|(_, skew_ms)| ahead_ms <= *skew_ms).map(|(note, _)| *note)

@@ -75,7 +75,8 @@ fn a_fetch_has_the_codec_of_its_topic() {
         assert_eq!(bytes[CODEC_AT], codec);
         let batch = Batch::parse(&bytes).unwrap();
         let unpacked = batch.unpack(UNPACKED_BYTES_MAX).unwrap();
-        assert_eq!(batch.records(&unpacked).unwrap()[0].value, Some(value.as_bytes()));
+        let records = batch.records(unpacked.into_owned().into(), |_| ()).unwrap();
+        assert_eq!(records.iter().next().unwrap().value, Some(value.as_bytes()));
     }
 
     let before_zstd = kafka.call(9, fetch_request("zstd", &[0, 0], 1 << 20));

@@ -169,6 +169,32 @@ fn a_node_that_is_cut_off_holds_no_request() {
     assert!(cut.elapsed() < Duration::from_secs(10), "{:?}", cut.elapsed());
 }
 
+/// The batches need several rounds, and one refusal splits the first of them.
+#[test]
+fn many_batches_of_one_partition_keep_their_order() {
+    const BATCHES: i32 = 2500;
+    const REFUSED: usize = 2040;
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    let id = new_producer(&mut kafka);
+    let part = |sequence| produce_request("a", 0, batch_of(&record_of(id, sequence)));
+    let mut sequences: Vec<i32> = (1..BATCHES).collect();
+    sequences.insert(REFUSED - 1, 2 * BATCHES);
+    let mut request = part(0);
+    for sequence in sequences {
+        let data = part(sequence).topic_data.remove(0).partition_data;
+        request.topic_data[0].partition_data.extend(data);
+    }
+
+    let partitions = kafka.call(9, request).responses.remove(0).partition_responses;
+    let results: Vec<_> = partitions.iter().map(|one| (one.error_code, one.base_offset)).collect();
+    let mut expected: Vec<_> = (0..BATCHES).map(|offset| (0, offset.into())).collect();
+    expected.insert(REFUSED, (Error::OutOfOrderSequenceNumber.code(), -1));
+    assert!(results == expected, "{:?}", &results[REFUSED - 2..REFUSED + 10]);
+}
+
 /// PRODUCE-2.
 #[test]
 fn a_wide_request_is_one_append() {

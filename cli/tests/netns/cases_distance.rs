@@ -90,7 +90,7 @@ fn append<G: Placement>(cluster: &Cluster<G>, load: Load, time: Duration) -> f64
 }
 
 /// The metric of a node about its link to `peer`.
-fn link_metric(cluster: &Cluster<Network>, node: usize, peer: usize, name: &str) -> f64 {
+pub(super) fn link_metric(cluster: &Cluster<Network>, node: usize, peer: usize, name: &str) -> f64 {
     let get = || cluster.nodes[&node].get("/metrics");
     let (_, metrics) = cluster.placement.at_node(node, get).unwrap();
     let series = format!("cairnlog_peer_{name}{{node=\"{peer}\"}} ");

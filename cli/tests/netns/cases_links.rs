@@ -9,6 +9,7 @@ use crate::common::load::rate;
 use crate::common::replicas::{Cluster, NODES, Placement};
 use crate::common::serving::{text, within};
 use crate::common::{Running, SEGMENT};
+use crate::netns::cases_distance::link_metric;
 use crate::netns::cases_storms::number;
 use crate::netns::network::{Fault, HEALED, Host, Network, network, one_way, three_nodes};
 use crate::netns::producer::{Producer, compare};
@@ -73,6 +74,24 @@ fn n1_long_packets_are_lost() {
     let known = producer.end();
     cluster.wait_until_equal_within(1, HEALED);
     println!("{} packets were too long", cluster.placement.heal());
+    compare(cluster, 1, &[&known], &[]);
+}
+
+#[test]
+#[ignore = "needs root and network namespaces"]
+fn large_writes_are_compressed_for_the_followers() {
+    const RECORD_BYTES: usize = 100_000;
+    let cluster = three_nodes(&[]);
+    let producer = Producer::with(&cluster, "a", Host::Client, RECORD_BYTES);
+    producer.wait_for(200, HEALED);
+    let known = producer.end();
+    cluster.wait_until_equal(1);
+    // Uncompressed, the records would need more.
+    let full_packets = (200 * RECORD_BYTES / 1500) as f64;
+    for follower in [2, 3] {
+        let packets = link_metric(&cluster, 1, follower, "sent_packets_total");
+        assert!(packets > 0.0 && packets < full_packets / 2.0, "{packets} to node {follower}");
+    }
     compare(cluster, 1, &[&known], &[]);
 }
 

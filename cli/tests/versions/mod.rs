@@ -12,6 +12,7 @@ mod compaction_gate;
 mod du;
 mod envelopes;
 mod holes;
+mod packed;
 mod paging;
 mod positions;
 mod size_limits;

@@ -372,7 +372,7 @@ impl<'a> Fields<'a> {
         let numbers_bytes: usize = numbers.iter().flatten().copied().map(number_bytes).sum();
         let length = 1 + numbers_bytes + key.len() + self.headers.len();
 
-        out.reserve(NUMBER_BYTES_MAX + length);
+        out.reserve(number_bytes(length as u64) + length);
         put_number(length as u64, out);
         out.push(flags);
         for number in numbers.iter().flatten() {

@@ -14,14 +14,16 @@
 //!
 //! Bounds: memory for one cursor, the requested bytes, and one more batch.
 
+use std::ops::Range;
+
 use super::Replica;
 use crate::disk::Disk;
 use crate::epoch::Epoch;
 use crate::error::ReadError;
 use crate::format::batch::{BatchHeader, Kind};
 use crate::format::compacted::{OwnedBatch, rest_of_gap};
-use crate::format::to_usize;
 use crate::format::version::Fault;
+use crate::format::{to_u64, to_usize};
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::segment::Segment;
@@ -40,6 +42,15 @@ pub struct Raw {
     pub end: LogPosition,
     /// Segment headers and whole batches, as on disk.
     pub bytes: Vec<u8>,
+}
+
+/// A part of a [`Raw`] as a packed segment stores it.
+#[derive(Clone, Debug)]
+pub struct PackedPart {
+    /// Where it is in [`Raw::bytes`].
+    pub range: Range<usize>,
+    /// The zstd frame of those bytes.
+    pub frame: Vec<u8>,
 }
 
 /// Reads the durable log after a position.
@@ -209,6 +220,24 @@ impl RawReader {
             shared.scrubber.record_read_error(self.position.lsn, error);
         }
         result
+    }
+
+    /// The parts of `raw` that are stored as zstd frames, in order. `None` unless its segment is
+    /// packed. `raw` is the last result of [`RawReader::next`], and `from` the position before it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn packed_parts(&self, from: LogPosition, raw: &Raw) -> Option<Vec<PackedPart>> {
+        let file = self.current.as_ref()?.cursor.packed_file()?;
+        let start = if from.segment == raw.end.segment { from.offset } else { 0 };
+        if start + to_u64(raw.bytes.len()) != raw.end.offset {
+            // The bytes leave out a gap of the segment, so the offsets of the frames do not apply.
+            return Some(Vec::new());
+        }
+        let part_of = |(offsets, frame): (Range<u64>, Vec<u8>)| PackedPart {
+            range: to_usize(offsets.start - start)..to_usize(offsets.end - start),
+            frame,
+        };
+        Some(file.zstd_frames_in(start..raw.end.offset).into_iter().map(part_of).collect())
     }
 
     fn read_next(&mut self, bytes_max: usize) -> Result<Option<Raw>, ReadError> {

@@ -55,21 +55,6 @@ pub(crate) enum ReadPath {
     PageCache,
 }
 
-impl ReadPath {
-    /// Reads at an offset, and returns the number of bytes read.
-    pub(super) fn read(
-        self,
-        file: &dyn DiskFile,
-        buffer: &mut Aligned,
-        offset: u64,
-    ) -> io::Result<usize> {
-        match self {
-            ReadPath::Direct => file.read_direct_at(buffer, offset),
-            ReadPath::PageCache => file.read_at(buffer, offset),
-        }
-    }
-}
-
 /// The lengths for one read of a [`Window`].
 #[derive(Clone, Copy, Debug)]
 struct ReadSize {

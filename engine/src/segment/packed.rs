@@ -8,18 +8,20 @@
 //!  PACKEDFILE-1. A damaged frame reads as zeros. Zeros are not a valid batch, so readers detect
 //!      the damage, and report it or rebuild the data. Test: `damage_of_a_packed_segment`.
 //!
-//! Bounds: the table of frames, 32 KiB for 64 MiB of segment, and two frames. `cache` limits the
-//! frames that files share.
+//! Bounds: the table of frames, 32 KiB for 64 MiB of segment, two frames, and the stored bytes of
+//! one direct read. `cache` limits the frames that files share.
 
 use std::any::Any;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::ReadPath;
 use super::lru::Lru;
 use crate::directory::files::read_blocks;
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
-use crate::format::packed::{Frame, HEADER_BYTES, PackedHeader, header_offsets};
+use crate::format::bytes::checksum;
+use crate::format::packed::{Frame, FrameKind, HEADER_BYTES, PackedHeader, header_offsets};
 use crate::format::sparse_frame::{Part, batches_in};
 use crate::format::{to_u64, to_usize};
 use crate::sync::Mutex as BlockingMutex;
@@ -63,6 +65,39 @@ struct Content {
     /// Where the bytes belong in the segment, in ascending order. Only a sparse frame has several
     /// parts.
     parts: Vec<Part>,
+}
+
+/// Stored bytes that one direct read has got. In a virtual machine, a read for each frame would
+/// take as much CPU time as its decompression.
+struct StoredBytes {
+    bytes: Aligned,
+    /// Their offsets in the packed file.
+    places: Range<u64>,
+}
+
+impl StoredBytes {
+    /// Reads the first of these frames, and the next ones as far as they are adjacent to it.
+    fn read(raw: &dyn DiskFile, frames: &[Frame]) -> io::Result<StoredBytes> {
+        let start = frames[0].place / to_u64(ALIGNMENT) * to_u64(ALIGNMENT);
+        let mut end = frames[0].place;
+        for frame in frames {
+            if frame.place != end {
+                break;
+            }
+            end += u64::from(frame.bytes);
+        }
+        let mut bytes = Aligned::uncleared(to_usize(end - start).next_multiple_of(ALIGNMENT));
+        let filled = raw.read_direct_at(&mut bytes, start)?;
+        bytes[filled..].fill(0);
+        Ok(StoredBytes { bytes, places: start..end })
+    }
+
+    /// `None` if the frame was not read.
+    fn of(&self, frame: &Frame) -> Option<&[u8]> {
+        let from = to_usize(frame.place.checked_sub(self.places.start)?);
+        let is_whole = frame.place + u64::from(frame.bytes) <= self.places.end;
+        is_whole.then(|| &self.bytes[from..][..to_usize(frame.bytes.into())])
+    }
 }
 
 impl Content {
@@ -152,13 +187,16 @@ impl PackedFile {
         file.as_any().downcast_ref()
     }
 
-    /// The decompressed content of a frame; `None` if it is damaged. Direct reads use the cache
-    /// only for sparse frames.
+    /// The decompressed content of the first of the `wanted` frames; `None` if it is damaged.
+    /// Direct reads use the cache only for sparse frames, and leave the bytes of the next frames in
+    /// `stored`.
     fn read_and_decompress_frame(
         &self,
-        index: usize,
+        wanted: Range<usize>,
         path: ReadPath,
+        stored: &mut Option<StoredBytes>,
     ) -> io::Result<Option<Arc<Content>>> {
+        let index = wanted.start;
         let frame = &self.frames[index];
         // A sparse frame may span most of the segment, and so serves many reads in a row.
         let uses_cache = path == ReadPath::PageCache || frame.is_sparse();
@@ -170,7 +208,13 @@ impl PackedFile {
         }
 
         let content = match path {
-            ReadPath::Direct => self.unpack_from_medium(frame)?,
+            ReadPath::Direct => {
+                if stored.as_ref().is_none_or(|stored| stored.of(frame).is_none()) {
+                    *stored = Some(StoredBytes::read(&*self.raw, &self.frames[wanted])?);
+                }
+                let bytes = stored.as_ref().and_then(|stored| stored.of(frame));
+                bytes.and_then(|bytes| Content::of(frame, bytes)).map(Arc::new)
+            }
             ReadPath::PageCache => self.unpack_once(frame)?,
         };
         let Some(content) = content else { return Ok(None) };
@@ -195,13 +239,24 @@ impl PackedFile {
         Ok(content.clone())
     }
 
-    fn unpack_from_medium(&self, frame: &Frame) -> io::Result<Option<Arc<Content>>> {
-        let aligned_offset = frame.place / to_u64(ALIGNMENT) * to_u64(ALIGNMENT);
-        let from = to_usize(frame.place - aligned_offset);
-        let to = from + to_usize(frame.bytes.into());
-        let mut buffer = Aligned::zeroed(to.next_multiple_of(ALIGNMENT));
-        ReadPath::Direct.read(&*self.raw, &mut buffer, aligned_offset)?;
-        Ok(Content::of(frame, &buffer[from..to]).map(Arc::new))
+    /// The intact zstd frames that lie wholly within these offsets of the segment, each with its
+    /// offsets. Leaves out what cannot be read.
+    pub(crate) fn zstd_frames_in(&self, offsets: Range<u64>) -> Vec<(Range<u64>, Vec<u8>)> {
+        let first = self.frames.partition_point(|frame| frame.offset < offsets.start);
+        let mut found = Vec::new();
+        for frame in &self.frames[first..] {
+            let Some(end) = frame.end().filter(|end| *end <= offsets.end) else { break };
+            if frame.kind != FrameKind::Zstd || frame.is_sparse() {
+                continue;
+            }
+            let mut stored = vec![0; to_usize(frame.bytes.into())];
+            if self.raw.read_at(&mut stored, frame.place).is_ok()
+                && checksum(&stored) == frame.checksum
+            {
+                found.push((frame.offset..end, stored));
+            }
+        }
+        found
     }
 
     /// Fills `bytes` from `offset` on, and returns the number of bytes read, which is smaller only
@@ -213,12 +268,15 @@ impl PackedFile {
         bytes[..filled].fill(0);
 
         let ends_before = |frame: &Frame| frame.end().is_some_and(|end| end <= offset);
-        let mut index = self.frames.partition_point(ends_before);
-        while self.frames.get(index).is_some_and(|frame| frame.offset < end) {
-            if let Some(content) = self.read_and_decompress_frame(index, path)? {
+        let first = self.frames.partition_point(ends_before);
+        let after = self.frames.partition_point(|frame| frame.offset < end);
+        let mut stored = None;
+        for index in first..after {
+            if let Some(content) =
+                self.read_and_decompress_frame(index..after, path, &mut stored)?
+            {
                 content.copy_to(&mut bytes[..filled], offset);
             }
-            index += 1;
         }
         Ok(filled)
     }

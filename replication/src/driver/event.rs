@@ -1,6 +1,5 @@
 //! The events that the event loop receives, and the link through which it sends messages to a peer.
 
-use bytes::Bytes;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
@@ -16,13 +15,14 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::priorities::Priorities;
 use crate::protocol::snapshot_install::Offer;
+use crate::wire::compressed::Part;
 
 /// The sending half of a connection to a peer.
 pub(crate) trait Link: Send {
     /// Queues a message. Never blocks.
     fn send(&self, message: Message);
-    /// Queues a [`Message::Batches`] whose bytes are those of `head`, followed by `parts`.
-    fn send_batches(&self, head: Message, parts: Vec<Bytes>);
+    /// Queues a [`Message::Batches`] without bytes, as one that has those of `parts`.
+    fn send_batches(&self, head: Message, parts: Vec<Part>);
     /// Ends the connection.
     fn close(&self);
 }

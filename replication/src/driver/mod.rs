@@ -29,6 +29,7 @@ pub(crate) mod event;
 pub(crate) mod event_loop;
 pub(crate) mod handle;
 mod lag;
+mod large_writes;
 mod leaderless;
 pub(crate) mod lineage_file;
 pub(crate) mod log_wakeup;

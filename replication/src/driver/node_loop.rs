@@ -45,6 +45,7 @@ use super::ack_progress::AckProgress;
 use super::clock::Clock;
 use super::event::Event;
 use super::handle::Handle;
+use super::large_writes::LargeWrites;
 use super::log_wakeup::LogWakeup;
 use super::node_status::NodeStatus;
 use super::setup::Setup;
@@ -82,6 +83,7 @@ pub(crate) struct NodeLoop {
     /// The cached summary of this replica. It is refreshed before the handlers that depend on it.
     summary: Summary,
     links: BTreeMap<NodeId, Connection>,
+    large_writes: LargeWrites,
     outputs: Outputs,
     anti_entropy: AntiEntropy,
     pub(crate) log_wakeup: LogWakeup,
@@ -148,6 +150,7 @@ impl NodeLoop {
             durable: summary.end,
             summary,
             links: BTreeMap::new(),
+            large_writes: LargeWrites::default(),
             outputs,
             anti_entropy: AntiEntropy::new(own, now_ms),
             log_wakeup,
@@ -237,6 +240,7 @@ impl NodeLoop {
             self.next_log_check_ms = now_ms + LOG_CHECK_INTERVAL_MS;
             self.may_have_unwritten_records = true;
             self.node.discard_abandoned_checkpoint(now_ms);
+            self.large_writes.sweep();
         }
 
         self.run_election();

@@ -26,7 +26,7 @@ use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 
-pub(crate) use cairnlog_engine::replica::Raw as Slice;
+pub(crate) use self::reading::Slice;
 
 /// Maximum number of [`Discarded`] values that wait for [`Storage::take_discarded`]. Older ones are
 /// dropped.

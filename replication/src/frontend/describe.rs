@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{ConsumerFilter, StreamPage, is_server_stream};
-use cairnlog_engine::streams::{RESERVED_PREFIX, StreamError, StreamInfo, StreamUse};
+use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, StreamError, StreamInfo, StreamUse};
 
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
@@ -85,13 +85,26 @@ impl NodeStreams {
         Ok(current)
     }
 
-    /// Whether the stream of `info` is known to have the same timestamp mode, and no later trim.
-    /// Only the leader knows that. This is cheap enough for every append.
+    /// Those descriptions whose streams may have another timestamp mode by now, or a later trim.
+    /// Only the leader can rule that out. This is cheap enough for every append.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_same_start_and_mode(&self, info: &StreamInfo) -> bool {
-        let Ok(node) = self.log(info.log).and_then(|log| log.node()) else { return false };
-        local_log(&node, Need::Leadership).is_some_and(|log| log.has_same_start_and_mode(info))
+    pub fn with_doubtful_start_or_mode<'a>(&self, infos: &[&'a StreamInfo]) -> Vec<&'a StreamInfo> {
+        let mut doubtful = Vec::new();
+        for of_log in infos.chunk_by(|one, next| one.log == next.log) {
+            let node = self.log(of_log[0].log).and_then(|log| log.node()).ok();
+            let leader = node.as_ref().and_then(|node| local_log(node, Need::Leadership));
+            let changed = leader.and_then(|log| log.with_changed_start_or_mode(of_log));
+            doubtful.extend_from_slice(changed.as_deref().unwrap_or(of_log));
+        }
+        doubtful
+    }
+
+    /// The list of logs as this node knows it, without asking a leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_logs(&self) -> Arc<LogList> {
+        self.process().map(|process| process.logs.list()).unwrap_or_default()
     }
 
     /// Describes up to `max` streams whose names begin with `prefix`, ordered by name. To get the

@@ -161,6 +161,8 @@ pub use cairnlog_engine::internals::{
     keep_heap_for_append,
 };
 pub use cairnlog_engine::internals::{ConsumerFilter, MergeStep, TOPIC_NOTE};
+#[doc(hidden)]
+pub use cairnlog_engine::streams::LogList;
 pub use cairnlog_engine::streams::{
     ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer, StreamUse,
 };

@@ -13,18 +13,14 @@
 //!
 //! Bounds: a group has about [`GROUP_BYTES_MAX`], and as much may wait behind it.
 
-mod together;
-
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 use std::pin::Pin;
 
-use bytes::Bytes;
-use cairnlog_engine::internals::InTransaction;
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{Envelope, ProducerBatch, StreamAppend, StreamError, StreamInfo};
-use cairnlog_engine::{Epoch, Lsn};
 
 use super::{MemoryBudget, MemoryExhausted, NodeStreams, PartReceipt, Reservation, Tail};
 use crate::client::error::{ClientError, ErrorKind};
@@ -36,10 +32,8 @@ const GROUP_BYTES_MAX: usize = 2 << 20;
 /// The records of one append of a client, with its conditions, for an [`OrderedWriter`].
 #[derive(Debug)]
 pub struct Piece {
-    /// The envelope of each record, and its body unless `shared` has that.
+    /// The envelope and the body of each record.
     bytes: Vec<u8>,
-    shared: Bytes,
-    stored_bytes: usize,
     lengths: Vec<RecordLengths>,
     kind: Kind,
     /// The timestamp of the first record, and the highest of all. A missing one counts as 0.
@@ -48,7 +42,6 @@ pub struct Piece {
     expected_sequence: Option<u64>,
     fencing_token: Option<String>,
     batch: Option<ProducerBatch>,
-    transaction: Option<(InTransaction, Epoch)>,
     _reservation: Reservation,
 }
 
@@ -56,8 +49,6 @@ pub struct Piece {
 struct RecordLengths {
     envelope_bytes: usize,
     body_bytes: usize,
-    /// Where [`Piece::shared`] has the body.
-    shared_at: Option<u32>,
 }
 
 /// Decides which pieces can be joined. The leader reports the stream times of the first and the
@@ -96,28 +87,10 @@ impl Piece {
         append: &StreamAppend<'_>,
         memory: &MemoryBudget,
     ) -> Result<Piece, MemoryExhausted> {
-        Piece::sharing(append, Bytes::new(), 0, memory).await
-    }
-
-    /// Like [`Piece::with_records_of`], but keeps `shared` instead of copying the bodies that lie
-    /// in it. That buffer keeps `held_bytes` in memory.
-    ///
-    /// # Errors
-    /// The memory did not become free within 10 s.
-    #[doc(hidden)]
-    pub async fn sharing(
-        append: &StreamAppend<'_>,
-        shared: Bytes,
-        held_bytes: usize,
-        memory: &MemoryBudget,
-    ) -> Result<Piece, MemoryExhausted> {
         let bodies = append.record_bytes();
         let stored_bytes = append.stored_bytes();
-        let shared_bodies = bodies.iter().filter(|body| offset_in(&shared, body).is_some());
-        let copied_bytes = stored_bytes - shared_bodies.map(|body| body.len()).sum::<usize>();
-        let reservation =
-            memory.reserve_counted(memory_bytes(copied_bytes + held_bytes, bodies.len())).await?;
-        let mut bytes = Vec::with_capacity(copied_bytes);
+        let reservation = memory.reserve_counted(memory_bytes(stored_bytes, bodies.len())).await?;
+        let mut bytes = Vec::with_capacity(stored_bytes);
         let mut lengths = Vec::with_capacity(bodies.len());
         let first = Envelope::of_valid(append.envelope_bytes(0));
         let mut kind = Kind::of(&first);
@@ -130,20 +103,11 @@ impl Piece {
             }
             highest_timestamp = highest_timestamp.max(decoded.timestamp().unwrap_or(0));
             bytes.extend_from_slice(envelope);
-            let shared_at = offset_in(&shared, body);
-            if shared_at.is_none() {
-                bytes.extend_from_slice(body);
-            }
-            lengths.push(RecordLengths {
-                envelope_bytes: envelope.len(),
-                body_bytes: body.len(),
-                shared_at,
-            });
+            bytes.extend_from_slice(body);
+            lengths.push(RecordLengths { envelope_bytes: envelope.len(), body_bytes: body.len() });
         }
         Ok(Piece {
             bytes,
-            shared,
-            stored_bytes,
             lengths,
             kind,
             first_timestamp: first.timestamp().unwrap_or(0),
@@ -151,7 +115,6 @@ impl Piece {
             expected_sequence: None,
             fencing_token: None,
             batch: None,
-            transaction: None,
             _reservation: reservation,
         })
     }
@@ -175,16 +138,8 @@ impl Piece {
         Piece { batch, ..self }
     }
 
-    /// With `Some`, the records join this open transaction, but only while this node leads that
-    /// epoch.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn in_transaction(self, transaction: Option<(InTransaction, Epoch)>) -> Piece {
-        Piece { transaction, ..self }
-    }
-
     fn memory_bytes(&self) -> usize {
-        memory_bytes(self.stored_bytes, self.lengths.len())
+        memory_bytes(self.bytes.len(), self.lengths.len())
     }
 
     /// The encoded envelope and the body of each record.
@@ -192,10 +147,7 @@ impl Piece {
         let mut rest = self.bytes.as_slice();
         self.lengths.iter().map(move |lengths| {
             let (envelope, later) = rest.split_at(lengths.envelope_bytes);
-            let (body, later) = match lengths.shared_at {
-                Some(start) => (&self.shared[start as usize..][..lengths.body_bytes], later),
-                None => later.split_at(lengths.body_bytes),
-            };
+            let (body, later) = later.split_at(lengths.body_bytes);
             rest = later;
             (envelope, body)
         })
@@ -208,15 +160,8 @@ impl Piece {
             && self.kind != Kind::Alone
             && self.fencing_token == first.fencing_token
             && self.batch.is_some() == first.batch.is_some()
-            && self.transaction == first.transaction
             && (self.expected_sequence.is_none() || self.expected_sequence == next_sequence)
     }
-}
-
-/// Where `part` begins in `whole`, if it is a slice of it.
-fn offset_in(whole: &[u8], part: &[u8]) -> Option<u32> {
-    let offset = part.as_ptr().addr().checked_sub(whole.as_ptr().addr())?;
-    u32::try_from(offset).ok().filter(|_| offset + part.len() <= whole.len())
 }
 
 /// The memory that a piece occupies.
@@ -250,8 +195,6 @@ type GroupResult = Result<Vec<PieceReceipt>, ClientError>;
 pub struct OrderedWriter {
     streams: NodeStreams,
     name: String,
-    /// The log in which the stream was last seen.
-    log: u32,
     /// `None` if any stream of that name takes the pieces.
     id: Option<Lsn>,
     ack: Ack,
@@ -277,7 +220,6 @@ impl OrderedWriter {
         OrderedWriter {
             streams: streams.clone(),
             name: info.name.clone(),
-            log: info.log,
             id: Some(info.id),
             ack,
             waiting: VecDeque::new(),
@@ -318,10 +260,6 @@ impl OrderedWriter {
     pub fn push(&mut self, piece: Piece) {
         if !self.has_failed {
             self.waiting_bytes += piece.memory_bytes();
-            if self.waiting.is_empty() {
-                // Most writers never have a second piece.
-                self.waiting.reserve_exact(1);
-            }
             self.waiting.push_back(piece);
         }
     }
@@ -449,9 +387,6 @@ fn join<'a>(mut append: StreamAppend<'a>, group: &'a [Piece]) -> StreamAppend<'a
     }
     if let Some(token) = &first.fencing_token {
         append = append.with_fencing_token(token);
-    }
-    if let Some((transaction, epoch)) = &first.transaction {
-        append = append.in_transaction(transaction).led_in(*epoch);
     }
     for batch in group.iter().filter_map(|piece| piece.batch) {
         append = append.with_batch(batch);

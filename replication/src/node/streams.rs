@@ -63,9 +63,12 @@ impl Log {
         streams.info_with(name, &ConsumerFilter::None).0.ok()
     }
 
-    /// See [`ReplicaStreams::has_same_start_and_mode`]. False until the table is loaded.
-    pub(crate) fn has_same_start_and_mode(&self, info: &StreamInfo) -> bool {
-        self.streams.get().is_some_and(|streams| streams.has_same_start_and_mode(info))
+    /// See [`ReplicaStreams::with_changed_start_or_mode`]. `None` if the streams are not open.
+    pub(crate) fn with_changed_start_or_mode<'a>(
+        &self,
+        infos: &[&'a StreamInfo],
+    ) -> Option<Vec<&'a StreamInfo>> {
+        Some(self.streams.get()?.with_changed_start_or_mode(infos))
     }
 
     /// Appends an operation that retention, the cleaner or an erasure has found as the leader of

@@ -38,7 +38,7 @@ const REFUSED: VarInt = VarInt::from_u32(1);
 const MAGIC: [u8; 7] = *b"cairnlg";
 /// The protocol version of this build. The newer of two nodes speaks the older version, so that a
 /// cluster can be upgraded node by node. Versions below [`VERSION_MIN`] are refused.
-const VERSION: u8 = 17;
+const VERSION: u8 = 18;
 const VERSION_MIN: u8 = 4;
 const GREETING_BYTES: usize = 16;
 

@@ -23,6 +23,7 @@ mod error;
 mod frames;
 mod greeting;
 mod limits;
+mod log_data;
 mod names;
 mod peer;
 mod places;

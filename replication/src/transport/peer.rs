@@ -12,31 +12,29 @@
 //!      Test: `messages_keep_their_order` in `tests/quic.rs`.
 //!  PEER-CONNECTION-3. The connection is closed after a malformed message.
 //!
-//! Bounds: one frame of at most `FRAME_BYTES_MAX` is assembled per stream. The rest stays in
-//! quinn's windows until it is received, which slows the sender. The replication protocol limits
-//! what is queued for sending.
+//! Bounds: one frame of at most `FRAME_BYTES_MAX` is assembled or decompressed per stream. The rest
+//! stays in quinn's windows until it is received, which slows the sender. The replication protocol
+//! limits what is queued for sending.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStream, VarInt};
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
+use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
 use super::error::TransportError;
-use super::frames::{Frame, FrameReader, STEP_BYTES, Step, await_optional};
-use super::greeting;
+use super::frames::{FrameReader, STEP_BYTES, Step, await_optional};
 use super::security::node_of;
 use super::validity::CertificateStatus;
 use super::writer::{ONLY_FLOW, Writer};
+use super::{greeting, log_data};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
+use crate::wire::compressed::{Compression, Part};
 use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 
-/// The length of a [`Message::Batches`] header: the message kind, and the fields `flow`, `after`,
-/// `end` and `commit_lsn`.
-const BATCHES_HEAD_BYTES: usize = 4 + 8 + 2 * 8 + 36 + 8;
 /// The priority of the control stream; others have 0.
 const CONTROL_PRIORITY: i32 = 1;
 /// The first version that supports [`Message::HandOver`].
@@ -67,6 +65,11 @@ pub(crate) const SKIPS_VERSION: u8 = 15;
 pub(crate) const TRANSACTIONS_VERSION: u8 = 16;
 /// The first version that supports [`Message::RoomReport`].
 const ROOM_REPORT_VERSION: u8 = 17;
+/// The first version that supports compressed log data.
+const COMPRESSION_VERSION: u8 = 18;
+
+/// On a path that carries larger packets, lz4 costs more CPU time than it saves.
+const SMALL_PACKET_BYTES_MAX: u16 = 3000;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);
@@ -124,6 +127,8 @@ struct Receiving {
     control: FrameReader,
     /// The newest data stream. The other side has reset the older ones.
     data: Option<FrameReader>,
+    /// The next log data, while another thread decompresses it.
+    decompressing: Option<JoinHandle<Result<Message, Fault>>>,
 }
 
 impl PeerConnection {
@@ -137,10 +142,12 @@ impl PeerConnection {
     ) -> PeerConnection {
         // Fails only if the connection has ended.
         let _ = send.set_priority(CONTROL_PRIORITY);
+        let receiving =
+            Receiving { control: FrameReader::new(receive, 0), data: None, decompressing: None };
         let inner = Inner {
             control: Writer::start(connection.clone(), Some(send)),
             data: Writer::start(connection.clone(), None),
-            receiving: Mutex::new(Receiving { control: FrameReader::new(receive, 0), data: None }),
+            receiving: Mutex::new(receiving),
             connection,
             peer,
             version,
@@ -175,9 +182,12 @@ impl PeerConnection {
 
     /// Queues a message without blocking. After the connection has ended, messages are dropped.
     /// Batches of a newer flow cancel the previous flow.
-    pub fn send(&self, message: Message) {
+    pub fn send(&self, mut message: Message) {
         match message {
-            Message::Batches { .. } => self.send_batches(message, Vec::new()),
+            Message::Batches { ref mut bytes, .. } => {
+                let bytes = std::mem::take(bytes).into();
+                self.send_batches(message, vec![Part { bytes, compression: Compression::None }]);
+            }
             // Drop messages that an older node does not support: it would close the connection.
             Message::HandOver if self.inner.version < HAND_OVER_VERSION => {}
             Message::About(_) | Message::Clock { .. } if self.inner.version < ABOUT_VERSION => {}
@@ -193,13 +203,24 @@ impl PeerConnection {
         }
     }
 
-    /// Queues a [`Message::Batches`] whose bytes are those of `head`, followed by `parts`. The
-    /// parts are not copied, and are kept until the other node has received them.
-    pub(crate) fn send_batches(&self, head: Message, parts: Vec<Bytes>) {
+    /// Queues a [`Message::Batches`] without bytes, as one that has those of `parts`. The parts are
+    /// not copied, and are kept until the other node has received them.
+    pub(crate) fn send_batches(&self, head: Message, parts: Vec<Part>) {
         let Message::Batches { flow, .. } = head else {
             unreachable!("the caller passes only `Batches`")
         };
-        self.inner.data.send(flow, encode_batches(head, parts));
+        let is_worth_compressing = |part: &Part| match &part.compression {
+            Compression::None => false,
+            Compression::Fast(lz4) => {
+                !lz4.has_failed() && self.packet_bytes() <= SMALL_PACKET_BYTES_MAX
+            }
+            Compression::Packed(_) => true,
+        };
+        if self.inner.version >= COMPRESSION_VERSION && parts.iter().any(is_worth_compressing) {
+            self.inner.data.send_result_of(flow, move || log_data::encode_compressed(&head, parts));
+        } else {
+            self.inner.data.send(flow, log_data::encode_plain(&head, parts));
+        }
     }
 
     fn send_datagram(&self, message: &Message) {
@@ -301,6 +322,7 @@ impl Receiving {
     async fn next(&mut self, connection: &Connection) -> Result<Message, TransportError> {
         loop {
             tokio::task::consume_budget().await;
+            let may_read_data = self.decompressing.is_none();
             // `biased` polls in this order, so that log data is read last.
             tokio::select! {
                 biased;
@@ -317,11 +339,19 @@ impl Receiving {
                 },
                 opened = connection.accept_uni() => {
                     let opened = opened.map_err(TransportError::of_connection)?;
-                    self.data = Some(FrameReader::new(opened, BATCHES_HEAD_BYTES));
+                    self.data = Some(FrameReader::new(opened, log_data::HEAD_BYTES));
                 }
-                step = await_optional(self.data.as_mut().map(read_data)) => match step {
+                decoded = await_optional(self.decompressing.as_mut()) => {
+                    self.decompressing = None;
+                    let stopped = |error: JoinError| TransportError::Closed(error.to_string());
+                    return Ok(decoded.map_err(stopped)??);
+                }
+                step = await_optional(self.data.as_mut().map(read_data)), if may_read_data => match step {
                     Ok(Step::More) => {}
-                    Ok(Step::Frame(frame)) => return decode_data(frame),
+                    Ok(Step::Frame(frame)) if log_data::is_compressed(&frame) => {
+                        self.decompressing = Some(spawn_blocking(|| log_data::decode(frame)));
+                    }
+                    Ok(Step::Frame(frame)) => return Ok(log_data::decode(frame)?),
                     Ok(Step::End) => self.data = None,
                     // The other side has reset the stream.
                     Err(TransportError::Closed(_)) if connection.close_reason().is_none() => {
@@ -337,34 +367,6 @@ impl Receiving {
 /// Reads several packets of log data, so that the other channels are not polled for each packet.
 async fn read_data(reader: &mut FrameReader) -> Result<Step, TransportError> {
     reader.read_part(STEP_BYTES).await
-}
-
-/// Encodes a [`Message::Batches`] whose bytes continue with `parts`. The frame is returned in
-/// buffers, so that the batches are not copied.
-fn encode_batches(mut message: Message, mut parts: Vec<Bytes>) -> Vec<Bytes> {
-    let Message::Batches { bytes, .. } = &mut message else {
-        unreachable!("the caller passes only `Batches`")
-    };
-    parts.insert(0, std::mem::take(bytes).into());
-    parts.retain(|part| !part.is_empty());
-    let body_bytes: usize = parts.iter().map(Bytes::len).sum();
-
-    let mut head = frame::encode(&message);
-    let length = u32::try_from(head.len() - LENGTH_BYTES + body_bytes);
-    let length = length.expect("a message with batches is far below 4 GiB");
-    head[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-    parts.insert(0, head.into());
-    parts
-}
-
-fn decode_data(frame: Frame) -> Result<Message, TransportError> {
-    match frame::decode(&frame.head)? {
-        Message::Batches { flow, after, end, commit_lsn, bytes } => {
-            assert!(bytes.is_empty(), "the head ends where the batches begin");
-            Ok(Message::Batches { flow, after, end, commit_lsn, bytes: frame.body })
-        }
-        _ => Err(unexpected_kind_error(&frame.head)),
-    }
 }
 
 fn decode_control(frame: &[u8]) -> Result<Message, TransportError> {
@@ -389,43 +391,22 @@ fn unexpected_kind_error(frame: &[u8]) -> TransportError {
 #[cfg(test)]
 mod tests {
     use cairnlog_engine::Lsn;
-    use cairnlog_engine::answers::Epoch;
     use cairnlog_engine::replica::LogPosition;
 
     use super::*;
 
-    fn message_with(bytes: Vec<u8>) -> Message {
-        let lsn = Lsn::new(3);
-        let epoch = Epoch::new(4);
-        let end = LogPosition { segment: 1, offset: 2, lsn, epoch, link: 5 };
-        Message::Batches { flow: 8, after: (1, 2).into(), end, commit_lsn: Lsn::new(9), bytes }
-    }
-
-    #[test]
-    fn batches_in_buffers_are_the_same_frame() {
-        for message in [message_with(vec![1, 2, 3]), message_with(Vec::new())] {
-            let whole = frame::encode(&message);
-            assert_eq!(encode_batches(message.clone(), Vec::new()).concat(), whole);
-            let (head, body) = whole[LENGTH_BYTES..].split_at(BATCHES_HEAD_BYTES);
-            let frame = Frame { head: head.to_vec(), body: body.to_vec() };
-            assert_eq!(decode_data(frame).unwrap(), message);
-        }
-    }
-
-    #[test]
-    fn batches_with_parts_are_the_same_frame() {
-        let parts = vec![Bytes::from_static(&[2, 3]), Bytes::new(), Bytes::from_static(&[4])];
-        let encoded = encode_batches(message_with(vec![1]), parts).concat();
-        assert_eq!(encoded, frame::encode(&message_with(vec![1, 2, 3, 4])));
-    }
-
     #[test]
     fn messages_come_only_their_own_way() {
         let ready = frame::encode(&Message::Ready { flow: 1 });
-        let batches = frame::encode(&message_with(vec![0; 10]));
+        let (after, end, commit_lsn) = ((1, 2).into(), LogPosition::START, Lsn::new(9));
+        let batches = frame::encode(&Message::Batches {
+            flow: 8,
+            after,
+            end,
+            commit_lsn,
+            bytes: vec![0; 10],
+        });
         assert!(decode_datagram(&ready[LENGTH_BYTES..]).is_err());
         assert!(decode_control(&batches[LENGTH_BYTES..]).is_err());
-        let frame = Frame { head: ready[LENGTH_BYTES..].to_vec(), body: Vec::new() };
-        assert!(matches!(decode_data(frame), Err(TransportError::Frame(Fault::Kind(6)))));
     }
 }

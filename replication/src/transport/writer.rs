@@ -3,13 +3,13 @@
 //! Each flow has a number, and a QUIC stream of its own. A flow with a higher number supersedes the
 //! previous one. If the queue is empty and flow control allows it, the caller writes to the stream
 //! directly, which saves a task switch. Otherwise the data is queued, and the writer's background
-//! task sends it.
+//! task sends it. That task also lets another thread compress the data that needs it.
 //!
 //! Invariants
 //!  QUIC-WRITER-1. The bytes of one flow are sent in order. Test: `messages_keep_their_order` in
 //!      `tests/quic.rs`.
 //!  QUIC-WRITER-2. Either `WriterState` or the background task owns the stream. No caller writes
-//!      directly while the task owns the stream or data is queued. Asserted in `next_buffer`.
+//!      directly while the task owns the stream or data is queued. Asserted in `next_data`.
 //!  QUIC-WRITER-3. Queueing data of a newer flow resets the stream of the previous flow and drops
 //!      its waiting data. Test: `a_newer_stream_ends_the_older_one` in `tests/quic.rs`.
 //!
@@ -18,12 +18,14 @@
 //! Threads: any thread may queue data. The lock is held only while quinn stores the data.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{Connection, SendStream, VarInt, WriteError};
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 
 use super::frames::poll_once;
 
@@ -48,10 +50,26 @@ struct WriterState {
     flow: Option<u64>,
     /// The stream of the current flow, while the task does not own it.
     idle_stream: Option<SendStream>,
-    waiting: VecDeque<Bytes>,
+    waiting: VecDeque<Queued>,
     /// The flow that the other side no longer reads.
     stopped_flow: Option<u64>,
     has_connection_ended: bool,
+}
+
+/// Data that waits for the writer's task.
+enum Queued {
+    Buffers(Vec<Bytes>),
+    /// It makes the buffers, which takes too long for the thread of the network.
+    Work(Box<dyn FnOnce() -> Vec<Bytes> + Send>),
+}
+
+impl fmt::Debug for Queued {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Queued::Buffers(buffers) => write!(f, "{} buffers", buffers.len()),
+            Queued::Work(_) => f.write_str("work"),
+        }
+    }
 }
 
 /// A stream that the writer's task owns.
@@ -82,7 +100,20 @@ impl Writer {
 
     /// Queues consecutive buffers. Drops them if their flow is older than the current one, if the
     /// other side no longer reads the flow, or if the connection has ended.
-    pub(super) fn send(&self, flow: u64, mut buffers: Vec<Bytes>) {
+    pub(super) fn send(&self, flow: u64, buffers: Vec<Bytes>) {
+        self.queue(flow, Queued::Buffers(buffers));
+    }
+
+    /// Like [`Writer::send`], for the buffers that `work` returns in another thread.
+    pub(super) fn send_result_of(
+        &self,
+        flow: u64,
+        work: impl FnOnce() -> Vec<Bytes> + Send + 'static,
+    ) {
+        self.queue(flow, Queued::Work(Box::new(work)));
+    }
+
+    fn queue(&self, flow: u64, mut data: Queued) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let is_outdated = state.flow.is_some_and(|current| flow < current);
@@ -101,10 +132,11 @@ impl Writer {
 
         if state.waiting.is_empty()
             && let Some(stream) = &mut state.idle_stream
+            && let Queued::Buffers(buffers) = &mut data
         {
-            match try_write(stream, buffers) {
+            match try_write(stream, std::mem::take(buffers)) {
                 WriteOutcome::Done => return,
-                WriteOutcome::Partial(rest) => buffers = rest,
+                WriteOutcome::Partial(rest) => *buffers = rest,
                 WriteOutcome::Failed => {
                     // The other side has stopped the stream, or the connection has ended. Drop the
                     // rest of this flow.
@@ -115,7 +147,7 @@ impl Writer {
             }
         }
 
-        state.waiting.extend(buffers);
+        state.waiting.push_back(data);
         drop(guard);
         self.work.notify_one();
     }
@@ -123,14 +155,14 @@ impl Writer {
     async fn run(self: Arc<Self>) {
         let mut owned = None;
         loop {
-            let Some((flow, buffer)) = self.next_buffer(&mut owned) else {
+            let Some((flow, data)) = self.next_data(&mut owned) else {
                 tokio::select! {
                     () = self.work.notified() => continue,
                     _ = self.connection.closed() => break,
                 }
             };
             let result = tokio::select! {
-                result = self.write(flow, &mut owned, buffer) => result,
+                result = self.write(flow, &mut owned, data) => result,
                 () = self.wait_for_newer_flow(flow) => Ok(()),
             };
             match result {
@@ -149,10 +181,10 @@ impl Writer {
         state.idle_stream = None;
     }
 
-    /// Pops the next buffer and returns it with its flow. Moves the stream to `owned`, so that the
-    /// task can write the buffer. If the queue is empty, moves the stream back to the shared state,
+    /// Pops the next data and returns it with its flow. Moves the stream to `owned`, so that the
+    /// task can write that data. If the queue is empty, moves the stream back to the shared state,
     /// so that callers can write directly again.
-    fn next_buffer(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Bytes)> {
+    fn next_data(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Queued)> {
         let mut state = self.state.lock();
         if let Some(outdated) = owned
             && Some(outdated.flow) != state.flow
@@ -166,7 +198,7 @@ impl Writer {
             state.waiting.clear();
         }
 
-        let Some(buffer) = state.waiting.pop_front() else {
+        let Some(data) = state.waiting.pop_front() else {
             if let Some(OwnedStream { stream, .. }) = owned.take() {
                 assert!(state.idle_stream.is_none(), "QUIC-WRITER-2");
                 state.idle_stream = Some(stream);
@@ -176,15 +208,23 @@ impl Writer {
         if owned.is_none() {
             *owned = state.idle_stream.take().map(|stream| OwnedStream { flow, stream });
         }
-        Some((flow, buffer))
+        Some((flow, data))
     }
 
     async fn write(
         &self,
         flow: u64,
         owned: &mut Option<OwnedStream>,
-        buffer: Bytes,
+        data: Queued,
     ) -> Result<(), WriteError> {
+        let mut buffers = match data {
+            Queued::Buffers(buffers) => buffers,
+            Queued::Work(work) => spawn_blocking(work).await.map_err(|_| {
+                // The flow cannot skip this data. The next connection begins a new one.
+                self.connection.close(ABANDONED, b"log data could not be compressed");
+                WriteError::ClosedStream
+            })?,
+        };
         let owned = match owned {
             Some(owned) => owned,
             None => {
@@ -193,7 +233,7 @@ impl Writer {
                 owned.insert(OwnedStream { flow, stream })
             }
         };
-        owned.stream.write_chunk(buffer).await
+        owned.stream.write_all_chunks(&mut buffers).await
     }
 
     async fn wait_for_newer_flow(&self, flow: u64) {

@@ -1,14 +1,15 @@
 //! Encodes messages as bytes.
 //!
-//! [`frame`] encodes the messages between nodes. `messages` and `json` declare and encode those
-//! between clients and nodes, and [`request_codec`] builds their frames from borrowed records. The
-//! other modules have the fields and responses of one feature each. Decoding never panics, and
-//! checks each declared length against the input before it allocates.
+//! [`frame`] encodes the messages between nodes, and `compressed` their log data. `messages` and
+//! `json` declare and encode those between clients and nodes, and [`request_codec`] builds their
+//! frames from borrowed records. The other modules have the fields and responses of one feature
+//! each. Decoding never panics, and checks each declared length before it allocates.
 
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a node encodes responses"))]
 
 pub(crate) mod claims;
 pub(crate) mod compaction;
+pub(crate) mod compressed;
 pub(crate) mod envelopes;
 pub(crate) mod erasure;
 pub mod frame;

@@ -9,6 +9,7 @@ const GROUPS: &str = "../kafka/src/groups/mod.rs";
 const METADATA: &str = "../kafka/src/metadata.rs";
 const POSITIONS: &str = "../kafka/src/groups/positions.rs";
 const PRODUCE: &str = "../kafka/src/produce/mod.rs";
+const ROUND: &str = "../kafka/src/produce/round.rs";
 const WRITER: &str = "../kafka/src/produce/writer.rs";
 const DECODING: &str = "../kafka/src/produce/decoding.rs";
 const SUBSCRIPTION: &str = "../kafka/src/fetch/subscription.rs";
@@ -45,31 +46,29 @@ pub(super) const KAFKA: &[Mutation] = &[
         test: "all::a_node_without_a_leader_still_describes_its_topics",
     },
     Mutation {
-        what: "kafka: a writer ends with its stream",
-        edits: &[(WRITER, ".following_name()", "")],
-        test: "all::a_connection_writes_to_the_successor_of_a_deleted_topic",
-    },
-    Mutation {
         what: "kafka: a batch is acknowledged without a majority",
-        edits: &[(WRITER, "Ack::Quorum", "Ack::Local")],
+        edits: &[(ROUND, "Ack::Quorum", "Ack::Local")],
         test: "all::acks_1_waits_for_a_majority",
     },
     Mutation {
         what: "kafka: a batch overtakes a retry",
-        edits: &[(PRODUCE, "self.must_close.send_replace(true);", "")],
+        edits: &[
+            (PRODUCE, "submission.producer.must_close.send_replace(true);", ""),
+            (WRITER, "self.must_close.send_replace(true);\n        self.retries", "self.retries"),
+        ],
         test: "all::nothing_overtakes_a_retry",
     },
     Mutation {
         what: "kafka: a final refusal stops the later batches",
-        edits: &[(WRITER, ".outliving_refusals()", "")],
+        edits: &[(ROUND, "ClientError::Stream(_) => true", "ClientError::Stream(_) => false")],
         test: "all::a_final_refusal_stops_only_its_batch",
     },
     Mutation {
         what: "kafka: a retry is stored again",
         edits: &[(
             DECODING,
-            "producer_batch(&batch)?",
-            "producer_batch(&batch)?.filter(|_| false)",
+            "producer_batch(&self.batch)?",
+            "producer_batch(&self.batch)?.filter(|_| false)",
         )],
         test: "all::a_retry_gets_the_offset_of_its_first_attempt",
     },
@@ -109,14 +108,11 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: anybody may fetch",
-        edits: &[
-            (SUBSCRIPTION, "client.check(Permission::Read, &stream)?;", ""),
-            (
-                FETCH,
-                "client.check(Permission::Read, &info.name)",
-                "Ok::<&StreamInfo, Refusal>(info)",
-            ),
-        ],
+        edits: &[(
+            SUBSCRIPTION,
+            "client.may(Permission::Read, &first)",
+            "client.may(Permission::Read, &first) || true",
+        )],
         test: "all::a_token_limits_a_client",
     },
     Mutation {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use cairnlog_replication::{Lsn, TimestampMode};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, timeout};
 
 use super::answer::{Consumer, Filled, Misses, Source, fill};
@@ -110,6 +110,10 @@ impl Filler {
             Task::start(client.clone(), self.consumer, next_sources, bytes_max, self.misses.clone())
         });
         self.expected = Some(Expected { reads, bytes_max, since: Instant::now(), task });
+        if reads_ahead {
+            // Lets the task start its read, before this thread is busy with sending.
+            yield_now().await;
+        }
         Ok(filled)
     }
 }

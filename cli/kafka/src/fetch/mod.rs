@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use self::ahead::Filler;
 use self::answer::{Batches, Source, average_bytes, records_from};
 pub(crate) use self::pace::SEND_TIME_MAX;
-use self::subscription::{Description, Subscription, TopicSlots};
+use self::subscription::{Description, Subscription, TopicSlots, may_read_all};
 use self::zones::Location;
 use super::broker::Client;
 use super::names::signed;
@@ -137,8 +137,10 @@ pub(super) async fn fetch(
         }
     };
     // The token may have been revoked during the wait for records or for memory.
+    let may_read_all = names.iter().flatten().all(|topic| may_read_all(client, topic));
     for partition in &mut wanted {
-        if let Ok(info) = partition.info
+        if !may_read_all
+            && let Ok(info) = partition.info
             && let Err(refusal) = client.check(Permission::Read, &info.name)
         {
             partition.info = Err(refusal.code);

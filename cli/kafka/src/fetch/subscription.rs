@@ -136,8 +136,9 @@ impl Subscription {
             let partitions = match name {
                 Ok(name) => {
                     let slots = slots_by_topic.entry(name.clone()).or_default();
+                    let to_check = (!may_read_all(client, name)).then_some(client);
                     let indices = topic.partitions.iter().map(|one| one.partition);
-                    let found = indices.map(|index| self.request(client, slots, name, index));
+                    let found = indices.map(|index| self.request(to_check, slots, name, index));
                     found.map(|slot| slot.map_err(|refusal| refusal.code)).collect()
                 }
                 Err(refusal) => vec![Err(refusal.code); topic.partitions.len()],
@@ -161,22 +162,25 @@ impl Subscription {
         topics
     }
 
-    /// The slot of a partition that the request names. `slots` has those of its topic.
+    /// The slot of a partition that the request names. `slots` has those of its topic. `to_check`
+    /// is the client, unless it may read them all.
     fn request(
         &mut self,
-        client: &Client,
+        to_check: Option<&Client>,
         slots: &mut HashMap<i32, usize>,
         topic: &str,
         partition: i32,
     ) -> Result<usize, Refusal> {
+        let check =
+            |stream: &str| to_check.map_or(Ok(()), |one| one.check(Permission::Read, stream));
         let Some(&slot) = slots.get(&partition) else {
             let stream = stream_of(topic, partition)?;
-            client.check(Permission::Read, &stream)?;
+            check(&stream)?;
             let slot = self.add(stream);
             slots.insert(partition, slot);
             return Ok(slot);
         };
-        client.check(Permission::Read, &self.streams[slot])?;
+        check(&self.streams[slot])?;
         if self.needed_in[slot] == self.request_number {
             return Err(Refusal::repeated_partition());
         }
@@ -244,6 +248,11 @@ impl Subscription {
             self.changes = FuturesUnordered::new();
         }
     }
+}
+
+/// A permission holds for a prefix, and so for all partitions of a topic.
+pub(super) fn may_read_all(client: &Client, topic: &str) -> bool {
+    stream_of(topic, 0).is_ok_and(|first| client.may(Permission::Read, &first))
 }
 
 fn next_change(watch: StreamWatch) -> BoxFuture<'static, StreamWatch> {

@@ -1,29 +1,50 @@
-//! Turns the batch of a producer into ordinary records, within the budget of memory.
+//! Checks and unpacks the batch of a producer, and turns it into ordinary records.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use cairnlog_replication::frontend::{InTransaction, MemoryBudget, Piece, Reservation, now_ms};
+use cairnlog_replication::frontend::{InTransaction, MemoryBudget, Reservation};
 use cairnlog_replication::{Epoch, NewRecord, ProducerBatch, StreamAppend};
 
+use super::retries::{Checksum, checksum_of};
 use crate::broker::Client;
 use crate::guards::{BatchFacts, Timestamps};
 use crate::producers::permitted_transaction;
 use crate::refusal::Refusal;
 use crate::wire::ErrorCode;
-use crate::wire::batch::{Batch, BatchError, Record, UNPACKED_BYTES_MAX};
+use crate::wire::batch::{Batch, BatchError, Record, Records, UNPACKED_BYTES_MAX};
 
-pub(super) const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// Most batches unpack to less than this, so the first attempt reserves no more.
 const USUAL_BYTES_MAX: usize = 2 << 20;
 /// The most that a decompressor needs besides its output: the blocks of lz4.
 const CODEC_BYTES_MAX: usize = 8 << 20;
+/// The most by which the envelope of a record is longer than Kafka's encoding of the same fields.
+const ENVELOPE_GROWTH_BYTES_MAX: usize = 8;
+/// The memory for a record in an append, besides its envelope and its body.
+const RECORD_BYTES: usize = 40;
 
-/// A batch as ordinary records.
+/// A transaction, and the epoch in which this node may add records to it.
+pub(super) type Transaction = (InTransaction, Epoch);
+
+/// A valid batch. Its records stay where they have arrived, or where they were unpacked.
 pub(super) struct Decoded {
-    pub(super) piece: Piece,
+    pub(super) stream: String,
+    pub(super) records: Records,
+    /// `None` if the producer is not idempotent.
+    pub(super) numbers: Option<ProducerBatch>,
+    pub(super) transaction: Option<Box<Transaction>>,
     pub(super) facts: BatchFacts,
-    pub(super) is_transactional: bool,
+    pub(super) checksum: Checksum,
+    body_bytes: usize,
+    /// An upper bound.
+    envelope_bytes: usize,
+}
+
+/// A batch whose head is valid.
+pub(super) struct Parsed<'a> {
+    bytes: &'a Bytes,
+    batch: Batch<'a>,
+    transaction: Option<Box<Transaction>>,
 }
 
 impl From<BatchError> for Refusal {
@@ -32,74 +53,127 @@ impl From<BatchError> for Refusal {
     }
 }
 
-/// Turns a record batch into ordinary records. `bytes_left` is what the request may still unpack.
-pub(super) async fn decode(
-    client: &Client,
-    transactional_id: Option<&str>,
-    bytes: &Bytes,
-    frame_bytes: usize,
-    bytes_left: &mut usize,
-) -> Result<Decoded, Refusal> {
-    if *bytes_left == 0 {
-        let text = format!("the request unpacks to more than {} MiB", REQUEST_BYTES_MAX >> 20);
-        return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text));
+impl<'a> Parsed<'a> {
+    pub(super) fn new(
+        client: &Client,
+        transactional_id: Option<&str>,
+        bytes: &'a Bytes,
+    ) -> Result<Parsed<'a>, Refusal> {
+        let batch = Batch::parse(bytes)?;
+        let transaction = transaction_of(client, transactional_id, &batch)?;
+        Ok(Parsed { bytes, batch, transaction })
     }
-    let batch = Batch::parse(bytes)?;
-    let transaction = transaction_of(client, transactional_id, &batch)?;
-    let broker = &client.broker;
-    let memory = broker.config.resources.request_memory();
-    let _permit = if batch.is_compressed() { broker.unpacking.acquire().await.ok() } else { None };
-    let unpacked = unpack(&batch, memory).await;
-    // A batch that fails may have cost as much work as the largest one.
-    let cost = unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, |(unpacked, _)| unpacked.len());
-    *bytes_left = bytes_left.saturating_sub(cost);
-    let (unpacked, _reservation) = unpacked?;
-    let (held_bytes, unpacked) = match unpacked {
-        Cow::Borrowed(records) => (frame_bytes, bytes.slice_ref(records)),
-        Cow::Owned(records) => (records.capacity(), Bytes::from(records)),
-    };
 
-    let mut append = StreamAppend::to_log();
-    let mut timestamps = Timestamps::default();
-    let arrival_ms = now_ms();
-    for record in batch.records(&unpacked)? {
-        timestamps.add(record.timestamp, arrival_ms);
-        append.push_whole(&new_record(record));
+    pub(super) fn is_compressed(&self) -> bool {
+        self.batch.is_compressed()
     }
-    // A copy is better than keeping much more than the bodies in memory.
-    let body_bytes: usize = append.record_bytes().iter().map(|body| body.len()).sum();
-    let piece = if held_bytes <= (2 * body_bytes).min(USUAL_BYTES_MAX) {
-        Piece::sharing(&append, unpacked.clone(), held_bytes, memory).await?
-    } else {
-        Piece::with_records_of(&append, memory).await?
-    };
-    Ok(Decoded {
-        is_transactional: transaction.is_some(),
-        piece: piece.with_batch(producer_batch(&batch)?).in_transaction(transaction),
-        facts: BatchFacts { bytes: bytes.len() as u64, timestamps },
-    })
-}
 
-async fn unpack<'a>(
-    batch: &Batch<'a>,
-    memory: &MemoryBudget,
-) -> Result<(Cow<'a, [u8]>, Reservation), Refusal> {
-    if !batch.is_compressed() {
-        return Ok((batch.unpack(UNPACKED_BYTES_MAX)?, Reservation::default()));
+    /// The records of a batch that is not compressed.
+    pub(super) fn plain_records(&self) -> Result<Bytes, Refusal> {
+        Ok(self.owned(self.batch.unpack(UNPACKED_BYTES_MAX)?))
     }
-    let mut bytes_max = USUAL_BYTES_MAX;
-    loop {
-        let mut reservation = memory.reserve(bytes_max + CODEC_BYTES_MAX).await?;
-        match batch.unpack(bytes_max) {
-            Err(error) if error.is_too_large() && bytes_max < UNPACKED_BYTES_MAX => {
-                bytes_max = UNPACKED_BYTES_MAX;
-            }
-            unpacked => {
-                let unpacked = unpacked?;
-                reservation.shrink_to(unpacked.len());
-                return Ok((unpacked, reservation));
+
+    /// The records of a compressed batch, and their memory.
+    pub(super) async fn unpack(
+        &self,
+        memory: &MemoryBudget,
+    ) -> Result<(Bytes, Reservation), Refusal> {
+        let mut bytes_max = USUAL_BYTES_MAX;
+        loop {
+            let mut reservation = memory.reserve(bytes_max + CODEC_BYTES_MAX).await?;
+            match self.batch.unpack(bytes_max) {
+                Err(error) if error.is_too_large() && bytes_max < UNPACKED_BYTES_MAX => {
+                    bytes_max = UNPACKED_BYTES_MAX;
+                }
+                unpacked => {
+                    let unpacked = unpacked?;
+                    let held_bytes = match &unpacked {
+                        Cow::Owned(records) => records.capacity(),
+                        Cow::Borrowed(_) => 0,
+                    };
+                    reservation.shrink_to(held_bytes);
+                    return Ok((self.owned(unpacked), reservation));
+                }
             }
         }
+    }
+
+    fn owned(&self, unpacked: Cow<'_, [u8]>) -> Bytes {
+        match unpacked {
+            Cow::Borrowed(records) => self.bytes.slice_ref(records),
+            Cow::Owned(records) => Bytes::from(records),
+        }
+    }
+
+    /// Checks the `unpacked` records of the batch.
+    pub(super) fn decode(
+        self,
+        stream: String,
+        unpacked: Bytes,
+        arrival_ms: u64,
+    ) -> Result<Decoded, Refusal> {
+        let unpacked_bytes = unpacked.len();
+        let mut timestamps = Timestamps::default();
+        let mut body_bytes = 0;
+        let records = self.batch.records(unpacked, |record| {
+            timestamps.add(record.timestamp, arrival_ms);
+            body_bytes += record.value.map_or(0, <[u8]>::len);
+        })?;
+        let growth_bytes = records.count() as usize * ENVELOPE_GROWTH_BYTES_MAX;
+        Ok(Decoded {
+            stream,
+            records,
+            numbers: producer_batch(&self.batch)?,
+            transaction: self.transaction,
+            facts: BatchFacts { bytes: self.bytes.len() as u64, timestamps },
+            checksum: checksum_of(self.bytes),
+            body_bytes,
+            envelope_bytes: unpacked_bytes - body_bytes + growth_bytes,
+        })
+    }
+}
+
+impl Decoded {
+    /// An upper bound for the length of the records in the log.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.body_bytes + self.envelope_bytes
+    }
+
+    /// The memory that the batch needs until it is stored, besides that of its records.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let own_bytes = size_of::<Decoded>() + size_of::<StreamAppend<'_>>() + self.stream.len();
+        own_bytes + self.envelope_bytes + self.records.count() as usize * RECORD_BYTES
+    }
+
+    /// Whether the records of both can be in one part of an append, if they have the same stream.
+    pub(super) fn can_follow(&self, earlier: &Decoded) -> bool {
+        self.numbers.is_some() == earlier.numbers.is_some()
+            && self.transaction == earlier.transaction
+    }
+
+    /// The part of an append with these batches, which can follow each other.
+    pub(super) fn part_with<'a>(
+        batches: impl Iterator<Item = &'a Decoded> + Clone,
+    ) -> StreamAppend<'a> {
+        let first = batches.clone().next().expect("a part has a batch");
+        // Clients name a topic, and cannot know that it was deleted and created again.
+        let mut part = StreamAppend::to(&first.stream);
+        if let Some((transaction, epoch)) = first.transaction.as_deref() {
+            part = part.in_transaction(transaction).led_in(*epoch);
+        }
+        part.reserve(
+            batches.clone().map(|batch| batch.records.count() as usize).sum(),
+            batches.clone().map(|batch| batch.envelope_bytes).sum(),
+        );
+        for batch in batches {
+            if let Some(numbers) = batch.numbers {
+                part = part.with_batch(numbers);
+            }
+            for record in batch.records.iter() {
+                part.push_whole(&new_record(record));
+            }
+        }
+        part
     }
 }
 
@@ -127,7 +201,7 @@ fn transaction_of(
     client: &Client,
     id: Option<&str>,
     batch: &Batch<'_>,
-) -> Result<Option<(InTransaction, Epoch)>, Refusal> {
+) -> Result<Option<Box<Transaction>>, Refusal> {
     if !batch.is_transactional {
         return Ok(None);
     }
@@ -136,7 +210,7 @@ fn transaction_of(
         return Err(client.deny(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text));
     };
     let transaction = permitted_transaction(client, id, batch.producer_id, batch.producer_epoch)?;
-    Ok(Some((transaction, client.streams().led_epoch().unwrap_or(Epoch::NONE))))
+    Ok(Some(Box::new((transaction, client.streams().led_epoch().unwrap_or(Epoch::NONE)))))
 }
 
 /// `None` if the producer is not idempotent.

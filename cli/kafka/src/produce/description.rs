@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{PieceReceipt, Reservation, StreamUse};
+use cairnlog_replication::frontend::{Reservation, StreamUse};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamError, StreamInfo, TimestampMode,
 };
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::broker::Broker;
-use crate::guards::{BatchFacts, Guards, Timestamps};
+use crate::guards::{BatchFacts, Guards, Limits, Timestamps};
 use crate::refusal::Refusal;
 use crate::restoring::unless_restoring;
 use crate::skew;
@@ -49,9 +49,9 @@ pub(super) struct Stored {
 #[derive(Clone)]
 pub(super) struct Description {
     pub(super) info: StreamInfo,
-    guards: Guards,
+    guards: Limits,
     /// These only cause a warning.
-    old_guards: Guards,
+    old_guards: Limits,
     /// When its lookup began.
     time: Instant,
     /// [`Broker::guard_changes`] at that time.
@@ -107,28 +107,34 @@ impl Descriptions {
         streams.iter().zip(known).map(with_found).collect()
     }
 
-    /// Replaces the descriptions that may be stale. After an error, the old one stays: it must not
-    /// fail a batch that is stored.
-    pub(super) async fn renew(&self, broker: &Broker, mut stale: Vec<&mut Arc<Description>>) {
+    /// New descriptions for those that may be stale, by their streams. After an error, the old one
+    /// has to do: that must not fail a batch that is stored.
+    pub(super) async fn renew(
+        &self,
+        broker: &Broker,
+        described: &[&StreamInfo],
+    ) -> HashMap<String, Arc<Description>> {
         let started = Instant::now();
+        let stale = broker.streams.with_doubtful_start_or_mode(described);
+        let mut streams: BTreeSet<&str> = stale.iter().map(|info| info.name.as_str()).collect();
+        let mut renewed = HashMap::new();
+        if streams.is_empty() {
+            return renewed;
+        }
         {
             let mut cache = self.0.lock();
-            stale.retain(|description| !cache.use_if_paused(&description.info.name, started));
+            streams.retain(|stream| !cache.use_if_paused(stream, started));
         }
-        stale.retain(|description| !broker.streams.has_same_start_and_mode(&description.info));
-        if stale.is_empty() {
-            return;
-        }
-        let streams = stale.iter().map(|description| description.info.name.as_str()).collect();
-        let found = timeout(RENEWAL_TIMEOUT, self.look_up(broker, streams)).await;
-        let found = found.unwrap_or_default();
-        for description in stale {
-            if let Some(Ok(renewed)) = found.get(&description.info.name) {
-                *description = Arc::clone(renewed);
-            } else if let Some(entry) = self.0.lock().by_stream.get_mut(&description.info.name) {
+        let found = timeout(RENEWAL_TIMEOUT, self.look_up(broker, streams.clone())).await;
+        let mut found = found.unwrap_or_default();
+        for stream in streams {
+            if let Some((name, Ok(description))) = found.remove_entry(stream) {
+                renewed.insert(name, description);
+            } else if let Some(entry) = self.0.lock().by_stream.get_mut(stream) {
                 entry.paused_until = end_of_pause(started);
             }
         }
+        renewed
     }
 
     async fn look_up(
@@ -143,8 +149,8 @@ impl Descriptions {
         let guard_changes = broker.guard_changes.load(Ordering::SeqCst);
         let describe = move |info: StreamInfo| {
             let info = unless_restoring(info)?;
-            let guards = Guards::of(&info);
-            let old_guards = Guards::not_in_force(&info);
+            let guards = Guards::of(&info).limits();
+            let old_guards = Guards::not_in_force(&info).limits();
             Ok(Arc::new(Description { info, guards, old_guards, time, guard_changes }))
         };
         let names: Vec<String> = streams.into_iter().map(str::to_owned).collect();
@@ -164,16 +170,21 @@ impl Descriptions {
     }
 }
 
-/// Stores the notes that these batches need, for many streams at once, and replaces their
+/// Stores the notes that these batches need (SKEW-1), for many streams at once, and replaces their
 /// descriptions. A producer whose clock is ahead needs a note in each of its partitions.
 pub(super) async fn note_skews(broker: &Broker, facts: &[BatchFacts], described: &mut [Described]) {
-    let mut missing = HashMap::new();
+    // The note for the greatest skew of a stream also covers its other batches.
+    let mut missing: HashMap<String, (Arc<Description>, &str)> = HashMap::new();
     for (batch, description) in facts.iter().zip(&*described) {
         if let Ok(description) = description
             && let Some(note) = description.missing_note(*batch)
+            && missing.get(&description.info.name).is_none_or(|known| skew::exceeds(note, known.1))
         {
             missing.insert(description.info.name.clone(), (Arc::clone(description), note));
         }
+    }
+    if missing.is_empty() {
+        return;
     }
     let mut waiting = missing.into_values();
     let mut running = FuturesUnordered::new();
@@ -234,9 +245,8 @@ impl Cache {
 }
 
 impl Description {
-    /// Applies the guards to a batch, and stores the note for its skew (SKEW-1). Returns the
-    /// description with that note.
-    pub(super) async fn accept(self: Arc<Self>, broker: &Broker, batch: BatchFacts) -> Described {
+    /// Applies the guards to a batch.
+    pub(super) fn check(&self, broker: &Broker, batch: BatchFacts) -> Result<(), Refusal> {
         let batch = self.as_stored(batch);
         let stream = &self.info.name;
         if let Err(refusal) = self.guards.check(&batch) {
@@ -251,10 +261,7 @@ impl Description {
                 refusal.text
             ));
         }
-        match skew::missing_note(&self.info, batch.timestamps.skew_ms) {
-            Some(note) => Box::pin(self.note_skew(broker, note)).await,
-            None => Ok(self),
-        }
+        Ok(())
     }
 
     fn as_stored(&self, mut batch: BatchFacts) -> BatchFacts {
@@ -264,7 +271,7 @@ impl Description {
         batch
     }
 
-    /// The note that [`Description::accept`] would store for a batch.
+    /// The note that must be stored before a batch (SKEW-1), unless the guards refuse that batch.
     fn missing_note(&self, batch: BatchFacts) -> Option<&'static str> {
         let batch = self.as_stored(batch);
         let note = skew::missing_note(&self.info, batch.timestamps.skew_ms)?;
@@ -295,12 +302,13 @@ impl Description {
         Ok(noted)
     }
 
-    pub(super) fn stored(&self, receipt: &PieceReceipt) -> Stored {
+    /// `time_ms` is the stream time of the first record that was stored together with the batch.
+    pub(super) fn stored(&self, offset: u64, time_ms: Option<u64>) -> Stored {
         let is_arrival = self.info.options.timestamps == TimestampMode::Arrival;
         Stored {
-            offset: receipt.sequences.start,
-            time_ms: receipt.first_stream_time_ms.filter(|_| is_arrival),
-            first_offset: self.info.sequences.start.min(receipt.sequences.start),
+            offset,
+            time_ms: time_ms.filter(|_| is_arrival),
+            first_offset: self.info.sequences.start.min(offset),
         }
     }
 }

@@ -15,48 +15,87 @@
 //! Bounds: a request unpacks to [`REQUEST_BYTES_MAX`].
 
 mod decoding;
+mod delivery;
 mod description;
 mod retries;
+mod round;
 mod writer;
 
 use std::pin::pin;
+use std::sync::Arc;
 
-use cairnlog_replication::frontend::Permission;
+use bytes::Bytes;
+use cairnlog_replication::frontend::{Permission, Reservation, now_ms};
 use futures_util::FutureExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
-use self::decoding::{REQUEST_BYTES_MAX, decode};
+use self::decoding::{Decoded, Parsed};
+use self::delivery::{Delivery, Results};
 pub(super) use self::description::Descriptions;
 use self::description::Stored;
-use self::retries::{behind_failure, checksum_of};
-use self::writer::{Batch, Reply, Writer};
+use self::retries::behind_failure;
+use self::writer::Writer;
 use super::broker::Client;
-use super::names::{signed, stream_of};
+use super::names::{check_partition, signed, stream_of_partition, stream_of_topic};
 use super::refusal::Refusal;
 use super::wire::ErrorCode;
+use super::wire::batch::UNPACKED_BYTES_MAX;
 use super::wire::messages::{
     PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 
 /// Earlier versions have message sets instead of record batches.
 const VERSION_MIN: i16 = 3;
+const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// The list of a delivery has room for so many batches before the budget counts them.
+const USUAL_BATCHES_MAX: usize = 1024;
+/// Short batches share a reservation of this size.
+const RESERVATION_BYTES_MIN: usize = 32 << 10;
 
 /// Takes the Produce requests of one connection.
 pub(super) struct Producer {
-    /// `None` before the first batch. The memory budget limits this queue, because each batch holds
-    /// a reservation.
-    queue: Option<mpsc::UnboundedSender<Vec<Batch>>>,
+    /// `None` before the first batch. The memory budget limits this queue, because each delivery
+    /// holds a reservation.
+    queue: Option<mpsc::UnboundedSender<Delivery>>,
     connected: Instant,
     /// Set to true after an error that the client retries (PRODUCE-1).
     must_close: watch::Sender<bool>,
 }
 
-type Outcome = Result<oneshot::Receiver<Result<Stored, Refusal>>, Refusal>;
+/// The frame of a request, which stays in memory until its batches are stored.
+pub(super) struct KeptFrame {
+    pub(super) bytes: usize,
+    /// The reservation of a short frame is empty.
+    pub(super) memory: Arc<Reservation>,
+}
 
 /// A request whose batches are being stored.
-pub(super) struct Submitted(Vec<(String, Vec<(i32, Outcome)>)>);
+pub(super) struct Submitted {
+    topics: Vec<(String, Vec<SubmittedPartition>)>,
+    deliveries: Vec<oneshot::Receiver<Results>>,
+}
+
+/// The index of a partition, and its refusal unless its batch was delivered.
+type SubmittedPartition = (i32, Result<(), Refusal>);
+
+/// A request whose batches are being decoded.
+struct Submission<'a> {
+    producer: &'a mut Producer,
+    client: &'a Client,
+    transactional_id: Option<&'a str>,
+    frame: KeptFrame,
+    arrival_ms: u64,
+    /// What the request may still unpack.
+    bytes_left: usize,
+    /// The batches of the next delivery.
+    batches: Vec<Decoded>,
+    /// Their memory, of which they do not need `spare_bytes`.
+    memory: Reservation,
+    spare_bytes: usize,
+    deliveries: Vec<oneshot::Receiver<Results>>,
+}
 
 impl Producer {
     pub(super) fn new(must_close: watch::Sender<bool>) -> Producer {
@@ -69,63 +108,58 @@ impl Producer {
         client: &Client,
         version: i16,
         request: ProduceRequest,
-        frame_bytes: usize,
+        frame: KeptFrame,
     ) -> Submitted {
         let checked = check_request(version, &request);
-        let transactional_id = request.transactional_id.as_deref();
-        let mut bytes_left = REQUEST_BYTES_MAX;
-        let mut batches = Vec::new();
+        let batch_count: usize =
+            request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
+        // The writer keeps the order itself after the errors that it finds meanwhile.
+        let mut is_behind_failure = *self.must_close.borrow();
+        let mut submission = Submission {
+            producer: self,
+            client,
+            transactional_id: request.transactional_id.as_deref(),
+            frame,
+            arrival_ms: now_ms(),
+            bytes_left: REQUEST_BYTES_MAX,
+            batches: Vec::with_capacity(batch_count.min(USUAL_BATCHES_MAX)),
+            memory: Reservation::default(),
+            spare_bytes: 0,
+            deliveries: Vec::new(),
+        };
         let mut topics = Vec::new();
         for topic in request.topic_data {
+            let first = checked.clone().and_then(|()| stream_of_topic(&topic.name));
+            // A permission holds for a prefix, and so for all partitions.
+            let may_all = first.as_ref().is_ok_and(|first| client.may(Permission::Append, first));
             let mut partitions = Vec::with_capacity(topic.partition_data.len());
             for data in topic.partition_data {
-                let submitted = async {
-                    checked.clone()?;
-                    let stream = stream_of(&topic.name, data.index)?;
-                    client.check(Permission::Append, &stream)?;
-                    if *self.must_close.borrow() {
+                let added = async {
+                    let first = first.as_ref().map_err(Refusal::clone)?;
+                    check_partition(&topic.name, data.index)?;
+                    let stream = stream_of_partition(first, data.index);
+                    if !may_all {
+                        client.check(Permission::Append, &stream)?;
+                    }
+                    if is_behind_failure {
                         return Err(behind_failure());
                     }
-                    let records = data.records.unwrap_or_default();
-                    let decoding =
-                        decode(client, transactional_id, &records, frame_bytes, &mut bytes_left);
-                    let decoded = self.send_before_waiting(client, &mut batches, decoding).await?;
-                    let (sender, result) = oneshot::channel();
-                    let reply = Reply { sender, checksum: checksum_of(&records) };
-                    batches.push(Batch { stream, decoded, reply });
-                    Ok(result)
+                    submission.add(stream, &data.records.unwrap_or_default()).await
                 };
-                let outcome: Outcome = submitted.await;
-                if outcome.as_ref().is_err_and(Refusal::is_retriable) {
-                    self.must_close.send_replace(true);
+                let added = added.await;
+                if added.as_ref().is_err_and(Refusal::is_retriable) {
+                    is_behind_failure = true;
+                    submission.producer.must_close.send_replace(true);
                 }
-                partitions.push((data.index, outcome));
+                partitions.push((data.index, added));
             }
             topics.push((topic.name, partitions));
         }
-        self.send(client, batches);
-        Submitted(topics)
+        submission.deliver();
+        Submitted { topics, deliveries: submission.deliveries }
     }
 
-    /// Connections that waited for memory while they held some could block each other.
-    async fn send_before_waiting<T>(
-        &mut self,
-        client: &Client,
-        batches: &mut Vec<Batch>,
-        work: impl Future<Output = T>,
-    ) -> T {
-        let mut work = pin!(work);
-        if let Some(result) = unconstrained(&mut work).now_or_never() {
-            return result;
-        }
-        self.send(client, std::mem::take(batches));
-        work.await
-    }
-
-    fn send(&mut self, client: &Client, batches: Vec<Batch>) {
-        if batches.is_empty() {
-            return;
-        }
+    fn send(&mut self, client: &Client, delivery: Delivery) {
         let queue = self.queue.get_or_insert_with(|| {
             let (queue, arrived) = mpsc::unbounded_channel();
             let writer =
@@ -133,8 +167,71 @@ impl Producer {
             tokio::spawn(writer.run());
             queue
         });
-        // If the task has ended, the replies are dropped, which their receivers notice.
-        let _ = queue.send(batches);
+        // If the task has ended, the delivery is dropped, which its receiver notices.
+        let _ = queue.send(delivery);
+    }
+}
+
+impl Submission<'_> {
+    /// Adds a batch to the next delivery, within the budget of memory.
+    async fn add(&mut self, stream: String, bytes: &Bytes) -> Result<(), Refusal> {
+        if self.bytes_left == 0 {
+            let text = format!("the request unpacks to more than {} MiB", REQUEST_BYTES_MAX >> 20);
+            return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text));
+        }
+        let parsed = Parsed::new(self.client, self.transactional_id, bytes)?;
+        let broker = &self.client.broker;
+        let budget = broker.config.resources.request_memory();
+        let mut _turn = None;
+        let unpacked = if parsed.is_compressed() {
+            _turn = self.deliver_before_waiting(broker.unpacking.acquire()).await.ok();
+            self.deliver_before_waiting(parsed.unpack(budget)).await
+        } else {
+            parsed.plain_records().map(|records| (records, Reservation::default()))
+        };
+        // A batch that fails may have cost as much work as the largest one.
+        let cost = unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, |(records, _)| records.len());
+        self.bytes_left = self.bytes_left.saturating_sub(cost);
+        let (records, records_memory) = unpacked?;
+        let decoded = parsed.decode(stream, records, self.arrival_ms)?;
+
+        // The first batch of each delivery also counts the frame, and a wait begins a new delivery.
+        let frame_bytes = self.frame.bytes.saturating_sub(self.frame.memory.bytes());
+        let most_bytes = decoded.memory_bytes() + frame_bytes;
+        if self.spare_bytes < most_bytes {
+            let reserving = budget.reserve_counted(most_bytes.max(RESERVATION_BYTES_MIN));
+            let added = self.deliver_before_waiting(reserving).await?;
+            self.spare_bytes += added.bytes();
+            self.memory.merge(added);
+        }
+        self.spare_bytes -=
+            if self.batches.is_empty() { most_bytes } else { decoded.memory_bytes() };
+        self.memory.merge(records_memory);
+        self.batches.push(decoded);
+        Ok(())
+    }
+
+    /// Connections that waited for memory while they held some could block each other.
+    async fn deliver_before_waiting<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if let Some(result) = unconstrained(&mut work).now_or_never() {
+            return result;
+        }
+        self.deliver();
+        work.await
+    }
+
+    /// Hands the batches so far to the writer.
+    fn deliver(&mut self) {
+        let mut memory = std::mem::take(&mut self.memory);
+        memory.shrink_to(memory.bytes() - std::mem::take(&mut self.spare_bytes));
+        if self.batches.is_empty() {
+            return;
+        }
+        let batches = std::mem::take(&mut self.batches);
+        let (delivery, results) = Delivery::new(batches, memory, Arc::clone(&self.frame.memory));
+        self.deliveries.push(results);
+        self.producer.send(self.client, delivery);
     }
 }
 
@@ -147,23 +244,27 @@ impl Submitted {
             let outcomes = partitions.map(|data| (data.index, Err(refusal.clone()))).collect();
             topics.push((topic.name, outcomes));
         }
-        Submitted(topics)
+        Submitted { topics, deliveries: Vec::new() }
     }
 
     pub(super) fn partition_count(&self) -> usize {
-        self.0.iter().map(|(_, partitions)| partitions.len()).sum()
+        self.topics.iter().map(|(_, partitions)| partitions.len()).sum()
     }
 
     /// Waits for the result of each batch.
     pub(super) async fn response(self) -> ProduceResponse {
+        let mut delivered = Vec::with_capacity(self.deliveries.len());
+        for results in self.deliveries {
+            delivered.push(results.await.expect("a delivery sends its results when it is dropped"));
+        }
+        let mut delivered = delivered.into_iter().flatten();
         let mut responses = Vec::new();
-        for (name, partitions) in self.0 {
-            let mut partition_responses = Vec::new();
-            for (index, outcome) in partitions {
-                let result = match outcome {
-                    Ok(result) => result.await.unwrap_or_else(|_| Err(behind_failure())),
-                    Err(refusal) => Err(refusal),
-                };
+        for (name, partitions) in self.topics {
+            let mut partition_responses = Vec::with_capacity(partitions.len());
+            for (index, added) in partitions {
+                let result = added.and_then(|()| {
+                    delivered.next().flatten().unwrap_or_else(|| Err(behind_failure()))
+                });
                 partition_responses.push(partition_response(index, result));
             }
             responses.push(TopicProduceResponse { name, partition_responses });

@@ -27,7 +27,7 @@ pub use self::api::{
 pub(crate) use self::api::{Response, ResponseFrame, decode_request_within, encode_response};
 pub use self::assignment::{AssignedTopic, decode_assignment, decode_subscription};
 pub use self::batch::{
-    Batch, BatchError, BatchWriter, FetchedRecord, Headers, Record, UNPACKED_BYTES_MAX,
+    Batch, BatchError, BatchWriter, FetchedRecord, Headers, Record, Records, UNPACKED_BYTES_MAX,
 };
 pub use self::decode::DecodeError;
 pub use self::error_code::ErrorCode;

@@ -188,8 +188,7 @@ fn validated_body_start_in(batch: &[u8], stored: Range<usize>) -> Result<usize, 
 
 /// The places of all records in a batch. See [`Records::next_place_in`] for the error.
 pub(crate) fn record_places(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, Fault> {
-    let mut records = Records::new(header);
-    std::iter::from_fn(|| records.next_place_in(batch).transpose()).collect()
+    places_with(header, batch, validated_body_start_in)
 }
 
 /// Like [`record_places`], for callers that read no envelope: it validates only their lengths.
@@ -197,10 +196,18 @@ pub(crate) fn places_by_lengths(
     header: &BatchHeader,
     batch: &[u8],
 ) -> Result<Vec<RecordPlace>, Fault> {
+    places_with(header, batch, body_start_in)
+}
+
+fn places_with(
+    header: &BatchHeader,
+    batch: &[u8],
+    find_body: impl Fn(&[u8], Range<usize>) -> Result<usize, Fault>,
+) -> Result<Vec<RecordPlace>, Fault> {
     let count_max = batch.len() / RECORD_PREFIX_BYTES;
     let mut places = Vec::with_capacity(count_max.min(header.record_count as usize));
     let mut records = Records::new(header);
-    while let Some(place) = records.next_with(batch, body_start_in)? {
+    while let Some(place) = records.next_with(batch, &find_body)? {
         places.push(place);
     }
     Ok(places)

@@ -47,6 +47,9 @@ pub(super) const CHUNK_BYTES: usize = 32 << 10;
 /// The same for a job that has fallen behind. With short reads, the latency of the disk would limit
 /// the job, and so the appends.
 const LONG_CHUNK_BYTES: usize = 512 << 10;
+/// The size of a read while appends make large writes. Those take longer than the read that they
+/// may wait for, and fewer reads save CPU time.
+const MEDIUM_CHUNK_BYTES: usize = 128 << 10;
 /// Shorter segments are always read in short chunks.
 const LONG_SEGMENT_BYTES_MIN: u64 = 8 << 20;
 /// With a backlog of so many segments, a job has fallen behind.
@@ -289,8 +292,15 @@ impl RateLimiter {
 
     /// The size of each read for the parity of this segment.
     pub(super) fn chunk_bytes_for(&self, segment: &Segment) -> usize {
-        let is_long = segment.header.segment_bytes >= LONG_SEGMENT_BYTES_MIN;
-        if is_long && self.backlog() >= LONG_BACKLOG { LONG_CHUNK_BYTES } else { CHUNK_BYTES }
+        if segment.header.segment_bytes < LONG_SEGMENT_BYTES_MIN {
+            CHUNK_BYTES
+        } else if self.backlog() >= LONG_BACKLOG {
+            LONG_CHUNK_BYTES
+        } else if self.state.lock().writer.load_bytes() >= CHUNK_BYTES {
+            MEDIUM_CHUNK_BYTES
+        } else {
+            CHUNK_BYTES
+        }
     }
 
     /// A number that rises while records are appended or replayed.
@@ -402,6 +412,10 @@ mod tests {
 
         log.shared.scrubber.scrub_segment(&first);
         assert!(first.has_parity());
+        assert_eq!(log.shared.rate_limiter.chunk_bytes_for(&first), MEDIUM_CHUNK_BYTES);
+        for _ in 0..100 {
+            log.append(b"a short record").unwrap();
+        }
         assert_eq!(log.shared.rate_limiter.chunk_bytes_for(&first), CHUNK_BYTES);
         // This compares short chunks with the parity of long ones.
         log.shared.scrubber.scrub_segment(&first);

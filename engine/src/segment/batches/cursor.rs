@@ -11,6 +11,7 @@ use crate::disk::{ALIGNMENT, Access, Disk};
 use crate::format::segment::IndexEntry;
 use crate::format::{BatchHeader, Cut, file_name};
 use crate::record::BatchBytes;
+use crate::segment::packed::PackedFile;
 use crate::segment::parity::{Parity, rebuilt};
 use crate::segment::{Index, Segment, open_segment};
 use crate::wal::scan::Chain;
@@ -95,6 +96,11 @@ impl Cursor {
         let segment_bytes = segment.header.segment_bytes;
         let start = Chain::at_segment(&segment.header, Cut::default());
         Ok(Cursor { chain, window, segment_bytes, is_using_parity: false, start })
+    }
+
+    /// The file that the batches are read from, if it is packed and needs no parity.
+    pub(crate) fn packed_file(&self) -> Option<&PackedFile> {
+        PackedFile::of(&*self.window.file).filter(|_| !self.is_using_parity)
     }
 
     /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns

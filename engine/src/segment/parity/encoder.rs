@@ -11,12 +11,22 @@
 //!
 //! Bounds: two chunks of memory, 256 KiB for a full slab.
 
+use std::sync::LazyLock;
+
 use reed_solomon_simd::engine::{Engine as _, GF_MODULUS, Naive, ShardsRefMut, tables};
 
 use super::planes::{Cell, Factor, Planes};
-use crate::format::parity::UNIT_BYTES;
+use crate::format::parity::{SLAB_UNITS, UNIT_BYTES};
 
 const UNIT_CELLS: usize = UNIT_BYTES / size_of::<Cell>();
+
+/// The factors of the inverse FFT, which are the same for every slab: 68 KiB. `None` stands for 0.
+static FACTORS: LazyLock<Vec<Option<Factor>>> = LazyLock::new(|| {
+    // The modulus stands for the factor 0, which has no logarithm.
+    let factor_of =
+        |logarithm: &u16| (*logarithm != GF_MODULUS).then(|| Factor::from_logarithm(*logarithm));
+    tables::get_skew()[..2 * SLAB_UNITS].iter().map(factor_of).collect()
+});
 
 /// Computes the parity units of one slab.
 pub(super) struct SlabEncoder {
@@ -91,17 +101,14 @@ impl SlabEncoder {
 
 /// Does what the crate's `Engine::ifft` does. The number of units is a power of two.
 fn inverse_fft(units: &mut [Planes], skew_offset: usize) {
-    let skew = tables::get_skew();
     let mut distance = 1;
     while distance < units.len() {
         for (index, block) in units.chunks_exact_mut(2 * distance).enumerate() {
-            let logarithm = skew[skew_offset + (2 * index + 1) * distance - 1];
-            // The modulus stands for the factor 0, which has no logarithm.
-            let factor = (logarithm != GF_MODULUS).then(|| Factor::from_logarithm(logarithm));
+            let factor = &FACTORS[skew_offset + (2 * index + 1) * distance - 1];
             let (firsts, seconds) = block.split_at_mut(distance);
             for (first, second) in firsts.iter_mut().zip(seconds) {
                 second.add_unit(first);
-                if let Some(factor) = &factor {
+                if let Some(factor) = factor {
                     first.add_product(second, factor);
                 }
             }
@@ -116,7 +123,7 @@ mod tests {
 
     use super::*;
     use crate::format::bytes::to_u64;
-    use crate::format::parity::{Layout, SLAB_UNITS};
+    use crate::format::parity::Layout;
 
     fn parity_by_the_crate(units: &[Vec<u8>], parity_units: usize) -> Vec<u8> {
         let mut encoder = ReedSolomonEncoder::new(units.len(), parity_units, UNIT_BYTES).unwrap();

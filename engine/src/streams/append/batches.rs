@@ -22,6 +22,11 @@ impl<'a> StreamAppend<'a> {
         self.with_change(Change::ProduceBatch(batch))
     }
 
+    /// False if the part has only records, and their batches.
+    pub(super) fn may_change_settings(&self) -> bool {
+        self.changes.iter().any(|change| !matches!(change, Change::ProduceBatch(_)))
+    }
+
     pub(super) fn batches(&self) -> impl Iterator<Item = &ProducerBatch> + Clone {
         self.changes.iter().filter_map(|change| match change {
             Change::ProduceBatch(batch) => Some(batch),
@@ -99,9 +104,17 @@ fn check_part(
         return Ok(Some(StreamPlace::new(sequences, last_lsn, None)));
     }
 
-    let mut newest_in_part = HashMap::new();
+    // Most parts have one producer, and need no map.
+    let mut last: Option<ProducerBatch> = None;
+    let mut newest_of_others = HashMap::new();
     for batch in part.batches() {
-        let previous = newest_in_part.insert(batch.producer, *batch);
+        let previous = match last.replace(*batch) {
+            Some(other) if other.producer != batch.producer => {
+                newest_of_others.insert(other.producer, other);
+                newest_of_others.get(&batch.producer).copied()
+            }
+            own => own,
+        };
         let previous = previous.or_else(|| producers.newest(batch.producer));
         let previous = previous.or_else(|| overflow_of(batch)?.newest());
         if previous.is_none() {

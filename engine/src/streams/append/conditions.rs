@@ -165,7 +165,7 @@ pub(super) fn check_conditions(
     part: &StreamAppend<'_>,
     target: Target<'_>,
 ) -> Result<(), StreamError> {
-    if matches!(target, Target::Existing(_)) && part.needs_open_stream() {
+    if matches!(target, Target::Existing(stream) if stream.is_closed) && part.needs_open_stream() {
         table.find_open(name)?;
     }
     if let Target::Existing(stream) = target

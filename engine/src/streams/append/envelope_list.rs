@@ -20,6 +20,11 @@ enum Entry<'a> {
 }
 
 impl<'a> EnvelopeList<'a> {
+    pub(super) fn reserve(&mut self, count: usize, bytes: usize) {
+        self.entries.reserve_exact(count);
+        self.buffer.reserve_exact(bytes);
+    }
+
     #[inline]
     pub(super) fn add_borrowed(&mut self, index: usize, envelope: &'a [u8]) {
         if !envelope.is_empty() {

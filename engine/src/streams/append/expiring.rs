@@ -124,9 +124,7 @@ impl ReplicaStreams {
         let Ok(stream) = live.table.find(name) else {
             return Ok(false);
         };
-        let has_deadline =
-            stream.settings().is_some_and(|settings| settings.expire_at_ms.is_some());
-        if !has_deadline && !stream.expires_when_idle() {
+        if !stream.may_expire() {
             return Ok(false);
         }
 

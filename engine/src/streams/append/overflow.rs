@@ -23,7 +23,9 @@ use crate::streams::error::StreamError;
 use crate::streams::names::RESERVED_PREFIX;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::{Operation, ProducerBatch};
-use crate::streams::table::{BATCH_PRODUCERS_MAX, BatchProducers, STREAMS_MAX, StreamTable};
+use crate::streams::table::{
+    BATCH_PRODUCERS_MAX, BatchProducers, STREAMS_MAX, Stream, StreamTable,
+};
 
 const OVERFLOW_STREAMS: u64 = 100;
 /// A producer is idle after 15 minutes without a batch.
@@ -95,20 +97,18 @@ pub(super) struct Saved {
     producer_counts: BTreeMap<String, usize>,
 }
 
-/// The operations that save the producers which the batches of `part` evict from the stream `name`.
+/// The operations that save the producers which the batches of `part` evict from `stream`.
 ///
 /// # Errors
 /// There is no room for such a producer at present.
 pub(super) fn save_evicted(
     table: &StreamTable,
-    name: &str,
+    stream: &Stream,
     part: &StreamAppend<'_>,
     saved: &mut Saved,
     now_ms: u64,
 ) -> Result<Vec<Operation>, StreamError> {
     let mut operations = Vec::new();
-    let stream = part.batches().next().and_then(|_| table.find(name).ok());
-    let Some(stream) = stream else { return Ok(operations) };
     let Some(producers) = stream.batch_producers() else { return Ok(operations) };
 
     let Saved { created, producer_counts } = saved;

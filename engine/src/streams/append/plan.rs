@@ -5,8 +5,8 @@
 
 use std::borrow::Cow;
 
-use super::StreamPlace;
 use super::stamping::Stamped;
+use super::{StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
@@ -107,6 +107,20 @@ pub(super) enum StreamRef {
 }
 
 impl<'a> Plan<'a> {
+    /// An empty plan that seldom has to grow while these parts are added.
+    pub(super) fn with_room_for(parts: &[StreamAppend<'_>]) -> Plan<'a> {
+        let changes: usize = parts.iter().map(|part| part.changes.len()).sum();
+        let records: usize = parts.iter().map(|part| part.records.len()).sum();
+        Plan {
+            records: Vec::with_capacity(records + changes),
+            // One more each for the append, and for its producer.
+            runs: Vec::with_capacity(parts.len() + changes + 2),
+            positions: Vec::with_capacity(parts.len()),
+            steps: Vec::with_capacity(parts.len() + changes),
+            ..Plan::default()
+        }
+    }
+
     /// A plan that appends one operation.
     pub(super) fn of_operation(operation: Operation) -> Plan<'a> {
         let mut plan = Plan::default();

@@ -65,7 +65,7 @@ impl<'a> Plan<'a> {
             table,
             now_ms,
             last_time_of,
-            plan: Plan::default(),
+            plan: Plan::with_room_for(parts),
             created_streams: 0,
             has_keyed_stream: false,
             saved_producers: Saved::default(),
@@ -77,7 +77,7 @@ impl<'a> Plan<'a> {
             planner.add_transaction_request(part, request)?;
             return Ok(planner.plan.finish());
         }
-        let mut names = HashSet::new();
+        let mut names = HashSet::with_capacity(if parts.len() > 1 { parts.len() } else { 0 });
         for part in parts {
             let name = part.stream_name();
             if parts.len() > 1 && !names.insert(name) {
@@ -232,7 +232,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             self.add_trim_of_command(name, part, first_sequence, trim_point);
         }
 
-        self.add_batches(name, part, first_sequence)?;
+        self.add_batches(name, target, part, first_sequence)?;
         if let Some(mark) = &part.mark {
             let operation = Operation::Mark { stream: name.to_owned(), mark: mark.to_string() };
             self.plan.push_operation(operation);
@@ -247,13 +247,17 @@ impl<'a: 't, 't> Planner<'a, 't> {
     fn add_batches(
         &mut self,
         name: &str,
+        target: Target<'_>,
         part: &StreamAppend<'_>,
         mut first_sequence: u64,
     ) -> Result<(), StreamError> {
-        for operation in
-            save_evicted(self.table, name, part, &mut self.saved_producers, self.now_ms)?
+        if let Target::Existing(stream) = target
+            && part.batches().next().is_some()
         {
-            self.plan.push_operation(operation);
+            let saved = &mut self.saved_producers;
+            for operation in save_evicted(self.table, stream, part, saved, self.now_ms)? {
+                self.plan.push_operation(operation);
+            }
         }
         for batch in part.batches() {
             self.plan.push_operation(Operation::ProduceBatch {

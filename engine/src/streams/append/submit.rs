@@ -95,8 +95,15 @@ impl ReplicaStreams {
         }
         let mut live = self.lock_as_leader(epoch)?;
         // Delete expired streams first, so that the append does not revive them.
-        for name in appends.iter().filter_map(StreamAppend::stream_name) {
-            self.expire_or_renew(&mut live, name, StreamUse::Look)?;
+        // `expiring` has those that may have an idle timer after this append.
+        let mut expiring = Vec::new();
+        for part in appends {
+            let Some(name) = part.stream_name() else { continue };
+            let lasts = live.table.find(name).is_ok_and(|stream| !stream.may_expire());
+            if !lasts || part.may_change_settings() {
+                self.expire_or_renew(&mut live, name, StreamUse::Look)?;
+                expiring.push(name);
+            }
         }
 
         let first_lsn = live.table.end_lsn();
@@ -107,7 +114,7 @@ impl ReplicaStreams {
         match result {
             Ok(Some(Admitted::Appended { ticket, positions })) => {
                 // Only an accepted append counts as a use of its streams.
-                for name in appends.iter().filter_map(StreamAppend::stream_name) {
+                for name in expiring {
                     self.retention.restart_idle_timer(&live, name, first_lsn);
                 }
                 Ok(StreamSubmission::New(ticket, positions))

@@ -19,6 +19,13 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
+    /// Allocates the memory for so many further records, and for their envelopes.
+    #[doc(hidden)]
+    pub fn reserve(&mut self, records: usize, envelope_bytes: usize) {
+        self.records.reserve_exact(records);
+        self.envelopes.reserve(records, envelope_bytes);
+    }
+
     /// Like [`StreamAppend::whole`], but in place: a part is too large to be moved for each record.
     #[doc(hidden)]
     pub fn push_whole(&mut self, record: &NewRecord<'a>) {

@@ -6,7 +6,7 @@
 //!
 //! Bounds: the entries of one file, and [`SEALED_ENTRIES_MAX`] more.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::Range;
 
 use super::Query;
@@ -24,12 +24,18 @@ pub(super) struct Recent {
     /// This many of the first entries are also in files.
     sealed_count: usize,
     /// The positions of each stream's entries, by its id.
-    positions: BTreeMap<u64, Vec<u32>>,
+    positions: HashMap<u64, Vec<u32>>,
+    /// The LSN of each batch, and the position of its first entry. A search in these touches much
+    /// less memory than one in `entries`.
+    batches: Vec<(u64, usize)>,
 }
 
 impl Recent {
     pub(super) fn extend(&mut self, entries: &[RunEntry]) {
         for next in entries {
+            if self.batches.last().is_none_or(|(lsn, _)| *lsn != next.entry.lsn) {
+                self.batches.push((next.entry.lsn, self.entries.len()));
+            }
             let position = to_u32(self.entries.len());
             self.positions.entry(next.entry.stream_id).or_default().push(position);
             self.entries.push(*next);
@@ -43,9 +49,11 @@ impl Recent {
 
     /// Returns the sorted entries for the next file.
     pub(super) fn seal(&mut self) -> Vec<RunEntry> {
-        let Recent { entries, sealed_count, positions } = std::mem::take(self);
+        let Recent { entries, sealed_count, positions, .. } = std::mem::take(self);
+        let mut positions: Vec<(u64, Vec<u32>)> = positions.into_iter().collect();
+        positions.sort_unstable_by_key(|(stream_id, _)| *stream_id);
         let mut sorted = Vec::with_capacity(entries.len() - sealed_count);
-        let by_stream = positions.into_values().flatten().map(|position| position as usize);
+        let by_stream = positions.into_iter().flat_map(|(_, own)| own).map(|at| at as usize);
         sorted.extend(by_stream.filter(|at| *at >= sealed_count).map(|at| entries[at]));
         // This is one pass, unless sequence numbers were assigned again.
         sorted.sort_unstable();
@@ -75,29 +83,42 @@ impl Recent {
 
     fn find_from(&self, first: usize, query: &Query) -> Vec<BatchEntry> {
         let Some(own) = self.positions.get(&query.stream_id.get()) else { return Vec::new() };
-        let range = overlapping(&self.entries[first..], &query.lsns);
-        let count_before = |end: usize| own.partition_point(|at| first + end > *at as usize);
+        let batches = &self.batches[self.batches.partition_point(|(_, at)| *at < first)..];
+        let range = overlapping(batches, |(lsn, _)| *lsn, &query.lsns);
+        let count_before = |batch: usize| {
+            let end = batches.get(batch).map_or(self.entries.len(), |(_, at)| *at);
+            own.partition_point(|at| end > *at as usize)
+        };
         let own = &own[count_before(range.start)..count_before(range.end)];
 
         let get = |at: &u32| self.entries[*at as usize];
-        let started = &own[..own.partition_point(|at| !query.key.is_before(&get(at).entry))];
+        let is_started = |at: &u32| !query.key.is_before(&get(at).entry);
+        // A live reader wants the newest entry.
+        let started_count = if own.last().is_some_and(is_started) {
+            own.len()
+        } else {
+            own.partition_point(is_started)
+        };
+        let started = &own[..started_count];
         let first_lsn = started.last().map_or(0, |at| get(at).entry.lsn);
-        let mut batches = Vec::new();
-        for at in &own[started.partition_point(|at| get(at).entry.lsn < first_lsn)..] {
-            if !push_run(&mut batches, get(at), query.entries_max) {
+        let run_count =
+            started.iter().rev().take_while(|at| get(at).entry.lsn == first_lsn).count();
+        let mut found = Vec::new();
+        for at in &own[started_count - run_count..] {
+            if !push_run(&mut found, get(at), query.entries_max) {
                 break;
             }
         }
-        batches
+        found
     }
 }
 
-/// The positions of the entries whose batches may overlap `lsns`.
-pub(super) fn overlapping(entries: &[RunEntry], lsns: &LsnRange) -> Range<usize> {
+/// The positions of the items whose batches may overlap `lsns`. `lsn_of` tells where one begins.
+pub(super) fn overlapping<T>(items: &[T], lsn_of: fn(&T) -> u64, lsns: &LsnRange) -> Range<usize> {
     // The range may begin in the middle of a batch.
-    let started_count = entries.partition_point(|next| next.entry.lsn <= lsns.start.get());
-    let first_lsn = entries[..started_count].last().map_or(0, |last| last.entry.lsn);
+    let started_count = items.partition_point(|next| lsn_of(next) <= lsns.start.get());
+    let first_lsn = items[..started_count].last().map_or(0, lsn_of);
 
-    let start = entries.partition_point(|next| next.entry.lsn < first_lsn);
-    start..entries.partition_point(|next| next.entry.lsn < lsns.end.get()).max(start)
+    let start = items.partition_point(|next| lsn_of(next) < first_lsn);
+    start..items.partition_point(|next| lsn_of(next) < lsns.end.get()).max(start)
 }

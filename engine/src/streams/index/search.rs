@@ -82,7 +82,7 @@ impl Index {
             if let Some(next) = recent.get(first_later + RECENT_ENTRIES_MAX) {
                 end = end.min(Lsn::new(next.entry.lsn));
             }
-            let wanted = &recent[overlapping(recent, &(start..end))];
+            let wanted = &recent[overlapping(recent, |next| next.entry.lsn, &(start..end))];
             let entries = wanted.to_vec();
             return Some(Part { source: Source::Recent(entries), lsns: start..end });
         }

@@ -9,6 +9,7 @@ pub(super) mod settings;
 mod space_use;
 pub(super) mod transaction;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use self::options::OptionsChange;
@@ -17,6 +18,9 @@ use self::settings::StreamSettings;
 use self::transaction::TransactionStep;
 use super::logs::KnownLogs;
 use crate::Lsn;
+
+/// Most operations are shorter, also the batch of a producer.
+const USUAL_BYTES_MAX: usize = 256;
 
 /// An operation. Decoding fails for a field or an operation that this version does not support. The
 /// log then needs a newer version.
@@ -104,6 +108,19 @@ pub(crate) enum Operation {
     Transaction { id: String, step: TransactionStep },
 }
 
+/// [`Operation::ProduceBatch`], of which a follower decodes one for each partition of each request.
+/// For the enum, serde first collects all fields in a map, which takes longer than the parsing.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ProduceBatchFields {
+    #[serde(rename = "operation")]
+    _tag: IgnoredAny,
+    stream: String,
+    batch: ProducerBatch,
+    first_sequence: u64,
+    time_ms: u64,
+}
+
 /// Consecutive records of a producer that numbers its records from 0 in each of its epochs. See
 /// [`StreamAppend::with_batch`](crate::streams::StreamAppend::with_batch).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,12 +174,21 @@ pub fn is_operation(record: &[u8]) -> bool {
 
 impl Operation {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("an operation has only strings and numbers")
+        let mut record = Vec::with_capacity(USUAL_BYTES_MAX);
+        serde_json::to_writer(&mut record, self)
+            .expect("an operation has only strings and numbers");
+        record
     }
 
     /// # Errors
     /// A message, if the record is not an operation that this version supports.
     pub(crate) fn decode(record: &[u8]) -> Result<Operation, String> {
+        if record.starts_with(br#"{"operation":"produce_batch""#)
+            && let Ok(fields) = serde_json::from_slice(record)
+        {
+            let ProduceBatchFields { stream, batch, first_sequence, time_ms, .. } = fields;
+            return Ok(Operation::ProduceBatch { stream, batch, first_sequence, time_ms });
+        }
         serde_json::from_slice(record).map_err(|error| error.to_string())
     }
 

@@ -154,7 +154,10 @@ impl StreamRecords {
         mut visit: impl FnMut(&StreamRecord, bool) -> MergeStep,
     ) -> Result<MergeStep, StreamError> {
         while let Some(record) = self.next_record()? {
-            let step = visit(&record, self.buffer.is_empty());
+            let mut step = visit(&record, self.buffer.is_empty());
+            if step == MergeStep::Continue {
+                step = self.visit_consecutive(&mut visit);
+            }
             if step != MergeStep::Continue {
                 return Ok(step);
             }
@@ -166,5 +169,27 @@ impl StreamRecords {
             }
         }
         Ok(MergeStep::EndStream)
+    }
+
+    /// Visits the records at the front of the buffer that directly follow the last one, and so need
+    /// none of the checks of [`StreamRecords::next_record`]: no hole, and no end of an extent.
+    fn visit_consecutive(
+        &mut self,
+        mut visit: impl FnMut(&StreamRecord, bool) -> MergeStep,
+    ) -> MergeStep {
+        let end_sequence = self.stop_sequence.min(self.current_extent().end_sequence - 1);
+        let mut step = MergeStep::Continue;
+        let mut count = 0;
+        for (record, sequence) in self.buffer.iter().zip(self.next_sequence..end_sequence) {
+            if record.sequence != sequence || step != MergeStep::Continue {
+                break;
+            }
+            count += 1;
+            self.next_sequence = sequence + 1;
+            self.next_lsn_min = record.record.lsn.next();
+            step = visit(record, count == self.buffer.len());
+        }
+        self.buffer.drain(..count);
+        step
     }
 }

@@ -302,16 +302,19 @@ impl ReplicaStreams {
         (result, lsn)
     }
 
-    /// Whether the stream of `info` still exists with the same timestamp mode, and was not trimmed
-    /// since. On a leader, this never waits for the disk.
+    /// Those descriptions whose streams are gone, or have a later trim or another timestamp mode.
+    /// Never waits for the disk.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_same_start_and_mode(&self, info: &StreamInfo) -> bool {
+    pub fn with_changed_start_or_mode<'a>(&self, infos: &[&'a StreamInfo]) -> Vec<&'a StreamInfo> {
         self.streams.with_table(|table| {
-            table.find_by_id(info.id).is_some_and(|stream| {
-                stream.first_sequence <= info.sequences.start
-                    && stream.options().timestamps == info.options.timestamps
-            })
+            let is_changed = |info: &&StreamInfo| {
+                table.find_by_id(info.id).is_none_or(|stream| {
+                    stream.first_sequence > info.sequences.start
+                        || stream.options().timestamps != info.options.timestamps
+                })
+            };
+            infos.iter().copied().filter(is_changed).collect()
         })
     }
 

@@ -459,6 +459,9 @@ impl ReplicaStreams {
             ));
         }
 
+        let config = &shared.config;
+        // Without a limit, the segments need not be looked at.
+        config.retain_seconds.or(config.retain_bytes).or(config.retain_disk_bytes)?;
         let first = shared.reads.segments().first()?;
         let last = shared.reads.segments().last()?;
         // `retain_bytes` can have removed records only if one more segment would exceed it.

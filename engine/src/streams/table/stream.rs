@@ -249,6 +249,12 @@ impl Stream {
         self.settings().is_some_and(|settings| settings.expire_idle_seconds.is_some())
     }
 
+    /// Whether the stream has a deadline, or expires when it is idle.
+    pub(in crate::streams) fn may_expire(&self) -> bool {
+        self.settings().is_some_and(|settings| settings.expire_at_ms.is_some())
+            || self.expires_when_idle()
+    }
+
     pub(super) fn producers(&self) -> Option<&Producers> {
         self.extras.as_ref().map(|extras| &extras.producers)
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairnlog_engine::disk::Shared;
-use cairnlog_engine::replica::{BufferRead, LogPosition};
+use cairnlog_engine::replica::{BufferRead, BufferedPiece, LogPosition};
 
 use super::NodeLoop;
 use crate::driver::storage::{Slice, StorageError};
@@ -10,6 +10,7 @@ use crate::protocol::action::{Lookup, ReadRequest, SentPiece};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::segment_offset::SegmentOffset;
+use crate::wire::compressed::{Compression, Part};
 
 /// Maximum size of a message with batches. A single larger batch gets its own message. Larger
 /// messages would use more of the leader's memory, without speeding up a follower.
@@ -38,7 +39,11 @@ impl NodeLoop {
         match self.storage.replica().read_buffer((from.segment, from.offset), bytes_max) {
             BufferRead::Pieces(writes) => {
                 let end = writes.last().map_or(from, |write| write.end);
-                let parts = writes.into_iter().map(|write| share_or_copy(write.bytes)).collect();
+                let part_of = |write: BufferedPiece| Part {
+                    compression: self.large_writes.compression_of(write.end, write.bytes.len()),
+                    bytes: share_or_copy(write.bytes),
+                };
+                let parts = writes.into_iter().map(part_of).collect();
                 self.send_parts(request, end, parts);
             }
             BufferRead::AtEnd => self.node.handle_sent(request.peer, request.flow, None),
@@ -77,10 +82,14 @@ impl NodeLoop {
         slice: Option<Slice>,
         gives_way_to: Option<u64>,
     ) {
-        let Some(Slice { end, bytes }) = slice else {
+        let Some(Slice { end, bytes, packed }) = slice else {
             return self.node.handle_sent(request.peer, request.flow, None);
         };
-        let sent = self.send_parts(request, end, vec![bytes.into()]);
+        let compression = match packed {
+            Some(packed) => Compression::Packed(packed),
+            None => self.large_writes.compression_of(end, bytes.len()),
+        };
+        let sent = self.send_parts(request, end, vec![Part { bytes: bytes.into(), compression }]);
         if let (Some(sent), Some(connection)) = (sent, self.links.get_mut(&request.peer)) {
             connection.catch_up_window.handle_sent(self.now_ms, request.flow, sent, gives_way_to);
         }
@@ -92,17 +101,17 @@ impl NodeLoop {
         &mut self,
         request: ReadRequest,
         end: LogPosition,
-        parts: Vec<Bytes>,
+        parts: Vec<Part>,
     ) -> Option<SentPiece> {
         let ReadRequest { peer, flow, from, commit_lsn, .. } = request;
         let replica = self.storage.replica();
         if from.lsn < replica.horizon_lsn() {
-            let horizon_lsn = parts.iter().map(|part| replica.horizon_of(part)).max();
+            let horizon_lsn = parts.iter().map(|part| replica.horizon_of(&part.bytes)).max();
             if horizon_lsn.is_some_and(|lsn| !self.node.admit_compacted_piece(peer, flow, lsn)) {
                 return None;
             }
         }
-        let sent = SentPiece { end, bytes: parts.iter().map(|part| part.len() as u64).sum() };
+        let sent = SentPiece { end, bytes: parts.iter().map(|part| part.bytes.len() as u64).sum() };
         if let Some(connection) = self.links.get(&peer) {
             let after = SegmentOffset::of(&from);
             let head = Message::Batches { flow, after, end, commit_lsn, bytes: Vec::new() };

@@ -6,11 +6,22 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::internals::PackedPart;
 use cairnlog_engine::replica::{BufferRead, LogPosition, RawReader};
 use parking_lot::MutexGuard;
 
-use super::{Slice, Storage, StorageError};
+use super::{Storage, StorageError};
 use crate::protocol::node_id::NodeId;
+
+/// Segment headers and whole batches for another node.
+#[derive(Clone, Debug)]
+pub(crate) struct Slice {
+    /// The position after the bytes.
+    pub(crate) end: LogPosition,
+    pub(crate) bytes: Vec<u8>,
+    /// `None` unless the bytes are from a packed segment.
+    pub(crate) packed: Option<Vec<PackedPart>>,
+}
 
 /// The open segment from which one flow reads sequentially.
 #[derive(Debug)]
@@ -30,6 +41,13 @@ pub(super) struct ReadAhead {
 }
 
 impl Reader {
+    fn next_slice(&mut self, bytes_max: usize) -> Result<Option<Slice>, ReadError> {
+        let from = self.reader.place();
+        let Some(raw) = self.reader.next(bytes_max)? else { return Ok(None) };
+        let packed = self.reader.packed_parts(from, &raw);
+        Ok(Some(Slice { end: raw.end, bytes: raw.bytes, packed }))
+    }
+
     /// Whether the next slice of this flow starts at this position, and the segment was not
     /// truncated or trimmed since.
     pub(super) fn continues_at(&self, flow: u64, from: LogPosition) -> bool {
@@ -58,7 +76,7 @@ impl Storage {
             BufferRead::Pieces(writes) => {
                 let end = writes.last().map_or(from, |write| write.end);
                 let parts: Vec<&[u8]> = writes.iter().map(|write| &*write.bytes).collect();
-                return Ok(Some(Slice { end, bytes: parts.concat() }));
+                return Ok(Some(Slice { end, bytes: parts.concat(), packed: None }));
             }
             BufferRead::AtEnd => return Ok(None),
             BufferRead::Gone => {}
@@ -77,7 +95,7 @@ impl Storage {
 
         let slice = match flow_reader.ahead.take() {
             Some(ahead) => Some(ahead.slice),
-            None => flow_reader.reader.next(bytes_max)?,
+            None => flow_reader.next_slice(bytes_max)?,
         };
         // Keep the segment open for the next read, unless it has ended or was changed meanwhile.
         if slice.is_some() && flow_reader.reader.is_current() {
@@ -95,7 +113,7 @@ impl Storage {
             let from = flow_reader.reader.place();
             // Ignore the error: the next read opens a new reader, and returns the error if it
             // persists.
-            let Ok(Some(slice)) = flow_reader.reader.next(bytes_max) else { return };
+            let Ok(Some(slice)) = flow_reader.next_slice(bytes_max) else { return };
             flow_reader.ahead = Some(ReadAhead { from, slice });
         }
         self.readers().insert(peer, flow_reader);

@@ -7,11 +7,12 @@ use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
 use cairnlog_engine::{Config, Lsn};
 
-use super::{Done, Storage};
+use super::{Done, Slice, Storage};
 use crate::driver::event::Event;
 use crate::driver::snapshot_sender::SnapshotSender;
 use crate::protocol::action::{Lookup, Operation, Outcome, SnapshotChunk};
 use crate::protocol::node_id::NodeId;
+use crate::wire::compressed::{Compression, Part, compress, decompress_log_data};
 
 #[test]
 fn committed_records_are_not_truncated() {
@@ -85,6 +86,49 @@ fn a_truncation_without_records_ignores_the_commit_lsn() {
         "no record follows it"
     );
     assert_eq!(storage.replica().durable_place(), end);
+}
+
+#[test]
+fn a_packed_segment_is_sent_as_it_is_stored() {
+    let mut config = Config::with_segment_bytes(1 << 20);
+    // All reads use the disk.
+    config.feed_bytes_max = 1;
+    let (replica, _) = Replica::open_on(Arc::new(SimDisk::new(1)), config).expect("a new log");
+    let identity = replica.identity();
+    let leader = LeaderId { node: 1, incarnation: identity.incarnation, nonce: identity.nonce };
+    let promise = Promise { epoch: Epoch::new(1), leader };
+    let storage = Storage::new(replica);
+    storage.run(Operation::Promise(promise)).expect("nothing fails");
+    storage.run(Operation::Begin(promise)).expect("nothing fails");
+    for number in 0..300 {
+        let record = format!("record {number:03} ").repeat(1000);
+        storage.replica().log().append(record.as_bytes()).expect("it leads");
+    }
+    let peer = NodeId::new(2).expect("not 0");
+    let read_all = |flow| {
+        let mut slices: Vec<Slice> = Vec::new();
+        let mut at = LogPosition::START;
+        while let Some(slice) = storage.read(peer, flow, at, 400_000).expect("it is there") {
+            at = slice.end;
+            slices.push(slice);
+            storage.read_ahead(peer, 400_000);
+        }
+        slices
+    };
+    let plain = read_all(1);
+    assert!(plain.iter().all(|slice| slice.packed.is_none()));
+
+    storage.replica().pack_sealed_segments().expect("the disk works");
+    let mut received = Vec::new();
+    let mut ready_bytes = 0;
+    for Slice { bytes, packed, .. } in read_all(2) {
+        ready_bytes += packed.iter().flatten().map(|part| part.range.len()).sum::<usize>();
+        let compression = packed.map_or(Compression::None, Compression::Packed);
+        let blocks = compress(vec![Part { bytes: bytes.into(), compression }]).concat();
+        received.extend(decompress_log_data(&blocks).expect("valid blocks"));
+    }
+    assert!(received.iter().eq(plain.iter().flat_map(|slice| &slice.bytes)));
+    assert!(ready_bytes > received.len() / 2, "{ready_bytes} of {}", received.len());
 }
 
 /// READING-1. A truncation invalidates the parts that were read ahead.

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::coordination::quorum::QuorumStore;
@@ -12,6 +11,7 @@ use crate::driver::handle::Handle;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::transport::PeerConnection;
+use crate::wire::compressed::Part;
 
 /// What a node receives from its peers before its event loop runs.
 pub(in crate::node) enum PeerEvent {
@@ -106,7 +106,7 @@ impl Link for PeerConnection {
         PeerConnection::send(self, message);
     }
 
-    fn send_batches(&self, head: Message, parts: Vec<Bytes>) {
+    fn send_batches(&self, head: Message, parts: Vec<Part>) {
         PeerConnection::send_batches(self, head, parts);
     }
 

@@ -9,6 +9,7 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::network::{Direction, describe_message};
+use crate::wire::compressed::{Part, compress, decompress_log_data};
 use crate::wire::frame::{LENGTH_BYTES, decode, encode};
 
 /// A node closes a connection that delivers nothing after this time, or up to twice as long.
@@ -40,11 +41,10 @@ impl Link for SimLink {
         let _ = self.messages.send(sent);
     }
 
-    fn send_batches(&self, mut head: Message, parts: Vec<bytes::Bytes>) {
+    fn send_batches(&self, mut head: Message, parts: Vec<Part>) {
         if let Message::Batches { bytes, .. } = &mut head {
-            for part in &parts {
-                bytes.extend_from_slice(part);
-            }
+            let blocks = compress(parts).concat();
+            *bytes = decompress_log_data(&blocks).expect("COMPRESSED-1");
         }
         self.send(head);
     }

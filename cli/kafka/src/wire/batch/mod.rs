@@ -19,8 +19,10 @@ mod writer;
 use std::borrow::Cow;
 use std::fmt;
 
+use bytes::Bytes;
+
 pub(crate) use self::compression::Codec;
-pub use self::record::{Headers, Record};
+pub use self::record::{Headers, Record, Records};
 pub(crate) use self::writer::compress_batches;
 pub use self::writer::{BatchWriter, FetchedRecord};
 use super::ErrorCode;
@@ -28,8 +30,6 @@ use super::ErrorCode;
 /// The most bytes to which one batch may unpack.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
 const RECORDS_MAX: u32 = 65_536;
-/// The length of a record and its six fields take at least one byte each.
-const RECORD_BYTES_MIN: usize = 7;
 /// The limit for the headers of one record, which is the same over HTTP.
 const HEADERS_MAX: usize = 349_525;
 
@@ -194,15 +194,13 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Checks and returns the records in what [`Self::unpack`] gave.
-    pub fn records<'b>(&self, unpacked: &'b [u8]) -> Result<Vec<Record<'b>>, BatchError> {
-        let mut rest = unpacked;
-        let count_max = unpacked.len() / RECORD_BYTES_MIN;
-        let mut records = Vec::with_capacity(count_max.min(self.record_count as usize));
-        for _ in 0..self.record_count {
-            records.push(Record::read(&mut rest, self.base_timestamp)?);
-        }
-        if rest.is_empty() { Ok(records) } else { Err(BatchError::Records) }
+    /// Checks the records in what [`Self::unpack`] gave, and shows each to `visit`.
+    pub fn records(
+        &self,
+        unpacked: Bytes,
+        visit: impl FnMut(&Record<'_>),
+    ) -> Result<Records, BatchError> {
+        Records::check(unpacked, self.record_count, self.base_timestamp, visit)
     }
 }
 

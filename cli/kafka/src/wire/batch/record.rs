@@ -1,6 +1,43 @@
 //! Reads the records of an unpacked batch. All their numbers are zigzag varints.
 
+use bytes::Bytes;
+
 use super::{BatchError, HEADERS_MAX};
+
+/// The valid records of a batch, in their encoded form.
+#[derive(Clone, Debug)]
+pub struct Records {
+    bytes: Bytes,
+    count: u32,
+    base_timestamp: i64,
+}
+
+impl Records {
+    pub(super) fn check(
+        bytes: Bytes,
+        count: u32,
+        base_timestamp: i64,
+        mut visit: impl FnMut(&Record<'_>),
+    ) -> Result<Records, BatchError> {
+        let mut rest = &bytes[..];
+        for _ in 0..count {
+            visit(&Record::read(&mut rest, base_timestamp)?);
+        }
+        if !rest.is_empty() {
+            return Err(BatchError::Records);
+        }
+        Ok(Records { bytes, count, base_timestamp })
+    }
+
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Record<'_>> {
+        let mut rest = &self.bytes[..];
+        std::iter::from_fn(move || Record::read_fields(&mut rest, self.base_timestamp))
+    }
+}
 
 /// A producer's record.
 #[derive(Clone, Debug)]
@@ -14,7 +51,7 @@ pub struct Record<'b> {
 
 impl<'b> Record<'b> {
     /// Takes one record from the front.
-    pub(super) fn read(rest: &mut &'b [u8], base_timestamp: i64) -> Result<Self, BatchError> {
+    fn read(rest: &mut &'b [u8], base_timestamp: i64) -> Result<Self, BatchError> {
         let record = Self::read_fields(rest, base_timestamp).ok_or(BatchError::Records)?;
         let Headers { rest: mut headers, count } = record.headers;
         // A count above the number of bytes is malformed, which the loop reports.
@@ -28,6 +65,7 @@ impl<'b> Record<'b> {
     }
 
     /// Takes a record without checking its headers, or returns `None` if it is malformed.
+    #[inline]
     fn read_fields(rest: &mut &'b [u8], base_timestamp: i64) -> Option<Self> {
         let mut body = take_bytes(rest)??;
         let _attributes = body.split_off_first()?;

@@ -33,9 +33,13 @@ fn repacked(batch: &[u8], codec: u8, packed: &[u8]) -> Vec<u8> {
     changed([&batch[..HEAD_BYTES], packed].concat(), ATTRIBUTES_AT, &[0, codec])
 }
 
-fn count_records(bytes: &[u8]) -> Result<usize, BatchError> {
+fn records_in(bytes: &[u8]) -> Result<Records, BatchError> {
     let batch = Batch::parse(bytes)?;
-    Ok(batch.records(&batch.unpack(UNPACKED_BYTES_MAX)?)?.len())
+    batch.records(batch.unpack(UNPACKED_BYTES_MAX)?.into_owned().into(), |_| ())
+}
+
+fn count_records(bytes: &[u8]) -> Result<usize, BatchError> {
+    Ok(records_in(bytes)?.iter().count())
 }
 
 /// The bytes in each codec, with its number.
@@ -92,7 +96,7 @@ fn a_batch_of_another_encoder_is_read() {
     let batch = Batch::parse(&bytes).unwrap();
     assert_eq!((batch.producer_id, batch.producer_epoch), (77, 3));
     assert_eq!((batch.base_sequence, batch.record_count), (40, 3));
-    for (read, sent) in batch.records(&batch.unpack(1000).unwrap()).unwrap().into_iter().zip(sent) {
+    for (read, sent) in records_in(&bytes).unwrap().iter().zip(sent) {
         assert_eq!(read.timestamp, sent.timestamp);
         assert_eq!((read.key, read.value), (sent.key.as_deref(), sent.value.as_deref()));
         assert!(read.headers.eq([(&b"b"[..], None), (b"a", Some(&b"x"[..]))]));
@@ -174,9 +178,9 @@ fn headers_keep_their_repeats_and_get_valid_names() {
     let one = Some(&b"1"[..]);
     writer.push(record(0, 0, b""), [(&b"a"[..], one), (b"\xff", None), (b"a", None)].into_iter());
     let bytes = writer.finish();
-    let records = Batch::parse(&bytes).unwrap().records(&bytes[HEAD_BYTES..]).unwrap();
+    let records = records_in(&bytes).unwrap();
     let expected = [(&b"a"[..], one), ("\u{fffd}".as_bytes(), None), (b"a", None)];
-    assert!(records[0].headers.clone().eq(expected));
+    assert!(records.iter().next().unwrap().headers.eq(expected));
 }
 
 #[test]
