@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::lacking::{self, warn_of_lacking_records};
 use super::location::{LogLocation, of_all_logs};
-use super::ownership::switch_to_owner_of;
+use super::ownership::{keep_as_private_as, switch_to_owner_of};
 use super::status::paging::blocks_paging;
 use super::status::query_cluster;
 use super::{connecting, facts};
@@ -51,6 +51,9 @@ pub(crate) fn run(args: &BackupArgs, shortfalls: &Shortfalls) -> Result<(), Fail
 
 /// Backs up every log. If one log fails, the others are still copied.
 fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Result<(), Failure> {
+    if let Location::Directory(directory) = location {
+        keep_as_private_as(directory);
+    }
     let logs = of_all_logs(location)?;
     if args.paged {
         check_paging(location, url)?;

@@ -1,10 +1,19 @@
-//! Chooses the owner of the files that a command creates when root runs it.
+//! Chooses the owner and the mode of the files that a command creates.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, absolute};
 
-use rustix::process::{Gid, Uid, geteuid};
+use rustix::fs::Mode;
+use rustix::process::{Gid, Uid, geteuid, umask};
+
+/// For a command that copies the log or the backup in `source`: if only the owner can read that,
+/// so it will be with the copy. Both have a file `lock`, with the mode of their other files.
+pub(super) fn keep_as_private_as(source: &Path) {
+    if source.join("lock").metadata().is_ok_and(|lock| lock.mode() & 0o044 == 0) {
+        umask(Mode::RWXG | Mode::RWXO);
+    }
+}
 
 /// When running as root, switches this thread to the user and group that own `path` (or its nearest
 /// existing ancestor), so that new files belong to them. Otherwise the server, which runs as that

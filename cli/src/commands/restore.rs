@@ -42,7 +42,7 @@ use super::backup::{
 use super::facts;
 use super::lacking::{self, warn_of_lacking_records};
 use super::new_history::advise_client_restart;
-use super::ownership::switch_to_owner_of;
+use super::ownership::{keep_as_private_as, switch_to_owner_of};
 use super::server_logs::{self, ServerLog};
 use super::stream::{EXPIRY_IS_PAUSED, warn_of_lacking_keys};
 use crate::args::{BY_ARRIVAL, Format, RestoreArgs};
@@ -54,6 +54,9 @@ use crate::shortfall::Shortfalls;
 pub(crate) fn run(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     if let Some(directory) = &args.directory.path {
         switch_to_owner_of(directory);
+    }
+    if let BackupUrl::Directory(backup) = &args.backup.url {
+        keep_as_private_as(backup);
     }
     match &args.cluster {
         Some(cluster) if args.stream.is_some() || args.topic.is_some() => {

@@ -2,6 +2,7 @@
 //! a bucket.
 
 mod compacting;
+mod modes;
 mod paging;
 mod restoring;
 mod several_logs;

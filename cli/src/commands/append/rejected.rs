@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::exit::{Context, Exit, Failure};
@@ -13,6 +14,8 @@ const FIRST_REPORTED_LINES: u64 = 10;
 const REPORT_INTERVAL_LINES: u64 = 1000;
 /// How many bytes of a rejected line are shown in the message.
 const PREVIEW_BYTES: usize = 60;
+/// The mode of the files of a log.
+const FILE_MODE: u32 = 0o640;
 
 #[derive(Debug)]
 pub(super) struct Rejected {
@@ -27,8 +30,8 @@ impl Rejected {
     pub(super) fn open(path: Option<&Path>) -> Result<Rejected, Failure> {
         let mut file = None;
         if let Some(path) = path {
-            file =
-                Some(File::options().append(true).create(true).open(path).context(path.display())?);
+            let opened = File::options().append(true).create(true).mode(FILE_MODE).open(path);
+            file = Some(opened.context(path.display())?);
         }
         Ok(Rejected { file, count: 0, exit: None })
     }

@@ -12,6 +12,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::mem::take;
 use std::ops::Range;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::format::packed::{pack_object, unpack_object, unpacked_bytes};
@@ -109,7 +110,11 @@ impl Spool {
     ) -> Result<Spool, Failure> {
         let directory = &scratch.directory;
         remove_abandoned(directory).context(directory.display())?;
-        let folder = TempDir::with_prefix_in(SPOOL_PREFIX, directory);
+        let private = fs::Permissions::from_mode(0o700);
+        let folder = tempfile::Builder::new()
+            .prefix(SPOOL_PREFIX)
+            .permissions(private)
+            .tempdir_in(directory);
         let folder = folder.context(directory.display())?;
         let lock = File::create(folder.path().join(LOCK)).context(directory.display())?;
         // Some file systems have no locks. No command removes a spool there.

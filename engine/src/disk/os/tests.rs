@@ -336,3 +336,28 @@ fn a_rename_waits_for_a_virus_scanner() {
         disk.rename("new", "file").unwrap();
     }
 }
+
+#[test]
+#[cfg(unix)]
+fn a_copy_is_no_more_open_than_its_source() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let scratch = Scratch::new("modes");
+    let disk = OsDisk::open(&scratch.0, true, BackendChoice::Blocking).unwrap();
+    let close = |name: &str| {
+        let private = std::fs::Permissions::from_mode(0o600);
+        std::fs::set_permissions(scratch.0.join(name), private).unwrap();
+    };
+    let mode_of_new = |name: &str| {
+        disk.create(name, 4096).unwrap();
+        scratch.0.join(name).metadata().unwrap().permissions().mode() & 0o777
+    };
+    let _lock = disk.lock().unwrap();
+    let usual = mode_of_new("1.wal");
+    assert_eq!(usual & !0o640, 0);
+    close("1.wal");
+    assert_eq!(mode_of_new("1.wal.splice.tmp"), 0o600);
+    assert_eq!(mode_of_new("2.wal"), usual);
+    close("lock");
+    assert_eq!(mode_of_new("3.wal"), 0o600);
+}

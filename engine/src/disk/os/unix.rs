@@ -26,6 +26,8 @@ use crate::disk::{DiskSpace, Process};
 const ALLOCATE_TRIES: u32 = 4;
 /// The unit in which `stat` counts the allocated space, on every file system.
 const STAT_BLOCK_BYTES: u64 = 512;
+/// The most open mode of a file: 640.
+const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR).union(Mode::RGRP);
 /// The errors of a call that the file system does not implement. The first two differ on macOS.
 const UNSUPPORTED: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
 
@@ -69,13 +71,27 @@ impl Directory {
     fn open_at(&self, name: &str, flags: OFlags) -> io::Result<File> {
         // `NONBLOCK` keeps the call from hanging if the name is a FIFO.
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-        let mode = Mode::from_raw_mode(0o640);
+        let mode = if flags.contains(OFlags::CREATE) { self.mode_for(name) } else { Mode::empty() };
         match retry_on_intr(|| rustix::fs::openat(&self.file, name, flags, mode)) {
             Err(Errno::NOSPC) if self.lacks_inodes() => {
                 Err(io::Error::new(io::ErrorKind::StorageFull, NoInodes))
             }
             opened => Ok(opened?.into()),
         }
+    }
+
+    /// The mode of a new file, which may be a copy of others. It is no more open than the lock
+    /// file, which is as old as the log, or than a file whose name it extends, such as the one that
+    /// it will replace.
+    fn mode_for(&self, name: &str) -> Mode {
+        let originals = name.match_indices('.').map(|(end, _)| &name[..end]);
+        let mut mode = FILE_MODE;
+        for model in originals.chain([LOCK_NAME]) {
+            if let Ok(status) = statat(&self.file, model, AtFlags::empty()) {
+                mode &= Mode::from_raw_mode(status.st_mode) | Mode::RWXU;
+            }
+        }
+        mode
     }
 
     /// A file system without a limit on inodes, such as btrfs, reports a total of 0.

@@ -5,7 +5,7 @@
 //!
 //! Crash: a temporary file (`.tmp`) may be left. Nothing reads it, and compaction deletes it.
 
-use std::fs::{File, Metadata, TryLockError};
+use std::fs::{DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -69,7 +69,7 @@ impl LocalStore {
             return Ok(None);
         }
         create_dir_all_durably(&self.root)?;
-        let lock = File::create(self.root.join(LOCK))?;
+        let lock = create_file(&self.root.join(LOCK))?;
         lock_with_timeout(&lock)?;
 
         let current = self.read(name)?.map(|bytes| Version(digest(&bytes)));
@@ -84,7 +84,7 @@ impl LocalStore {
     fn remove(&self, path: &Path) -> io::Result<()> {
         // A missing file creates no lock under a bare mount point.
         std::fs::symlink_metadata(path)?;
-        let lock = File::create(self.root.join(LOCK))?;
+        let lock = create_file(&self.root.join(LOCK))?;
         lock_with_timeout(&lock)?;
         std::fs::remove_file(path)
     }
@@ -123,8 +123,31 @@ impl LocalStore {
     }
 }
 
+/// The mode of a new directory. Like a log, a backup is closed to other users, whatever the umask.
+/// The group may write only in a directory that is set up for that, which several users share.
+#[cfg(unix)]
+fn mode_for(path: &Path) -> u32 {
+    use std::os::unix::fs::MetadataExt;
+    let parent = path.parent().and_then(|parent| parent.metadata().ok());
+    if parent.is_some_and(|parent| parent.mode() & 0o022 == 0o020) { 0o770 } else { 0o750 }
+}
+
+fn create_file(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode_for(path) & 0o666);
+    options.write(true).create(true).truncate(true).open(path)
+}
+
+fn create_folder(path: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, mode_for(path));
+    builder.recursive(false).create(path)
+}
+
 fn write_and_rename(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create(temporary)?;
+    let mut file = create_file(temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
@@ -170,7 +193,7 @@ fn create_dir_all_durably(folder: &Path) -> io::Result<()> {
     }
     let parent = folder.parent().unwrap_or(folder);
     create_dir_all_durably(parent)?;
-    match std::fs::create_dir(folder) {
+    match create_folder(folder) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         created => created?,
     }
@@ -260,6 +283,20 @@ impl Store for LocalStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(unix)]
+    fn other_users_have_no_access() {
+        use std::os::unix::fs::MetadataExt;
+
+        let scratch = tempfile::tempdir().unwrap();
+        let store = LocalStore::new(&scratch.path().join("backup"));
+        store.write("segments/1", b"salary").unwrap();
+        store.write_if_unchanged("head", b"salary", None).unwrap();
+        for name in ["", "segments", "segments/1", "head", LOCK] {
+            assert_eq!(store.root.join(name).metadata().unwrap().mode() & 0o007, 0, "{name}");
+        }
+    }
 
     #[test]
     fn one_of_two_writers_replaces_an_object() {
