@@ -89,9 +89,9 @@ groups:
           summary: Node {{ $labels.node }} is too far behind to catch up, and will replace its log with the leader's.
           page: run/emergencies.md#a-node-is-down-or-has-lost-its-disk
       - alert: CairnlogCertificateEnds
-        expr: cairnlog_certificate_end_seconds - time() < 30 * 86400
+        expr: cairnlog_certificate_end_seconds{certificate!="public"} - time() < 30 * 86400 or cairnlog_certificate_end_seconds - time() < 14 * 86400
         annotations:
-          summary: A certificate expires within 30 days. Replace its files.
+          summary: A certificate expires within 30 days, or the public one within 14. Replace its files.
           page: run/emergencies.md#a-certificate-has-expired
       # Only the leader knows the present age, so another node raises this only if no node knows a recent copy.
       - alert: CairnlogBackupOld

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod backup;
+mod certificates;
 mod cluster;
 mod commands;
 mod common;

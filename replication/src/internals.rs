@@ -37,7 +37,6 @@ pub use crate::status::parsed::{
 };
 #[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};
-#[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::text_file::{decode_text, describe_lookalike, is_utf16};
 #[cfg(feature = "server")]

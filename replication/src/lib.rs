@@ -120,7 +120,6 @@ mod layout;
 mod setters;
 #[cfg(feature = "server")]
 mod tables;
-#[cfg(feature = "server")]
 mod text_file;
 #[cfg(feature = "server")]
 mod ticks;

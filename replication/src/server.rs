@@ -11,6 +11,7 @@
 
 mod administration;
 mod appending;
+mod changing_cluster;
 mod changing_logs;
 mod copying;
 mod erasing;
@@ -77,6 +78,9 @@ impl Process {
             status.counters.extend(self.refusals.counters());
             status.clients_refused_because = self.refusals.recent_reason(Instant::now());
             status.advertised.clone_from(&self.node.site.config.advertised);
+            let security = self.node.site.endpoint.security();
+            status.names_digest = security.names_digest();
+            status.any_certificate_because = security.any_certificate_warning();
             status.token_file.clone_from(&self.token_file.lock());
             status.setting_differences =
                 self.node.site.peers.setting_differences(&status.members, &status.awaited);

@@ -29,6 +29,14 @@ pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
     })
 }
 
+/// The number of the line of `text` that has a mistake, and a message.
+pub(crate) fn describe_toml_error(text: &str, error: &toml::de::Error) -> (usize, String) {
+    let text_before = error.span().map_or("", |span| &text[..span.start]);
+    let line = text_before.split('\n').count();
+    let lookalike = text.lines().nth(line - 1).and_then(describe_lookalike);
+    (line, lookalike.unwrap_or_else(|| error.message().to_owned()))
+}
+
 /// Describes the first character of a line of TOML that is invisible, or only looks like a space or
 /// a quote. Strings and comments may contain such characters.
 #[must_use]

@@ -285,8 +285,8 @@ async fn a_client_cannot_connect_as_a_node() {
     let client = calling(&security(files.path(), "client"));
     let refused = client.connect_peer(node(2), node(1), &[at(&server)]).await;
     let error = refused.unwrap_err();
-    assert!(matches!(&error, TransportError::Connect { .. }), "{error}");
-    assert!(error.to_string().contains("is not a node certificate"), "{error}");
+    assert!(matches!(&error, TransportError::Untrusted(_)), "{error}");
+    assert!(error.to_string().contains("is not that of a node"), "{error}");
     // A client may connect as a client, and so may a node.
     client.connect_server(&at(&server)).await.unwrap();
     let other = bind(&security(files.path(), "node-2"));

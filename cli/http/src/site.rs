@@ -1,5 +1,4 @@
-//! The root of the HTTP server: routes each request, and periodically reloads tokens and
-//! certificates.
+//! The root of the HTTP server: routes each request, and periodically reloads the tokens.
 //!
 //! There are two APIs for streams, Durable Streams and S2, as well as the web UI and the probes
 //! (`/livez`, `/readyz`, `/status`, `/metrics`).
@@ -8,7 +7,6 @@
 //! streams.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,12 +20,11 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_kafka::operator::Operator;
 use cairnlog_replication::Role;
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, ConsumerFilter, Frontend, NodeStreams, Permissions, Requester, Resources,
-    TokenFileError, https_settings,
+    AccessPolicy, Caller, ConsumerFilter, Frontend, HandshakeFailure, ListenerKind, ListenerTls,
+    NodeStreams, Permissions, Requester, Resources,
 };
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -61,8 +58,8 @@ pub struct SiteConfig {
     pub access: Arc<AccessPolicy>,
     /// Shared with the server's other client protocols.
     pub resources: Resources,
-    /// The directory with the certificate for HTTPS.
-    pub tls_dir: Option<PathBuf>,
+    /// Shared with the server, which reloads its files.
+    pub tls: Arc<ListenerTls>,
 }
 
 /// The HTTP server: both stream APIs, the web UI and the probes.
@@ -70,8 +67,6 @@ pub struct Site {
     config: SiteConfig,
     monitor: Monitor,
     group_lag: GroupLag,
-    /// The TLS configuration that was last loaded successfully from `tls_dir`.
-    tls: Mutex<Option<Arc<ServerConfig>>>,
     /// Set when the log is open.
     streams: OnceLock<NodeStreams>,
     operator: OnceLock<Arc<Operator>>,
@@ -137,18 +132,15 @@ impl Site {
         recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
         config: SiteConfig,
     ) -> Arc<Site> {
-        let site = Site {
+        Arc::new(Site {
             config,
             monitor: Monitor::new(observe, recent_events),
             group_lag: GroupLag::default(),
-            tls: Mutex::default(),
             streams: OnceLock::new(),
             operator: OnceLock::new(),
             router: TowerToHyperService::new(router()),
             connections: Arc::new(Connections::new(Limits::default())),
-        };
-        site.load_certificate();
-        Arc::new(site)
+        })
     }
 
     /// Serves until the process ends, on the current runtime and on `extra_runtimes`. `warn`
@@ -159,7 +151,7 @@ impl Site {
         warn: impl Fn(String) + Send + 'static,
         extra_runtimes: Vec<Handle>,
     ) {
-        tokio::spawn(Arc::clone(&self).reload_credentials_periodically(warn));
+        tokio::spawn(Arc::clone(&self).reload_tokens_periodically(warn));
         let site = Arc::clone(&self);
         tokio::spawn(async move { site.monitor.record_history().await });
         Arc::clone(&self.connections).serve(listener, self, extra_runtimes).await;
@@ -171,24 +163,19 @@ impl Site {
         self.streams.get_or_init(move || streams.with_consumers(ConsumerFilter::None));
     }
 
-    /// The current TLS settings. `None` if the server has no certificate.
-    pub fn certificate(&self) -> Option<Arc<ServerConfig>> {
-        self.tls.lock().clone()
-    }
-
     /// Finishes the responses in flight, and closes the connections.
     pub async fn end(&self) {
         self.connections.shut_down(SHUTDOWN_TIME_MAX).await;
     }
 
-    /// Reloads the certificate and the tokens regularly. Warns once about each new error.
-    async fn reload_credentials_periodically(self: Arc<Site>, warn: impl Fn(String)) {
+    /// Reloads the tokens regularly. Warns once about each new error.
+    async fn reload_tokens_periodically(self: Arc<Site>, warn: impl Fn(String)) {
         let mut last_error = None;
         loop {
             sleep(AccessPolicy::RELOAD_INTERVAL).await;
             let site = Arc::clone(&self);
             // Joining fails only if the task panicked or was cancelled. The next round tries again.
-            let Ok(reloaded) = spawn_blocking(move || site.reload_credentials()).await else {
+            let Ok(reloaded) = spawn_blocking(move || site.config.access.reload()).await else {
                 continue;
             };
 
@@ -202,21 +189,6 @@ impl Site {
                 ));
             }
             last_error = error;
-        }
-    }
-
-    fn reload_credentials(&self) -> Result<(), TokenFileError> {
-        self.load_certificate();
-        self.config.access.reload()
-    }
-
-    /// Loads the certificate. If it is unusable, the previous one stays in use. The error is
-    /// ignored here, because the node reports it separately.
-    fn load_certificate(&self) {
-        if let Some(dir) = &self.config.tls_dir
-            && let Ok(settings) = https_settings(dir)
-        {
-            *self.tls.lock() = Some(settings);
         }
     }
 
@@ -384,7 +356,13 @@ impl Handler for Site {
     }
 
     fn tls(&self) -> Option<Arc<ServerConfig>> {
-        self.certificate()
+        self.config.tls.https()
+    }
+
+    fn report_failed_handshake(&self, peer: IpAddr, failure: &HandshakeFailure) {
+        if let Some(traffic) = self.streams.get().and_then(NodeStreams::traffic) {
+            traffic.failed_handshakes.record(ListenerKind::Http, peer, failure);
+        }
     }
 }
 
@@ -461,7 +439,7 @@ mod tests {
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
         let access = Arc::new(AccessPolicy::local_only());
-        let config = SiteConfig { access, resources: Resources::default(), tls_dir: None };
+        let config = SiteConfig { access, resources: Resources::default(), tls: Arc::default() };
         let site = Site::new(|| leader().into(), Vec::new, config);
         runtime.spawn(site.serve(listener, drop, Vec::new()));
         let send = |method: &str, path: &str| {

@@ -220,6 +220,8 @@ pub(super) struct Client {
     pub(super) frontend: Frontend,
     /// The id in the header of the request. Empty for Produce, Fetch and EndTxn, and for operators.
     pub(super) client_id: String,
+    /// For an operator's command, `cert:` and the name in its certificate.
+    pub(super) certificate: Option<String>,
     /// A later connection to this node has a greater number.
     pub(super) connection: u64,
     /// The index of the listener at which it has connected.
@@ -242,6 +244,9 @@ impl Client {
     }
 
     pub(super) fn requester(&self) -> Requester {
+        if let Some(certificate) = &self.certificate {
+            return Requester::named(self.frontend, self.peer, Some(certificate), &self.client_id);
+        }
         let permissions = self.permissions.as_ref().ok();
         Requester::new(self.frontend, self.peer, permissions, &self.client_id)
     }

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, ClientAccount, ConnectionMeter, IncomingRequest, MemoryBudget,
-    RequestKind, Reservation, StartedRequests,
+    AccessPolicy, ClientAccount, ConnectionMeter, IncomingRequest, MemoryBudget, RequestKind,
+    Reservation, StartedRequests,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -30,6 +30,7 @@ use tokio::time::{sleep, timeout};
 use super::broker::{Broker, Client, FrameMemory};
 use super::fetch::{Fetches, SEND_TIME_MAX};
 use super::groups::Groups;
+use super::login::Login;
 use super::requests::{PendingReply, Reply, Session};
 use super::wire::ResponseFrame;
 
@@ -65,6 +66,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// survives a reload that finds the file half written.
 const REVOKED_RELOADS_MAX: u32 = 3;
 const REVOKED: &str = "its token was revoked or has expired";
+const EXPIRED: &str = "its certificate has expired";
 const STALLED: &str = "it stalled inside a request, and held memory that other clients needed";
 
 /// A request in the queue of a connection, with its share of the window.
@@ -87,7 +89,7 @@ enum Frame {
 pub(super) async fn serve(
     socket: impl AsyncRead + AsyncWrite,
     client: Client,
-    caller: Caller,
+    login: Login,
     meter: ConnectionMeter,
     groups: Arc<Groups>,
 ) {
@@ -96,14 +98,15 @@ pub(super) async fn serve(
     let (input, mut output) = tokio::io::split(socket);
     let mut input = BufReader::new(input);
     let (must_close, closing) = watch::channel(false);
-    let session = Session::new(client, caller, meter, groups, must_close);
+    let time_left = login.time_left();
+    let session = Session::new(client, login, meter, groups, must_close);
     let (queue, replies) = mpsc::channel(REQUESTS_AHEAD_MAX);
 
     {
         let mut answering = pin!(answer(&broker, peer, replies, &mut output));
         tokio::select! {
             _ = &mut answering => {}
-            _ = read_requests(session, &mut input, queue, closing) => {
+            _ = read_requests(session, &mut input, queue, closing, time_left) => {
                 let _ = timeout(FINISH_TIMEOUT, answering).await;
             }
         }
@@ -116,21 +119,27 @@ pub(super) async fn serve(
     let _ = timeout(LINGER_TIMEOUT, linger).await;
 }
 
-/// Returns when the connection must take no further request.
+/// Returns when the connection must take no further request. The client's certificate expires after
+/// `time_left`.
 async fn read_requests(
     mut session: Session,
     input: &mut (impl AsyncRead + Unpin),
     queue: mpsc::Sender<Queued>,
     mut closing: watch::Receiver<bool>,
+    time_left: Option<Duration>,
 ) -> io::Result<()> {
     let broker = Arc::clone(&session.client.broker);
     let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
+    let mut expiry = pin!(sleep(time_left.unwrap_or_default()));
     loop {
         let stalled = session.stage.stalled(&session.client, &session.groups);
         let (frame, share) = tokio::select! {
             biased;
             _ = closing.wait_for(|must_close| *must_close) => return Ok(()),
             () = broker.stopped() => return Ok(()),
+            () = &mut expiry, if time_left.is_some() => {
+                return Err(disconnect(&session.client, EXPIRED));
+            }
             frame = read_frame(&session.client, input, &window, stalled) => frame?,
             () = stays_revoked(&session.client) => return Err(disconnect(&session.client, REVOKED)),
         };

@@ -9,14 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairnlog_replication::frontend::{Caller, ConnectionMeter, Frontend, NodeMonitor, NodeStreams};
+use cairnlog_replication::frontend::{
+    Caller, ClientCertificate, ConnectionMeter, Frontend, HandshakeFailure, ListenerKind,
+    ListenerTls, NodeMonitor, NodeStreams,
+};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::server::TlsStream;
 
 use super::broker::{Broker, BrokerConfig, Client};
 use super::cluster::{Address, logs_of};
@@ -24,6 +27,7 @@ use super::configs::Configs;
 use super::connection;
 use super::groups::Groups;
 use super::keys::LACKS_FLAG;
+use super::login::Login;
 use super::names::topic_of_stream;
 use super::operator::Operator;
 use super::topics::has_retention;
@@ -41,9 +45,6 @@ const LISTING_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// When the server stops, it waits this long for the answers in flight.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Returns the current TLS settings of the node. `None` if it has no certificate.
-type TlsSource = Box<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
-
 /// A socket that is bound, but accepts no connections yet.
 pub struct Listener {
     socket: TcpListener,
@@ -57,7 +58,7 @@ pub struct Running {
     broker: Arc<Broker>,
     groups: Arc<Groups>,
     operator: Arc<Operator>,
-    tls: TlsSource,
+    tls: Arc<ListenerTls>,
     /// One permit for each connection.
     connections: Arc<Semaphore>,
     connections_max: u32,
@@ -101,7 +102,7 @@ impl Running {
         config: BrokerConfig,
         streams: NodeStreams,
         monitor: NodeMonitor,
-        tls: TlsSource,
+        tls: Arc<ListenerTls>,
         extra_runtimes: Vec<Handle>,
     ) -> Arc<Running> {
         let broker = Arc::new(Broker::new(config, streams, monitor.clone()));
@@ -199,6 +200,7 @@ impl Running {
             peer,
             frontend: Frontend::Kafka,
             client_id: String::new(),
+            certificate: None,
             connection: self.broker.next_connection.fetch_add(1, Ordering::SeqCst),
             listener,
             own_address: advertised.unwrap_or_else(arrived_at),
@@ -207,7 +209,7 @@ impl Running {
         let groups = Arc::clone(&self.groups);
 
         let Some(traffic) = self.broker.streams.traffic() else { return Ok(()) };
-        let meter = ConnectionMeter::new(traffic, Frontend::Kafka, peer);
+        let meter = ConnectionMeter::new(Arc::clone(&traffic), Frontend::Kafka, peer);
 
         let mut first = [0];
         tokio::select! {
@@ -215,25 +217,35 @@ impl Running {
             () = self.broker.stopped() => return Ok(()),
         }
         if first != [TLS_HANDSHAKE] {
-            connection::serve(socket, client, Caller::plain(peer, own.ip()), meter, groups).await;
+            let login = Login::new(Caller::plain(peer, own.ip()), None);
+            connection::serve(socket, client, login, meter, groups).await;
             return Ok(());
         }
-        let Some(tls) = (self.tls)() else {
-            let text = format!("the Kafka client at {peer} uses TLS, but --tls-dir is not set");
-            self.broker.warn(text);
-            return Ok(());
-        };
-        let socket = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await??;
         // Boxed, so that a plain connection holds no memory for TLS.
-        Box::pin(connection::serve(
-            socket,
-            client,
-            Caller::encrypted(peer, own.ip()),
-            meter,
-            groups,
-        ))
+        Box::pin(async {
+            let socket = match self.accept_tls(socket).await {
+                Ok(socket) => socket,
+                Err(failure) => {
+                    return traffic.failed_handshakes.record(ListenerKind::Kafka, peer, &failure);
+                }
+            };
+            let (_, session) = socket.get_ref();
+            let certificate = session.peer_certificates().and_then(ClientCertificate::of);
+            let login = Login::new(Caller::encrypted(peer, own.ip()), certificate);
+            connection::serve(socket, client, login, meter, groups).await;
+        })
         .await;
         Ok(())
+    }
+
+    async fn accept_tls(
+        &self,
+        socket: TcpStream,
+    ) -> Result<TlsStream<TcpStream>, HandshakeFailure> {
+        let tls = self.tls.kafka().ok_or_else(HandshakeFailure::without_server_certificate)?;
+        let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await;
+        let accepted = accepted.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        accepted.map_err(|error| HandshakeFailure::of_tcp(&error))
     }
 }
 

@@ -1,10 +1,13 @@
-//! Finds out who the client of a connection is: by its address, or by SASL PLAIN with a token as
-//! the password.
+//! Finds out who the client of a connection is: by its address, by its certificate, or by SASL
+//! PLAIN with a token as the password. A login with SASL replaces the permissions of a certificate,
+//! also if it fails.
 //!
 //! A refused client keeps its connection, and gets authorization errors. It would retry a closed
 //! connection for ever, without telling its user why.
 
-use cairnlog_replication::frontend::{AccessError, Caller};
+use std::time::Duration;
+
+use cairnlog_replication::frontend::{AccessError, Caller, ClientCertificate};
 
 use super::broker::Client;
 use super::refusal::{Refusal, code_and_message};
@@ -12,10 +15,13 @@ use super::wire::ErrorCode;
 use super::wire::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 
 const MECHANISM: &str = "PLAIN";
+const TOKEN_MISSING: &str =
+    "the server requires a token: log in with SASL PLAIN, and the token as password";
 
 /// The progress of a connection's login.
 pub(super) struct Login {
     caller: Caller,
+    certificate: Option<ClientCertificate>,
     step: Step,
 }
 
@@ -29,24 +35,52 @@ enum Step {
 }
 
 impl Login {
+    pub(super) fn new(caller: Caller, certificate: Option<ClientCertificate>) -> Login {
+        Login { caller, certificate, step: Step::Handshake }
+    }
+
     /// Gives `client` the permissions that it has without a token.
-    pub(super) fn begin(caller: Caller, client: &mut Client) -> Login {
-        let granted = client.broker.config.access.authorize(caller, None);
-        client.permissions = granted.map_err(|error| match error {
-            AccessError::TokenMissing => {
-                "the server requires a token: log in with SASL PLAIN, and the token as password"
-                    .to_owned()
-            }
-            error => error.to_string(),
-        });
-        Login { caller, step: Step::Handshake }
+    pub(super) fn begin(&self, client: &mut Client) {
+        let access = &client.broker.config.access;
+        client.permissions = match &self.certificate {
+            Some(certificate) => access.authorize_certificate(certificate),
+            None => access.authorize(self.caller, None).map_err(|error| match error {
+                AccessError::TokenMissing => TOKEN_MISSING.to_owned(),
+                error => error.to_string(),
+            }),
+        };
+    }
+
+    /// A refused client keeps its connection, and its certificate may get an entry meanwhile.
+    pub(super) fn retry_certificate(&self, client: &mut Client) {
+        if self.certificate.is_some() && client.permissions.is_err() {
+            self.begin(client);
+        }
+    }
+
+    /// The time until the client's certificate expires, if it has one.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.certificate.as_ref().map(ClientCertificate::time_left)
+    }
+
+    /// Called when a login with SASL begins.
+    fn forget_certificate(&mut self, client: &mut Client) {
+        if self.certificate.take().is_some() {
+            client.permissions = Err(TOKEN_MISSING.to_owned());
+        }
     }
 
     pub(super) fn awaits_bare_credentials(&self) -> bool {
         self.step == Step::BareCredentials
     }
 
-    pub(super) fn handshake(&mut self, version: i16, mechanism: &str) -> SaslHandshakeResponse {
+    pub(super) fn handshake(
+        &mut self,
+        client: &mut Client,
+        version: i16,
+        mechanism: &str,
+    ) -> SaslHandshakeResponse {
+        self.forget_certificate(client);
         let mut error_code = ErrorCode::UNSUPPORTED_SASL_MECHANISM;
         if mechanism == MECHANISM {
             error_code = ErrorCode::NONE;
@@ -67,6 +101,7 @@ impl Login {
     /// `credentials` are the identity to act as, the user name and the password, separated by NUL.
     /// Only the password counts.
     fn check(&mut self, client: &mut Client, credentials: &[u8]) -> Result<(), Refusal> {
+        self.forget_certificate(client);
         if std::mem::replace(&mut self.step, Step::Handshake) == Step::Handshake {
             let text = "SaslHandshake must precede SaslAuthenticate";
             return Err(Refusal::new(ErrorCode::ILLEGAL_SASL_STATE, text));

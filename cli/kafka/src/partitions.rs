@@ -160,8 +160,9 @@ impl Partitions {
         let mut event = Event::new(EventKind::TopicDeleted)
             .text("topic", self.name.clone())
             .text("address", client.peer.to_string());
-        if let Some(token) = client.permissions.as_ref().ok().and_then(Permissions::to_forwarded) {
-            event = event.text("token", token.name);
+        let token = client.permissions.as_ref().ok().and_then(Permissions::to_forwarded);
+        if let Some(name) = client.certificate.clone().or(token.map(|token| token.name)) {
+            event = event.text("token", name);
         }
         client.broker.cluster.monitor.emit(event);
         Ok(())

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_replication::frontend::{Caller, ConnectionMeter, Frontend, RequestKind, Reservation};
+use cairnlog_replication::frontend::{ConnectionMeter, Frontend, RequestKind, Reservation};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -68,12 +68,12 @@ impl Session {
     /// The session sets `must_close` if the connection may take no further request.
     pub(super) fn new(
         mut client: Client,
-        caller: Caller,
+        login: Login,
         meter: ConnectionMeter,
         groups: Arc<Groups>,
         must_close: watch::Sender<bool>,
     ) -> Session {
-        let login = Login::begin(caller, &mut client);
+        login.begin(&mut client);
         Session {
             client,
             meter,
@@ -90,6 +90,7 @@ impl Session {
     /// Begins to handle a frame. `memory` is reserved for it until its content is dropped.
     pub(super) async fn begin(&mut self, frame: Bytes, mut memory: FrameMemory) -> PendingReply {
         self.kind = RequestKind::Other;
+        self.login.retry_certificate(&mut self.client);
         if self.login.awaits_bare_credentials() {
             let response = self.login.authenticate(&mut self.client, &frame);
             let empty = ResponseFrame::without_content();
@@ -133,7 +134,8 @@ impl Session {
             Request::EndTxn(request) => return self.end_transaction(header, request, memory),
             Request::ApiVersions(_) => reply(&header, &api_versions(ErrorCode::NONE)),
             Request::SaslHandshake(request) => {
-                reply(&header, &self.login.handshake(header.version, &request.mechanism))
+                let mechanism = &request.mechanism;
+                reply(&header, &self.login.handshake(&mut self.client, header.version, mechanism))
             }
             Request::SaslAuthenticate(request) => {
                 let response = self.login.authenticate(&mut self.client, &request.auth_bytes);

@@ -11,6 +11,11 @@ image:
 
 # Required: the name of a secret with the keys ca.pem, and node-N-cert.pem and node-N-key.pem for each node.
 tlsSecret: ""
+# Whether that secret also has the key names.toml, which lists the permitted certificates. Set it with a company's CA.
+tlsSecretHasNames: false
+# The name of a secret with the keys tls.crt and tls.key, as cert-manager writes it. HTTPS and Kafka then use this
+# certificate instead of those of the nodes. It needs the host names of the service and of all pods.
+publicTlsSecret: ""
 # The name of a secret with the key tokens.toml, made by `cairnlog token`. Without it, other pods get only /livez,
 # /readyz, /status and /metrics over HTTP, and Kafka clients are refused, unless they are in `settings.trust_network`.
 tokenSecret: ""

@@ -203,8 +203,12 @@ pub(crate) enum CertCommand {
 #[command(verbatim_doc_comment, after_help = examples::TOKEN)]
 pub(crate) struct TokenArgs {
     /// Name that identifies the token in the file. Without permissions, `list` stands for --list.
-    #[arg(value_name = "NAME", required_unless_present = "list")]
+    #[arg(value_name = "NAME", required_unless_present_any = ["list", "certificate"])]
     pub(crate) name: Option<String>,
+    /// Instead of a token, add or revoke the entry `cert:NAME` for Kafka clients whose certificate
+    /// has this DNS name, URI, or CommonName as `cn:NAME`. The server needs --client-ca.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "list", "issue", "format"])]
+    pub(crate) certificate: Option<String>,
     /// Token file. It is created if it is missing.
     #[arg(long, value_name = "FILE", env = "CAIRNLOG_TOKEN_FILE")]
     pub(crate) file: PathBuf,

@@ -165,6 +165,9 @@ pub(super) const TOKEN: &str = "Examples:
   # Create a token that may read and append to the streams in orders/
   cairnlog token shop --file tokens.toml --read orders/ --append orders/
 
+  # Let Kafka clients with the certificate of billing.example.com read them
+  cairnlog token --certificate billing.example.com --file tokens.toml --read orders/
+
   # List the tokens
   cairnlog token list --file tokens.toml
 

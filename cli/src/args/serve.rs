@@ -64,8 +64,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "ADDR", value_parser = parse_address)]
     listen: Option<String>,
     /// Address for the HTTP API, the web UI, health checks and metrics. Outside of --trust-network,
-    /// other machines can use the API and the web UI only over HTTPS, which requires --tls-dir and
-    /// --token-file.
+    /// other machines can use the API and the web UI only over HTTPS, which requires --token-file,
+    /// and --tls-dir or --public-tls-dir.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7480", value_parser = parse_address)]
     pub(crate) http: String,
     /// Address for Kafka clients, for example 127.0.0.1:9092. Clients are directed to ADVERTISED,
@@ -99,9 +99,19 @@ pub(crate) struct ServeArgs {
     pub(crate) kafka_transaction_timeout_max: u64,
     /// Directory with the TLS certificate of this node. `cairnlog cert create` writes it as
     /// `node-N`. Without it, the server uses a temporary certificate, and accepts only clients on
-    /// this machine.
+    /// this machine. Every certificate of its CA has full access, unless its file `names.toml`
+    /// lists the permitted ones.
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
+    /// Directory with a server certificate for HTTPS and Kafka, with its chain and its key:
+    /// `cert.pem` and `key.pem`, `fullchain.pem` and `privkey.pem`, or `tls.crt` and `tls.key`.
+    /// Changes take effect within 5 s. [default: the certificate of the node]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) public_tls_dir: Option<PathBuf>,
+    /// File with the CAs of Kafka clients that log in by certificate. `cairnlog token
+    /// --certificate` gives them permissions. With --tls-dir, it requires `names.toml` there.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_ca: Option<PathBuf>,
     /// File with the access tokens for the HTTP API, the web UI and Kafka clients, created by
     /// `cairnlog token`. Changes take effect within 5 s. Without it, only programs on this machine
     /// and in --trust-network have access.

@@ -6,7 +6,7 @@
 
 use cairnlog_http::token_warnings;
 use cairnlog_replication::certificates_in;
-use cairnlog_replication::frontend::Tokens;
+use cairnlog_replication::frontend::{ListenerTls, Tokens};
 use toml::Value;
 
 use super::serve::configuration;
@@ -21,14 +21,36 @@ pub(crate) fn run(args: &ConfigArgs) -> Result<(), Failure> {
 
 /// Checks the settings, and the token file and the certificates that they name.
 fn check(args: &ServeArgs) -> Result<(), Failure> {
-    configuration::from_args(args)?;
+    let config = configuration::from_args(args)?;
     if let Some(path) = &args.token_file {
         let file = Tokens::read(path).map_err(|error| error.to_string())?;
         for text in file.tokens.iter().flat_map(token_warnings) {
             output::print_message(format_args!("warning: {text}"));
         }
     }
+    for text in config.name_warnings() {
+        output::print_message(format_args!("warning: {text}"));
+    }
+    if let Some(tls) = &config.listener_tls {
+        check_public_certificate(args, tls)?;
+    }
     check_certificates(args)
+}
+
+/// Like [`check_certificates`], for that of `--public-tls-dir`.
+fn check_public_certificate(args: &ServeArgs, tls: &ListenerTls) -> Result<(), Failure> {
+    let Some(certificate) = tls.public_certificate() else { return Ok(()) };
+    let mut warnings = Vec::from_iter(certificate.warning());
+    if !certificate.is_valid() {
+        return Err(warnings.concat().into());
+    }
+    for address in args.kafka.iter().filter_map(|listener| listener.advertised.as_ref()) {
+        warnings.extend(tls.warning_for_kafka(address));
+    }
+    for text in warnings {
+        output::print_message(format_args!("warning: {text}"));
+    }
+    Ok(())
 }
 
 /// Fails if one of the node's own certificates is expired or not yet valid. `serve` only warns in

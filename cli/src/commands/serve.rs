@@ -135,7 +135,7 @@ fn start_runtime_thread(name: &str) -> io::Result<Handle> {
     Ok(handle)
 }
 
-fn site_config(args: &ServeArgs) -> Result<SiteConfig, Failure> {
+fn site_config(args: &ServeArgs, config: &ServerConfig) -> Result<SiteConfig, Failure> {
     let access = match &args.token_file {
         Some(path) => AccessPolicy::with_token_file(path).context("--token-file")?,
         None => AccessPolicy::local_only(),
@@ -143,7 +143,7 @@ fn site_config(args: &ServeArgs) -> Result<SiteConfig, Failure> {
     Ok(SiteConfig {
         access: Arc::new(access.trusting(&args.trusted_networks)),
         resources: Resources::default(),
-        tls_dir: args.tls_dir.clone(),
+        tls: config.listener_tls.clone().unwrap_or_default(),
     })
 }
 
@@ -191,7 +191,7 @@ async fn serve(
     if let Some(text) = trusted_networks_warning(args, http_address) {
         event_log.announce(warning(text));
     }
-    let site_config = site_config(args)?;
+    let site_config = site_config(args, &config)?;
     let access = Arc::clone(&site_config.access);
     let kafka =
         kafka::Prepared::bind(args, &mut config, &site_config, &http_threads, event_log).await?;
@@ -217,7 +217,7 @@ async fn serve(
     let server_handle = Arc::clone(&server);
     let streams = node_thread.spawn(async move { server_handle.streams() }).await;
     let streams = streams.map_err(|error| error.to_string())?;
-    let kafka = kafka.serve(streams.clone(), server.monitor(), &site);
+    let kafka = kafka.serve(streams.clone(), server.monitor());
     // From here on, the HTTP server (the site) also serves streams.
     site.open(streams, kafka.operator());
     tokio::spawn(report_tokens_regularly(server.monitor(), access));

@@ -28,6 +28,10 @@ const FILE_MODE: u32 = 0o600;
 const LIST_WORDS: [&str; 2] = ["list", "ls"];
 
 pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
+    if let Some(certificate) = &args.certificate {
+        let name = Token::name_for_certificate(certificate)?;
+        return if args.revoke { revoke(&args.file, &name) } else { add(args, &name) };
+    }
     match &args.name {
         None => list(&args.file, args.format),
         Some(name) if args.revoke => revoke(&args.file, name),
@@ -171,6 +175,11 @@ fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
         output::print_message(format_args!(
             "warning: created a token named {name:?}: to list the tokens, leave out the permissions"
         ));
+    }
+    if args.certificate.is_some() {
+        // Nobody learns the secret. Older nodes refuse a file with an entry that has no hash.
+        let file = path.display();
+        return output::print(&format!("added the entry {name:?}: copy {file} to all nodes\n"));
     }
     output::print(&format!("{secret}\n"))
 }

@@ -2,7 +2,7 @@
 #![allow(clippy::big_endian_bytes, reason = "Kafka's protocol is big-endian")]
 
 use std::collections::VecDeque;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
 use bytes::{Bytes, BytesMut};
@@ -26,6 +26,7 @@ use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 use serde_json::Value;
+use tokio_rustls::rustls::{ClientConnection, Stream};
 
 use crate::common::serving::{Node, TIMEOUT};
 
@@ -145,8 +146,12 @@ pub(super) fn records_in(partition: &PartitionData) -> Vec<Record> {
     sets.into_iter().flat_map(|set| set.records).collect()
 }
 
+trait Wire: Read + Write {}
+impl<T: Read + Write> Wire for T {}
+
 pub(crate) struct Connection {
     pub(super) socket: TcpStream,
+    tls: Option<ClientConnection>,
     pub(super) client_id: StrBytes,
     /// The versions of the requests without a response.
     versions: VecDeque<i16>,
@@ -158,11 +163,27 @@ impl Connection {
         let socket =
             TcpStream::connect(status["advertised"]["kafka"][0].as_str().unwrap()).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Connection { socket, client_id: text(""), versions: VecDeque::new() }
+        Connection { socket, tls: None, client_id: text(""), versions: VecDeque::new() }
+    }
+
+    /// The handshake happens with the first request.
+    pub(crate) fn encrypted(self, tls: ClientConnection) -> Connection {
+        Connection { tls: Some(tls), ..self }
+    }
+
+    fn wire(&mut self) -> Box<dyn Wire + '_> {
+        match &mut self.tls {
+            Some(tls) => Box::new(Stream::new(tls, &mut self.socket)),
+            None => Box::new(&mut self.socket),
+        }
     }
 
     /// Sends the requests with one write.
     pub(super) fn send<R: Request>(&mut self, version: i16, requests: &[R]) {
+        self.try_send(version, requests).unwrap();
+    }
+
+    fn try_send<R: Request>(&mut self, version: i16, requests: &[R]) -> io::Result<()> {
         let mut frames = Vec::new();
         for request in requests {
             let mut frame = BytesMut::new();
@@ -175,16 +196,16 @@ impl Connection {
             frames.extend(frame);
             self.versions.push_back(version);
         }
-        self.socket.write_all(&frames).unwrap();
+        self.wire().write_all(&frames)
     }
 
     /// `None` if the server has closed the connection.
     pub(super) fn receive<R: Request>(&mut self) -> Option<R::Response> {
         let version = self.versions.pop_front().unwrap();
         let mut length = [0; 4];
-        self.socket.read_exact(&mut length).ok()?;
+        self.wire().read_exact(&mut length).ok()?;
         let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-        self.socket.read_exact(&mut frame).unwrap();
+        self.wire().read_exact(&mut frame).unwrap();
         let mut frame = Bytes::from(frame);
         ResponseHeader::decode(&mut frame, R::Response::header_version(version)).unwrap();
         Some(R::Response::decode(&mut frame, version).unwrap())
@@ -193,6 +214,20 @@ impl Connection {
     pub(crate) fn call<R: Request>(&mut self, version: i16, request: R) -> R::Response {
         self.send(version, &[request]);
         self.receive::<R>().expect("a response")
+    }
+
+    /// `None` if the server has closed the connection.
+    pub(crate) fn try_call<R: Request>(&mut self, version: i16, request: R) -> Option<R::Response> {
+        self.try_send(version, &[request]).ok()?;
+        self.receive::<R>()
+    }
+
+    pub(crate) fn log_in(&mut self, secret: &str) -> Result<(), String> {
+        self.call(1, SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
+        let credentials = Bytes::from(format!("\0user\0{}", secret.trim()));
+        let response =
+            self.call(2, SaslAuthenticateRequest::default().with_auth_bytes(credentials));
+        if response.error_code == 0 { Ok(()) } else { Err(format!("{response:?}")) }
     }
 
     /// Returns the error code.
@@ -267,8 +302,5 @@ impl Connection {
 
 pub(crate) fn log_in(node: &Node, secret: &str) -> Result<Connection, String> {
     let mut kafka = Connection::to(node);
-    kafka.call(1, SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
-    let credentials = Bytes::from(format!("\0user\0{}", secret.trim()));
-    let response = kafka.call(2, SaslAuthenticateRequest::default().with_auth_bytes(credentials));
-    if response.error_code == 0 { Ok(kafka) } else { Err(format!("{response:?}")) }
+    kafka.log_in(secret).map(|()| kafka)
 }

@@ -62,6 +62,7 @@ pages! {
     install: "cli/docs/run/install.md",
     production: "cli/docs/run/production.md",
     access: "cli/docs/run/access.md",
+    certificates: "cli/docs/run/certificates.md",
     nodes: "cli/docs/run/nodes.md",
     kubernetes: "cli/docs/advanced/kubernetes.md",
     two_nodes: "cli/docs/advanced/two-nodes.md",

@@ -1,4 +1,5 @@
-//! Every Kafka request without permission, in the newest version that the server offers.
+//! Every Kafka request without permission, in the newest version that the server offers. The
+//! clients log in by token, and by certificate.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -25,7 +26,10 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::Permission::{Append, Group, Manage, Read, Transactions};
 use super::{Permission, Server, assert_reveals_nothing};
+use crate::certificates::company::Company;
 use crate::common::Scratch;
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::Node;
 use crate::kafka::client::{
     Connection, Request, batch_of, fetch_request, log_in, produce_request, record, text, topic,
 };
@@ -115,8 +119,35 @@ const CASES: &[Case] = &[
     case(ApiKey::DeleteTopics, Rule::Needs(&[Manage]), delete_topic),
 ];
 
+/// Where and how the clients log in.
+#[derive(Clone, Copy)]
+struct Door<'a> {
+    server: &'a Server,
+    /// The node of the clients, if that is not the leader.
+    follower: Option<&'a Node>,
+    /// With a company, a client has the certificate that stands for its secret. One without a
+    /// secret has a certificate without an entry.
+    company: Option<&'a Company>,
+}
+
+impl Door<'_> {
+    fn connect(&self, secret: Option<&str>) -> Connection {
+        let node = self.follower.unwrap_or(&self.server.node);
+        if let Some(company) = self.company {
+            let name = secret.map_or("printer.example.com", |one| &self.server.certificates[one]);
+            let folder = company.issue(name, &[name]);
+            return Connection::to(node).encrypted(company.client(Some(&folder)));
+        }
+        match secret {
+            Some(secret) => log_in(node, secret).unwrap(),
+            None => Connection::to(node),
+        }
+    }
+}
+
 struct Client {
     connection: Connection,
+    is_at_follower: bool,
     is_owner: bool,
     /// The newest version of each request, from ApiVersions.
     versions: BTreeMap<i16, i16>,
@@ -131,11 +162,9 @@ struct Client {
 }
 
 impl Client {
-    fn new(server: &Server, secret: Option<&str>, owner: Option<&Client>) -> Client {
-        let mut connection = match secret {
-            Some(secret) => log_in(&server.node, secret).unwrap(),
-            None => Connection::to(&server.node),
-        };
+    fn new(door: Door<'_>, secret: Option<&str>, owner: Option<&Client>) -> Client {
+        let server = door.server;
+        let mut connection = door.connect(secret);
         let offered = connection.call(0, ApiVersionsRequest::default()).api_keys;
         let producer = match owner {
             Some(owner) => Rc::clone(&owner.producer),
@@ -146,6 +175,7 @@ impl Client {
         };
         Client {
             connection,
+            is_at_follower: door.follower.is_some(),
             is_owner: secret == Some(server.owner.as_str()),
             versions: offered.iter().map(|api| (api.api_key, api.max_version)).collect(),
             member_id: owner.map(|owner| owner.member_id.clone()).unwrap_or_default(),
@@ -165,6 +195,11 @@ impl Client {
         response
     }
 
+    fn is_sent_to_leader(&self, code: i16) -> bool {
+        let redirections = [Error::NotCoordinator, Error::NotLeaderOrFollower];
+        self.is_at_follower && redirections.iter().any(|error| error.code() == code)
+    }
+
     fn assert_is_refused(&mut self, case: &Case) {
         let refusals = [
             Error::TopicAuthorizationFailed,
@@ -173,18 +208,20 @@ impl Client {
             Error::TransactionalIdAuthorizationFailed,
         ];
         let code = (case.send)(self);
-        assert!(refusals.iter().any(|error| error.code() == code), "{:?}: {code}", case.key);
+        let is_refused = refusals.iter().any(|error| error.code() == code);
+        assert!(is_refused || self.is_sent_to_leader(code), "{:?}: {code}", case.key);
     }
 
     fn assert_succeeds(&mut self, case: &Case) {
-        assert_eq!((case.send)(self), 0, "{:?}", case.key);
+        let code = (case.send)(self);
+        assert!(code == 0 || self.is_sent_to_leader(code), "{:?}: {code}", case.key);
         assert_eq!(self.last_key, Some(case.key as i16), "the case sends another request");
     }
 }
 
 /// Creates a topic with a record, and a group with a member and an offset.
-fn set_up(server: &Server) -> Client {
-    let mut owner = Client::new(server, Some(&server.owner), None);
+fn set_up(door: Door<'_>) -> Client {
+    let mut owner = Client::new(door, Some(&door.server.owner), None);
     assert_eq!(create(&mut owner, TOPIC), 0);
     assert_eq!(produce(&mut owner), 0);
     let topics = owner.call(MetadataRequest::default().with_topics(None)).topics;
@@ -203,24 +240,54 @@ fn set_up(server: &Server) -> Client {
 fn each_request_refuses_a_client_without_permission() {
     let scratch = Scratch::new();
     let server = Server::start(&scratch, &["--kafka", "127.0.0.1:0"]);
-    let mut owner = set_up(&server);
+    let door = Door { server: &server, follower: None, company: None };
+    let mut owner = set_up(door);
     for key in owner.versions.keys().map(|key| ApiKey::try_from(*key).unwrap()) {
         let is_open = OPEN.iter().any(|(open, _)| *open == key);
         assert!(is_open || CASES.iter().any(|case| case.key == key), "{key:?} has no case");
     }
     assert!(log_in(&server.node, "cairnlog_unknown").is_err());
 
-    let mut anonymous = Client::new(&server, None, Some(&owner));
-    let mut outsider = Client::new(&server, Some(&server.outsider), Some(&owner));
+    check_refusals(door, &mut owner);
+    CASES.iter().for_each(|case| owner.assert_succeeds(case));
+}
+
+#[test]
+fn each_request_refuses_a_certificate_without_permission_at_leader_and_follower() {
+    let (scratch, company) = (Scratch::new(), Company::new("Example"));
+    let ca_file = company.ca_file();
+    let mut cluster = None;
+    let server = Server::start_by(&scratch, |flags| {
+        let own_flags = ["--kafka", "127.0.0.1:0", "--client-ca", ca_file.to_str().unwrap()];
+        let flags = [flags, &own_flags, &["--coordination", "manual"]].concat();
+        let cluster = cluster.insert(Cluster::prepared(Loopback, &flags));
+        company.equip(cluster);
+        cluster.start_all();
+        cluster.promote(1);
+        cluster.nodes.values().for_each(Node::wait_until_ready);
+        cluster.nodes.remove(&1).unwrap()
+    });
+    let door = Door { server: &server, follower: None, company: Some(&company) };
+    let mut owner = set_up(door);
+    check_refusals(door, &mut owner);
+    let follower = cluster.as_ref().map(|cluster| &cluster.nodes[&2]);
+    check_refusals(Door { follower, ..door }, &mut owner);
+    CASES.iter().for_each(|case| owner.assert_succeeds(case));
+}
+
+fn check_refusals(door: Door<'_>, owner: &mut Client) {
+    let server = door.server;
+    let mut anonymous = Client::new(door, None, Some(owner));
+    let mut outsider = Client::new(door, Some(&server.outsider), Some(owner));
     let state_before = server.state();
-    let group_before = group(&mut owner);
+    let group_before = group(owner);
     for case in CASES {
         match case.rule {
             Rule::Needs(permissions) => {
                 anonymous.assert_is_refused(case);
                 outsider.assert_is_refused(case);
                 for secret in permissions.iter().map(|needed| &server.lacking[needed]) {
-                    Client::new(&server, Some(secret), Some(&owner)).assert_is_refused(case);
+                    Client::new(door, Some(secret), Some(owner)).assert_is_refused(case);
                 }
             }
             Rule::NeedsLogin => {
@@ -233,11 +300,7 @@ fn each_request_refuses_a_client_without_permission() {
             }
         }
         assert_eq!(server.state(), state_before, "{:?}", case.key);
-        assert_eq!(group(&mut owner), group_before, "{:?}", case.key);
-    }
-
-    for case in CASES {
-        owner.assert_succeeds(case);
+        assert_eq!(group(owner), group_before, "{:?}", case.key);
     }
 }
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::common::http::exchange;
 use crate::common::serving::{Node, serve};
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, add_token};
 
 /// The owner's basin, stream, record, consumer and issued token.
 const SECRETS: [&str; 5] = ["treasury", "ledger", "doubloon", "billing", "courier"];
@@ -66,26 +66,38 @@ struct Server {
     outsider: String,
     /// Each has all permissions for the owner's streams and groups, except one.
     lacking: BTreeMap<Permission, String>,
+    /// For each secret, the name of a certificate whose entry has the same permissions.
+    certificates: BTreeMap<String, String>,
 }
 
 impl Server {
     fn start(scratch: &Scratch, flags: &[&str]) -> Server {
+        Server::start_by(scratch, |own_flags| serve(scratch, &[own_flags, flags].concat()))
+    }
+
+    /// `start` gets the flags for the tokens, and returns a leader.
+    fn start_by(scratch: &Scratch, start: impl FnOnce(&[&str]) -> Node) -> Server {
         let file = scratch.path().join("tokens.toml");
-        let add = |name: &str, streams: &str, groups: &str, except: Option<Permission>| {
+        let mut certificates = BTreeMap::new();
+        let mut add = |name: &str, streams: &str, groups: &str, except: Option<Permission>| {
             let granted = Permission::ALL.into_iter().filter(|one| Some(*one) != except);
-            let mut token = bare("token");
-            token.arg(name).args(granted.map(|one| one.flag(streams, groups)));
-            String::from_utf8(answer(token.arg("--file").arg(&file))).unwrap().trim().to_owned()
+            let flags: Vec<String> = granted.map(|one| one.flag(streams, groups)).collect();
+            let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+            let secret = add_token(&file, &[&[name], &flags[..]].concat());
+            let certificate = format!("{name}.example.com");
+            flags.retain(|flag| *flag != "--issue");
+            add_token(&file, &[&["--certificate", &certificate], &flags[..]].concat());
+            certificates.insert(secret.clone(), certificate);
+            secret
         };
         let owner = add("owner", "", "", None);
         let outsider = add("outsider", "elsewhere/", "elsewhere", None);
         let lacking = Permission::ALL
             .map(|one| (one, add(&format!("no-{one:?}"), "treasury", "billing", Some(one))));
-        let own_flags = ["--token-file", file.to_str().unwrap()];
-        let node = serve(scratch, &[&own_flags[..], flags].concat());
+        let node = start(&["--token-file", file.to_str().unwrap()]);
         let basin = exchange(&node.http, "PUT /v1/basins/treasury", &bearer(&owner), "").unwrap();
         assert_eq!(basin.status, 201, "{basin:?}");
-        Server { node, owner, outsider, lacking: lacking.into() }
+        Server { node, owner, outsider, lacking: lacking.into(), certificates }
     }
 
     /// What the owner sees. The end of the log would not do: the server appends records of its own.

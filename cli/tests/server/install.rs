@@ -154,7 +154,8 @@ fn the_chart_accepts_every_setting() {
     let settings = schema["properties"]["settings"]["properties"].as_object().unwrap();
     let mut of_chart: BTreeSet<&str> = settings.keys().map(String::as_str).collect();
     // The chart derives these from its other values.
-    of_chart.extend(["dir", "http", "listen", "node_id", "peer", "tls_dir", "token_file"]);
+    of_chart.extend(["dir", "http", "listen", "node_id", "peer", "token_file"]);
+    of_chart.extend(["tls_dir", "public_tls_dir"]);
 
     let printed = String::from_utf8(answer(bare("config").args(["--dir", "unused"]))).unwrap();
     let lines = printed.lines().filter_map(|line| line.trim_start_matches("# ").split_once(" ="));

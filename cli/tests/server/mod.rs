@@ -400,6 +400,8 @@ fn write_dated(folder: &Path, name: &str, days: [i64; 2], authority: &CertifiedI
     std::fs::write(folder.join("ca.pem"), authority.pem()).unwrap();
     std::fs::write(folder.join("cert.pem"), certificate.pem()).unwrap();
     std::fs::write(folder.join("key.pem"), key.serialize_pem()).unwrap();
+    let names = "admins = ['client.cairnlog']\n[nodes]\n1 = 'node-1.cairnlog'\n";
+    std::fs::write(folder.join("names.toml"), names).unwrap();
 }
 
 #[test]

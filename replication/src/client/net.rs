@@ -220,7 +220,8 @@ impl Dial for Quic {
         address: &'a str,
     ) -> BoxFuture<'a, Result<Arc<dyn Link>, ConnectError>> {
         Box::pin(async move {
-            if let Some(folder) = &self.tls_folder {
+            // A server reloads the files of its endpoint itself, and reports what it finds.
+            if let Some(folder) = self.tls_folder.as_ref().filter(|_| !self.endpoint.is_server()) {
                 // The certificates of a long-running client may have been renewed. If the files are
                 // invalid, for example half written, keep the old certificates and try again on the
                 // next connection.

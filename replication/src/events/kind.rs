@@ -262,8 +262,8 @@ kinds! {
     /// certificates. `reason`.
     45 => CertificatesUnusable: Error, "certificates_unusable",
         "the new certificates are not valid: the old ones stay in use";
-    /// A certificate expires within 30 days. Repeated once a day. `certificate`: `own`,
-    /// `authority`, or `node-N` for a connected node; `days`.
+    /// A certificate expires soon. Repeated once a day. `certificate`: `own`, `authority`,
+    /// `public`, or `node-N` for a connected node; `days`.
     63 => CertificateEnds: Warn, "certificate_ends",
         "a certificate expires soon: replace its files";
     /// A certificate has expired, or is not valid yet. New connections that use the certificate
@@ -325,6 +325,12 @@ kinds! {
     80 => ChangesOmitted: Info, "changes_omitted", "there were too many changes to log each one";
     /// The changed token file lacks tokens that this node has accepted so far. `tokens`, `names`.
     81 => TokensRemoved: Warn, "tokens_removed", "the clients of these tokens are now refused";
+    /// A TLS handshake with a client or a node has failed. Rate-limited. `listener`, `address`,
+    /// `reason`, `detail`.
+    82 => HandshakeFailed: Warn, "handshake_failed", "a TLS handshake has failed";
+    /// A client of this node has changed the leader, the members or the logs. `action`, `log`,
+    /// `outcome`, `protocol`, `address`; `node` and `token` if known.
+    83 => ClusterChange: Info, "cluster_change", "a client changed the cluster";
 }
 
 /// Number of kinds.

@@ -21,6 +21,7 @@ use super::network::TrustedNetwork;
 use super::permissions::Permissions;
 use super::tokens::issued::IssuedToken;
 use super::tokens::{TokenFile, TokenFileError, TokenHandle};
+use crate::transport::ClientCertificate;
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug)]
@@ -177,6 +178,30 @@ impl AccessPolicy {
             return Err(AccessError::TokenExpired);
         }
         Ok(Permissions::of_token(tokens.handle(&token.sha256)))
+    }
+
+    /// The permissions of the one entry of the token file that names a client's certificate.
+    ///
+    /// # Errors
+    /// There is no such entry, or there are several.
+    #[doc(hidden)]
+    pub fn authorize_certificate(
+        &self,
+        certificate: &ClientCertificate,
+    ) -> Result<Permissions, String> {
+        let subject = &certificate.subject;
+        let mut entries = self.tokens.iter().flat_map(|tokens| tokens.entries_for(subject));
+        match (entries.next(), entries.next()) {
+            (Some(entry), None) => Ok(Permissions::of_token(entry)),
+            (Some(_), Some(_)) => Err(format!(
+                "several entries of the token file match the certificate for {subject}: revoke \
+                 all but one"
+            )),
+            (None, _) => Err(format!(
+                "the token file has no valid entry for the certificate for {subject}: add one \
+                 with `cairnlog token --certificate`"
+            )),
+        }
     }
 
     pub(super) fn token_file(&self) -> Option<&TokenFile> {

@@ -179,11 +179,14 @@ pub use crate::node::work::OwnedRecord;
 pub use crate::protocol::history::HistoryPosition;
 #[doc(hidden)]
 pub use crate::traffic::{
-    ClientAccount, ClientList, ClientReport, ConnectionMeter, Frontend, FrontendCounts,
-    LATENCY_BOUNDS, RequestCounts, RequestKind, Requester, StartedRequests, Traffic,
+    ClientAccount, ClientList, ClientReport, ConnectionMeter, FailedHandshakes, Frontend,
+    FrontendCounts, LATENCY_BOUNDS, ListenerKind, RequestCounts, RequestKind, Requester,
+    StartedRequests, Traffic,
 };
 #[doc(inline)]
 pub use crate::transport::https_settings;
+#[doc(hidden)]
+pub use crate::transport::{ClientCertificate, HandshakeFailure, HandshakeFault, ListenerTls};
 pub use access::{AccessError, AccessPolicy, Caller};
 pub use basins::{BasinConfig, BasinError, BasinInfo, ReconfiguredBasin, StreamConfig};
 pub use chunks::{

@@ -137,12 +137,16 @@ impl NodeMonitor {
         *reported = Some(LoadedTokens { fingerprint, tokens, since: Instant::now() });
     }
 
-    /// Registers the handler for `Client::administer`, unless there is one. It gets the body and
-    /// the sender's address, and starts the task that responds.
+    /// Registers the handler for `Client::administer`, unless there is one. It gets the body, the
+    /// sender's address and, unless that is a node, `cert:` and the name in its certificate. It
+    /// starts the task that responds.
     #[doc(hidden)]
     pub fn serve_administration(
         &self,
-        handler: impl Fn(String, SocketAddr) -> JoinHandle<String> + Send + Sync + 'static,
+        handler: impl Fn(String, SocketAddr, Option<String>) -> JoinHandle<String>
+        + Send
+        + Sync
+        + 'static,
     ) {
         if let Some(process) = self.process.upgrade() {
             let _ = process.administration.set(Box::new(handler));

@@ -14,7 +14,7 @@ use crate::coordination::ConfigStore;
 use crate::events::queue::EventSender;
 use crate::protocol::node_id::NodeId;
 use crate::setters::setters;
-use crate::transport::{CongestionControl, Limits, Security, TransportError};
+use crate::transport::{CongestionControl, Limits, ListenerTls, Security, TransportError};
 
 /// The smallest `window_bytes`.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
@@ -44,6 +44,10 @@ pub struct ServerConfig {
     pub peers: BTreeMap<NodeId, Vec<String>>,
     /// Folder with `ca.pem`, `cert.pem` and `key.pem`. The server loads renewed files while it
     /// runs. Without a folder it accepts connections from this machine only.
+    ///
+    /// Every certificate of the CA has full access, unless the folder also has a `names.toml` that
+    /// lists the permitted ones: `admins = ["ops.example.com"]`, and below `[nodes]` lines such as
+    /// `1 = "log-1.example.com"`.
     pub tls_folder: Option<PathBuf>,
     /// Connections are closed after this time, or up to a quarter earlier, so that peers and
     /// clients must present valid certificates again. Default: one day.
@@ -127,6 +131,9 @@ pub struct ServerConfig {
     /// name of their protocol. They are part of the status, so that other nodes can direct their
     /// clients here. Default: empty.
     pub advertised: BTreeMap<String, Vec<String>>,
+    /// The certificates of the front ends, which the server then reloads and reports.
+    #[doc(hidden)]
+    pub listener_tls: Option<Arc<ListenerTls>>,
     /// With several logs, the leaders are spread over the nodes. A node can be handed the
     /// leadership of a log once it has been fully caught up with that log for this long.
     pub(crate) spreads_after: Duration,
@@ -142,6 +149,7 @@ impl ServerConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 7400)),
             peers: BTreeMap::new(),
             tls_folder: None,
+            listener_tls: None,
             connection_lifetime: Duration::from_secs(24 * 3600),
             witness: None,
             adopts: false,
@@ -301,6 +309,13 @@ impl ServerConfig {
         Ok(security)
     }
 
+    /// The warnings that a server logs about the certificates that it permits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name_warnings(&self) -> Vec<String> {
+        self.security().map(|security| security.name_warnings()).unwrap_or_default()
+    }
+
     /// Checks `peers` and `witness`.
     fn check_peers(&self) -> Result<(), ServerError> {
         if !self.peers.is_empty() && !self.peers.contains_key(&self.node) {
@@ -369,7 +384,7 @@ fn check_certificate(
     let subject = match security.node() {
         Some(node) if node == own => return Ok(()),
         Some(node) => format!("node {node}"),
-        None => "a client or another program (it has no name like node-N.cairnlog)".to_owned(),
+        None => format!("a client or another program ({})", security.why_no_node()),
     };
     let text = format!("the certificate in {folder} is for {subject}, but this is node {own}");
     Err(ServerError::Config(text))

@@ -9,14 +9,17 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-use super::Process;
+use super::{Process, metering};
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
+use crate::transport::ClientConnection;
 use crate::wire::messages::Response;
 use crate::wire::request::{JSON_BYTES_MAX, Outcome, Reason};
 
-/// Starts the task that responds to a request from this address.
-pub(crate) type Handler = Box<dyn Fn(String, SocketAddr) -> JoinHandle<String> + Send + Sync>;
+/// Starts the task that responds to a request from this address. The last argument names the
+/// certificate of a sender that is not a node.
+pub(crate) type Handler =
+    Box<dyn Fn(String, SocketAddr, Option<String>) -> JoinHandle<String> + Send + Sync>;
 
 impl Process {
     pub(super) async fn administer(
@@ -24,7 +27,7 @@ impl Process {
         log: &Log,
         body: String,
         needs_leader: bool,
-        sender: SocketAddr,
+        sender: &ClientConnection,
     ) -> Response {
         if needs_leader && !log.leads() {
             return Response::Failed(log.not_leading());
@@ -33,7 +36,8 @@ impl Process {
             let text = "this server is still starting, or is not run by `cairnlog serve`";
             return Response::Failed(failure(Outcome::Retryable, Reason::Busy, text));
         };
-        match handler(body, sender).await {
+        let certificate = metering::certificate_of(sender).filter(|_| !self.is_node(sender));
+        match handler(body, sender.remote_addr(), certificate).await {
             Ok(text) if text.len() <= JSON_BYTES_MAX => Response::Json(text),
             Ok(_) => {
                 let text = format!("the response exceeds the limit of {JSON_BYTES_MAX} bytes");

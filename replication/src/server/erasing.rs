@@ -55,7 +55,7 @@ impl Process {
         log.search_key(search, key, || self.begin_change(client, change)).await
     }
 
-    fn begin_change(&self, client: &Client, change: Change) -> PendingChanges {
+    pub(super) fn begin_change(&self, client: &Client, change: Change) -> PendingChanges {
         self.change_log.begin(client.meter.requester().as_ref(), vec![change])
     }
 }

@@ -30,9 +30,9 @@ use crate::node::opening::{
 };
 use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
-use crate::traffic::Traffic;
 use crate::traffic::changes::ChangeLog;
-use crate::transport::{Endpoint, TransportError};
+use crate::traffic::{ListenerKind, Traffic};
+use crate::transport::{Endpoint, FailureHandler, TransportError};
 
 /// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
 /// together. The memory for clients runs out long before, so they leave lanes for nodes.
@@ -112,6 +112,14 @@ impl Server {
             }
         }));
 
+        let traffic = Arc::new(Traffic::new(Arc::clone(&event_sink)));
+        let counted = Arc::downgrade(&traffic);
+        endpoint.on_failed_handshake(FailureHandler(Arc::new(move |address, failure| {
+            if let Some(traffic) = counted.upgrade() {
+                traffic.failed_handshakes.record(ListenerKind::Quic, address.ip(), &failure);
+            }
+        })));
+
         let lanes = Arc::new(Semaphore::new(usize::try_from(LANES_MAX).unwrap_or(usize::MAX)));
         let host = Host {
             request_permits: lanes,
@@ -122,7 +130,6 @@ impl Server {
         let logs = Arc::new(Logs::for_first_node(&node));
         let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
         let administration = Arc::default();
-        let traffic = Arc::new(Traffic::new());
         let process = Arc::new(Process {
             node: Arc::new(node),
             memory,

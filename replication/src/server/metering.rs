@@ -4,31 +4,40 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::Process;
-use crate::traffic::{ConnectionMeter, Frontend, RequestKind};
+use crate::traffic::{CERTIFICATE_PREFIX, ConnectionMeter, Frontend, RequestKind};
+use crate::transport::ClientConnection;
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::Reason;
 
 impl Process {
     /// Nodes are not listed as clients: each has counted the requests that it forwards.
-    pub(super) fn meter_for(&self, address: SocketAddr) -> ConnectionMeter {
+    pub(super) fn meter_for(&self, connection: &ClientConnection) -> ConnectionMeter {
         let traffic = Arc::clone(&self.traffic);
-        if self.is_node(address) {
-            return ConnectionMeter::new(traffic, Frontend::Peer, address.ip());
+        let address = connection.remote_addr().ip();
+        if self.is_node(connection) {
+            return ConnectionMeter::new(traffic, Frontend::Peer, address);
         }
-        let mut meter = ConnectionMeter::new(traffic, Frontend::Native, address.ip());
-        meter.set_client(Frontend::Native, None, "");
+        let mut meter = ConnectionMeter::new(traffic, Frontend::Native, address);
+        meter.set_client(Frontend::Native, certificate_of(connection).as_deref(), "");
         meter
     }
 
     /// A node sends from the socket on which it listens. It may do so before it has connected as a
     /// peer, so the configured addresses count too.
-    fn is_node(&self, address: SocketAddr) -> bool {
+    pub(super) fn is_node(&self, connection: &ClientConnection) -> bool {
         let site = &self.node.site;
-        may_send_from(site.endpoint.local_addr(), address)
+        let address = connection.remote_addr();
+        let has_address_of_node = may_send_from(site.endpoint.local_addr(), address)
             || site.config.peers.values().flatten().any(|peer| matches_peer(peer, address))
-            || site.peers.is_connected_from(address)
+            || site.peers.is_connected_from(address);
+        has_address_of_node && connection.may_be_node()
     }
+}
+
+/// What identifies a client with a certificate, in the place of the name of a token.
+pub(super) fn certificate_of(connection: &ClientConnection) -> Option<String> {
+    connection.certificate_name().map(|name| format!("{CERTIFICATE_PREFIX}{name}"))
 }
 
 /// Whether `sender` may be the configured `peer`. For a host name, only the port is compared.

@@ -1,62 +1,115 @@
-//! Loads renewed certificates while the server runs, and warns before certificates expire.
+//! Loads renewed certificates and permitted names while the server runs, and warns of their faults.
 //!
-//! A background task rereads the certificate folder periodically. Existing connections are not
-//! affected, but they have a limited lifetime, after which callers must present a valid certificate
-//! again.
+//! A background task rereads the files periodically. A new certificate does not affect existing
+//! connections, but those have a limited lifetime, after which callers must present a valid
+//! certificate again.
 //!
 //! Bounds: new files are loaded within [`CHECK_INTERVAL`]. While the files are inconsistent, for
-//! example in the middle of a renewal, the server keeps using the old certificates.
+//! example in the middle of a renewal, the server keeps using the old ones.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::task::spawn_blocking;
+
 use crate::events::{Event, EventKind};
 use crate::node::Site;
-use crate::transport::CertificateStatus;
+use crate::status::settings::SharedSettings;
+use crate::transport::{CertificateStatus, TransportError};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two warnings about the same certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Spawns the renewal task, if the server has certificates.
 pub(super) fn spawn(site: &Arc<Site>) {
-    if let Some(folder) = site.config.tls_folder.clone() {
-        tokio::spawn(check_until_shutdown(Arc::clone(site), folder));
+    if site.config.tls_folder.is_some() || site.config.listener_tls.is_some() {
+        share_names(site);
+        tokio::spawn(check_until_shutdown(Arc::clone(site)));
     }
 }
 
-async fn check_until_shutdown(site: Arc<Site>, folder: PathBuf) {
+async fn check_until_shutdown(site: Arc<Site>) {
     let mut ending = site.ending.subscribe();
-    let mut last_failure = None;
+    let mut node_files = ReloadReports::default();
+    let mut listener_files = ReloadReports::default();
     let mut warnings = Warnings::default();
+    let mut name_warnings = Vec::new();
     loop {
-        match site.endpoint.renew(folder.clone()).await {
-            Ok(has_changed) => {
-                if has_changed {
-                    site.event_sink.emit(Event::new(EventKind::CertificatesRenewed));
-                }
-                last_failure = None;
-            }
-            Err(error) => {
-                let reason = error.to_string();
-                // Report a persistent failure once, not at every check.
-                if last_failure.as_ref() != Some(&reason) {
-                    let event = Event::new(EventKind::CertificatesUnusable);
-                    site.event_sink.emit(event.text("reason", reason.clone()));
-                }
-                last_failure = Some(reason);
-            }
+        let mut events = warnings.take_due(&site.certificates(), Instant::now());
+        let previous = std::mem::replace(&mut name_warnings, warnings_about_names(&site));
+        for text in name_warnings.iter().filter(|text| !previous.contains(text)) {
+            events.push(Event::new(EventKind::Warning).text("reason", text));
         }
-
-        for event in warnings.take_due(&site.certificates(), Instant::now()) {
-            site.event_sink.emit(event);
-        }
+        events.into_iter().for_each(|event| site.event_sink.emit(event));
         if tokio::time::timeout(CHECK_INTERVAL, ending.wait_for(|ending| *ending)).await.is_ok() {
             return;
         }
+
+        let mut events = Vec::new();
+        if let Some(folder) = site.config.tls_folder.clone() {
+            let (has_changed, failure) = site.endpoint.reload(folder).await;
+            events.extend(node_files.events_for(has_changed, failure));
+            share_names(&site);
+        }
+        if let Some(listeners) = site.config.listener_tls.clone() {
+            let node = site.endpoint.security();
+            // Joining fails only if the runtime shuts down.
+            let reloaded = spawn_blocking(move || listeners.reload(&node)).await;
+            let (has_changed, failure) = reloaded.unwrap_or_default();
+            events.extend(listener_files.events_for(has_changed, failure));
+        }
+        events.into_iter().for_each(|event| site.event_sink.emit(event));
+    }
+}
+
+/// Lets the other nodes compare their permitted names with those of this node.
+fn share_names(site: &Site) {
+    if let Some(digest) = site.endpoint.security().names_digest() {
+        site.peers.share_settings(vec![(SharedSettings::NAMES, digest)]);
+    }
+}
+
+fn warnings_about_names(site: &Site) -> Vec<String> {
+    let mut warnings = site.endpoint.security().name_warnings();
+    if let Some(listeners) = &site.config.listener_tls {
+        for address in site.config.advertised.get(SharedSettings::KAFKA).into_iter().flatten() {
+            warnings.extend(listeners.warning_for_kafka(address));
+        }
+    }
+    warnings
+}
+
+/// Turns the reloads of some files into events.
+#[derive(Default)]
+struct ReloadReports {
+    /// Why the last reload has failed.
+    failure: Option<String>,
+    is_failure_reported: bool,
+}
+
+impl ReloadReports {
+    /// A failure is reported once, when it repeats. A single one may come from the middle of a
+    /// renewal, and must not raise an alert.
+    fn events_for(&mut self, has_changed: bool, failure: Option<TransportError>) -> Vec<Event> {
+        let mut events = Vec::new();
+        if has_changed {
+            events.push(Event::new(EventKind::CertificatesRenewed));
+        }
+        let failure = failure.map(|error| error.to_string());
+        // Some reasons contain a time.
+        let without_digits = failure.as_ref().map(|text| text.replace(char::is_numeric, ""));
+        if without_digits != self.failure {
+            *self = ReloadReports { failure: without_digits, is_failure_reported: false };
+        } else if let Some(reason) = failure
+            && !self.is_failure_reported
+        {
+            self.is_failure_reported = true;
+            events.push(Event::new(EventKind::CertificatesUnusable).text("reason", reason));
+        }
+        events
     }
 }
 
@@ -93,6 +146,18 @@ impl Warnings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_is_reported_once_if_it_lasts() {
+        let mut reports = ReloadReports::default();
+        let reasons =
+            ["half written", "", "expired 1 s ago", "expired 6 s ago", "expired 11 s ago"];
+        let counts = reasons.map(|reason| {
+            let failure = (!reason.is_empty()).then(|| TransportError::Making(reason.to_owned()));
+            reports.events_for(false, failure).len()
+        });
+        assert_eq!(counts, [0, 0, 0, 1, 0]);
+    }
 
     #[test]
     fn warnings_come_once_a_day() {

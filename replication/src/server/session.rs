@@ -67,7 +67,7 @@ async fn serve(process: Arc<Process>, connection: ClientConnection) {
     let address = connection.remote_addr().to_string();
     let emit = |kind| site.event_sink.emit(Event::new(kind).text("address", address.clone()));
 
-    let meter = process.meter_for(connection.remote_addr());
+    let meter = process.meter_for(&connection);
     let client = process.memory.admit(connection.clone(), meter, &site.event_sink).await;
     emit(EventKind::ClientConnected);
 
@@ -253,8 +253,9 @@ async fn serve_lane(
         }
         Request::Status => status(process),
         Request::Lineages(lineages) => exchange_lineages(log, lineages).await,
-        Request::ChangeMember(change) => process.change_member(log, change).await,
-        Request::Promote { dry_run } => log.promote(dry_run).await,
+        Request::ChangeMember(change) => process.serve_member_change(log, client, change).await,
+        Request::Promote { dry_run: true } => log.predict_promotion(),
+        Request::Promote { dry_run: false } => process.serve_promotion(log, client).await,
     };
     respond(client, started, &mut sender, &response).await
 }
@@ -336,7 +337,9 @@ async fn serve_json(
 
         JsonRequest::Logs => list_logs(log, sender).await,
         // A change of the logs continues if its client disconnects.
-        JsonRequest::AddLogs(logs) => Ok(json_response(process.add_logs(&logs).await)),
+        JsonRequest::AddLogs(logs) => {
+            Ok(json_response(process.serve_new_logs(client, &logs).await))
+        }
         JsonRequest::SetLog(limits) => Ok(json_response(process.set_log(&limits, client).await)),
 
         JsonRequest::Claim { wanted, wait_ms } => {
@@ -378,7 +381,7 @@ async fn serve_json(
         JsonRequest::DiskUsage { query, log } => run(sender, process.serve_usage(query, log)).await,
         JsonRequest::BranchesKeeping { stream } => run(sender, log.branches_keeping(stream)).await,
         JsonRequest::Administer { body, needs_leader } => {
-            Ok(process.administer(log, body, needs_leader, client.connection.remote_addr()).await)
+            Ok(process.administer(log, body, needs_leader, &client.connection).await)
         }
     }
 }

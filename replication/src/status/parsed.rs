@@ -110,6 +110,8 @@ lenient! {
         pub learners_behind_bytes: BTreeMap<u64, u64>,
         pub learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
         pub certificates: Option<Vec<ParsedCertificate>>,
+        pub names_digest: Option<String>,
+        pub any_certificate_because: Option<String>,
         pub advertised: ParsedListeners,
         pub token_file: Option<ParsedTokenFile>,
         pub setting_differences: Vec<SettingDifference>,

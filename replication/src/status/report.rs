@@ -275,6 +275,10 @@ pub struct Status {
     pub jobs: Vec<JobStatus>,
     /// See [`ServerConfig::advertised`](crate::ServerConfig#structfield.advertised).
     pub advertised: BTreeMap<String, Vec<String>>,
+    /// Identifies the content of `names.toml`.
+    pub(crate) names_digest: Option<String>,
+    /// Set if every certificate of a foreign CA is an administrator.
+    pub(crate) any_certificate_because: Option<String>,
     pub(crate) token_file: Option<LoadedTokens>,
     pub(crate) setting_differences: Vec<SettingDifference>,
     /// The logs of this node besides log 1.
@@ -388,6 +392,12 @@ impl Status {
     fn add_optional_fields(&self, status: &mut Value) {
         if !self.setting_differences.is_empty() {
             status["setting_differences"] = json!(self.setting_differences);
+        }
+        if let Some(digest) = &self.names_digest {
+            status["names_digest"] = json!(digest);
+        }
+        if let Some(reason) = &self.any_certificate_because {
+            status["any_certificate_because"] = json!(reason);
         }
         if let Some(file) = &self.token_file {
             let age_ms = u64::try_from(file.since.elapsed().as_millis()).unwrap_or(u64::MAX);

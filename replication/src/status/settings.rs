@@ -2,7 +2,7 @@
 //!
 //! A node reports each of them as a name and a value in one spelling. A setting is compared only
 //! between the nodes that report it. So a witness, or a node of an older version, never differs in
-//! a setting that it does not use or know. No I/O.
+//! a setting that it does not use or know. The exception is [`SharedSettings::NAMES`]. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,8 @@ use super::parsed::ParsedStatus;
 
 /// Token files may differ for this long after a change, while the nodes reload them.
 const TOKEN_ROLLOUT_MS: u64 = 10_000;
+/// The value of [`SharedSettings::NAMES`] for a node that reports none.
+const NO_NAMES: &str = "none";
 
 /// The shared settings of one node.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +53,20 @@ impl SharedSettings {
     pub const KAFKA: &str = "kafka";
     /// The name of the content of the token file.
     pub const TOKENS: &str = "tokens";
+    /// The name of the digest of `names.toml`. A node that reports none, as an older one does,
+    /// accepts every certificate, and forwards its requests.
+    pub const NAMES: &str = "names";
+
+    /// `values` are those that the node reports.
+    #[cfg(feature = "server")]
+    pub(crate) fn new(
+        node_id: u64,
+        mut values: BTreeMap<String, String>,
+        tokens_age_ms: u64,
+    ) -> SharedSettings {
+        values.entry(Self::NAMES.to_owned()).or_insert_with(|| NO_NAMES.to_owned());
+        SharedSettings { node_id, values, tokens_age_ms }
+    }
 
     /// The value of a setting that is either on or off.
     #[must_use]
@@ -77,17 +93,22 @@ impl SharedSettings {
             settings.values.insert(Self::TOKENS.to_owned(), value);
             settings.tokens_age_ms = file.age_ms;
         }
+        // A node that is still opening its log reports neither field.
+        if status.certificates.is_some() {
+            let digest = status.names_digest.as_deref().unwrap_or(NO_NAMES);
+            settings.values.insert(Self::NAMES.to_owned(), digest.to_owned());
+        }
         let members = status.members.as_deref().unwrap_or_default();
         settings.exempt_unless_voter(members, &status.awaited);
         settings
     }
 
-    /// A standby or a removed node cannot lead, so this drops all its settings but the tokens.
-    /// While no members are known, any node may become one.
+    /// A standby or a removed node cannot lead, so this drops all its settings but those for
+    /// access. While no members are known, any node may become one.
     pub(crate) fn exempt_unless_voter(&mut self, members: &[u64], awaited: &[u64]) {
         let is_voter = members.contains(&self.node_id) || awaited.contains(&self.node_id);
         if !is_voter && !members.is_empty() {
-            self.values.retain(|name, _| name == Self::TOKENS);
+            self.values.retain(|name, _| name == Self::TOKENS || name == Self::NAMES);
         }
     }
 
@@ -122,18 +143,24 @@ fn compare(setting: &str, own_value: &str, nodes: &[SharedSettings]) -> Option<S
         {
             others.push(OtherValue { node_id: node.node_id, value: Some(shown(setting, value)) });
             // With a tie, either side may be the wrong one.
-            minority |= count(value) >= count(own_value);
+            minority |= count(value) >= count(own_value) && !lacks_names(setting, value);
         }
     }
     if others.is_empty() {
         return None;
     }
+    minority |= lacks_names(setting, own_value);
     if setting == SharedSettings::KAFKA {
         // Kafka's clients need every node, however few have a listener.
         minority = own_value == SharedSettings::switch(false);
     }
     let value = Some(shown(setting, own_value));
     Some(SettingDifference { setting: setting.to_owned(), value, others, minority })
+}
+
+/// Such a node is the one to correct, however many are like it.
+fn lacks_names(setting: &str, value: &str) -> bool {
+    setting == SharedSettings::NAMES && value == NO_NAMES
 }
 
 /// A value as events and the status show it. The fingerprint of the tokens derives from secrets.
@@ -172,6 +199,7 @@ mod tests {
         assert_eq!(minority_of(&nodes_with("level_max", &["7", "none", "7"])), [2]);
         assert_eq!(minority_of(&nodes_with("level_max", &["7", "none", ""])), [1, 2]);
         assert_eq!(minority_of(&nodes_with("level_max", &["7", "6", "7", "5", "7"])), [2, 4]);
+        assert_eq!(minority_of(&nodes_with("names", &["none", "0a", "none"])), [1, 3]);
         assert_eq!(minority_of(&nodes_with("kafka", &["off", "on", "off"])), [1, 3]);
     }
 

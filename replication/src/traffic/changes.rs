@@ -1,4 +1,4 @@
-//! Logs each change by a client that sets a limit, trims or deletes.
+//! Logs each change by a client that sets a limit, trims or deletes, or changes the cluster.
 //!
 //! The node that the client is connected to logs the change, because only that node knows the
 //! client. Appends enter at two places: `NodeStreams::append` for all front ends, and
@@ -28,6 +28,7 @@ pub(crate) use self::streams::{StreamChanges, key_limits};
 use super::{ConnectionMeter, Frontend, Identity};
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind, Value};
+use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Failure, Outcome};
 
 const WINDOW: Duration = Duration::from_secs(60);
@@ -44,8 +45,9 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// `token` is the name of a token.
-    pub(crate) fn named(
+    /// `token` is the name of a token, or `cert:` and the name in a certificate.
+    #[must_use]
+    pub fn named(
         frontend: Frontend,
         address: IpAddr,
         token: Option<&str>,
@@ -83,6 +85,10 @@ pub(crate) enum Action {
     EraseKey,
     Erase,
     Compact,
+    Promote,
+    AddMember,
+    RemoveMember,
+    AddLogs,
 }
 
 impl Action {
@@ -98,6 +104,19 @@ impl Action {
             Action::EraseKey => "erase_key",
             Action::Erase => "erase",
             Action::Compact => "compact",
+            Action::Promote => "promote",
+            Action::AddMember => "add_member",
+            Action::RemoveMember => "remove_member",
+            Action::AddLogs => "add_logs",
+        }
+    }
+
+    fn event_kind(self) -> EventKind {
+        match self {
+            Action::Promote | Action::AddMember | Action::RemoveMember | Action::AddLogs => {
+                EventKind::ClusterChange
+            }
+            _ => EventKind::DestructiveChange,
         }
     }
 }
@@ -125,6 +144,11 @@ impl Change {
         Change { action, fields: vec![("log", Value::Number(log.into()))] }
     }
 
+    pub(crate) fn with_node(mut self, node: NodeId) -> Change {
+        self.fields.push(("node", Value::Number(node.get())));
+        self
+    }
+
     pub(crate) fn with_limits(mut self, limits: &[Limit]) -> Change {
         for &(name, value) in limits {
             self.fields.extend(value.map(|value| (name, Value::Number(value))));
@@ -133,7 +157,7 @@ impl Change {
     }
 
     fn into_event(self, requester: &Requester, outcome: &str) -> Event {
-        let mut event = Event::new(EventKind::DestructiveChange).text("action", self.action.name());
+        let mut event = Event::new(self.action.event_kind()).text("action", self.action.name());
         if let Some(topic) = &requester.topic {
             event = event.text("topic", topic.to_string());
         }
@@ -308,7 +332,7 @@ impl ChangeLog {
         budget.omitted += 1;
         let is_first = budget.omitted == 1;
         drop(budget);
-        self.event_sink.count(EventKind::DestructiveChange);
+        self.event_sink.count(change.action.event_kind());
         // A cancelled request may be dropped outside of a runtime, when the server stops.
         if is_first && let Ok(runtime) = Handle::try_current() {
             let log = Arc::downgrade(self);

@@ -1,6 +1,7 @@
 //! Counts what the clients of a server do, in all protocols: for each front end (`counters`), and
 //! for each client (`account`). A client is one combination of front end, token, client id and IP
-//! address, so its short-lived connections add up. `changes` logs who limits, trims or deletes.
+//! address, so its short-lived connections add up. `changes` logs who limits, trims or deletes,
+//! and `handshakes` who cannot connect.
 //!
 //! Invariants
 //!  TRAFFIC-1. A connection takes the lock of the table only when its client changes. Test:
@@ -14,6 +15,7 @@
 mod account;
 pub(crate) mod changes;
 mod counters;
+mod handshakes;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -29,7 +31,9 @@ pub use self::account::{ClientAccount, StartedRequests};
 pub use self::changes::Requester;
 use self::counters::Counters;
 pub use self::counters::{Frontend, FrontendCounts, LATENCY_BOUNDS, RequestCounts, RequestKind};
+pub use self::handshakes::{FailedHandshakes, ListenerKind};
 pub use self::report::{ClientList, ClientReport};
+use crate::events::queue::EventSink;
 
 /// How many clients without a connection survive a sweep.
 const DEPARTED_MAX: usize = 1000;
@@ -37,6 +41,8 @@ const DEPARTED_MAX: usize = 1000;
 const DEPARTED_MS_MAX: u64 = 600_000;
 /// Longer names of tokens and clients are cut off.
 const NAME_BYTES_MAX: usize = 128;
+/// Before the name in a certificate, where that stands in the place of the name of a token.
+pub(crate) const CERTIFICATE_PREFIX: &str = "cert:";
 
 /// The traffic of one server.
 #[derive(Debug)]
@@ -44,6 +50,8 @@ pub struct Traffic {
     /// For each front end, the account of the connections that belong to no client.
     unlisted: [Arc<ClientAccount>; Frontend::ALL.len()],
     table: Mutex<Table>,
+    /// The connections that have failed before they had a client.
+    pub failed_handshakes: FailedHandshakes,
 }
 
 #[derive(Debug, Default)]
@@ -73,9 +81,10 @@ impl Identity {
 }
 
 impl Traffic {
-    pub(crate) fn new() -> Traffic {
+    pub(crate) fn new(event_sink: Arc<EventSink>) -> Traffic {
         let unlisted = Frontend::ALL.map(|_| ClientAccount::new(Arc::new(Counters::default())));
-        Traffic { unlisted, table: Mutex::default() }
+        let failed_handshakes = FailedHandshakes::new(event_sink);
+        Traffic { unlisted, table: Mutex::default(), failed_handshakes }
     }
 
     /// The counts of a front end since the start of the server.

@@ -27,7 +27,8 @@ pub struct ClientReport {
     pub node_id: u64,
     /// The name of the front end.
     pub frontend: String,
-    /// The name of the client's token, if it has a valid one.
+    /// The name of the client's token, if it has a valid one, or `cert:` and the name in its
+    /// certificate.
     pub token: Option<String>,
     /// Kafka's `client.id`, or HTTP's `User-Agent`. The client chooses it.
     pub client_id: String,

@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{ConnectionMeter, DEPARTED_MAX, Frontend, NAME_BYTES_MAX, RequestKind, Traffic};
+use crate::events::queue::EventSink;
+
+fn new_traffic() -> Arc<Traffic> {
+    Arc::new(Traffic::new(Arc::new(EventSink::new(None))))
+}
 
 fn connect(traffic: &Arc<Traffic>, client_id: &str) -> ConnectionMeter {
     let address = Ipv4Addr::LOCALHOST.into();
@@ -20,7 +25,7 @@ fn append(meter: &ConnectionMeter, bytes: usize, arrived: Instant) {
 
 #[test]
 fn short_connections_add_up() {
-    let traffic = Arc::new(Traffic::new());
+    let traffic = new_traffic();
     let _quiet = connect(&traffic, &"€".repeat(1000));
     for _ in 0..3 {
         append(&connect(&traffic, "cron"), 100, Instant::now());
@@ -39,7 +44,7 @@ fn short_connections_add_up() {
 
 #[test]
 fn rates_follow_the_recent_requests() {
-    let meter = connect(&Arc::new(Traffic::new()), "steady");
+    let meter = connect(&new_traffic(), "steady");
     let start = Instant::now();
     let at = |second| start + Duration::from_secs(second);
     let report = |second| meter.account().report(meter.identity.as_ref().unwrap(), at(second));
@@ -54,7 +59,7 @@ fn rates_follow_the_recent_requests() {
 /// TRAFFIC-1. A violation deadlocks.
 #[test]
 fn a_known_client_needs_no_lock_of_the_table() {
-    let traffic = Arc::new(Traffic::new());
+    let traffic = new_traffic();
     let mut meter = connect(&traffic, "known");
     let _table = traffic.table.lock();
     meter.set_client(Frontend::Kafka, Some("shop"), "known");
@@ -64,7 +69,7 @@ fn a_known_client_needs_no_lock_of_the_table() {
 /// TRAFFIC-2.
 #[test]
 fn a_flood_of_clients_leaves_the_connected_and_the_noisy() {
-    let traffic = Arc::new(Traffic::new());
+    let traffic = new_traffic();
     let _connected = connect(&traffic, "connected");
     append(&connect(&traffic, "noisy"), 1 << 30, Instant::now());
     for number in 0..10 * DEPARTED_MAX {

@@ -23,9 +23,13 @@ use rcgen::{
 };
 
 use super::error::{TransportError, crypto_error, file_error};
-use super::security::{CA_FILE, CERTIFICATE_FILE, CLIENT_NAME, KEY_FILE, node_name};
+use super::pem::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
+use super::permitted::node_name;
+use super::security::OWN_AUTHORITY_NAME;
 use crate::protocol::node_id::NodeId;
 
+/// The name in certificates of clients.
+const CLIENT_NAME: &str = "client.cairnlog";
 const NODES_MAX: u64 = 1024;
 /// Ten years.
 const VALIDITY: Duration = Duration::from_secs(3652 * 24 * 3600);
@@ -74,7 +78,7 @@ impl Authority {
     }
 
     fn params() -> Result<CertificateParams, TransportError> {
-        let mut params = params("Cairnlog development authority", Vec::new())?;
+        let mut params = params(OWN_AUTHORITY_NAME, Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(params)

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quinn::{Connection, SendStream, VarInt};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::authorizer::Authorized;
 use super::error::TransportError;
 use super::frames::{FrameReader, Step, poll_once};
 use super::greeting;
@@ -27,9 +28,14 @@ pub(super) struct ClientPermits {
     pub(super) place: Place,
 }
 
-/// Shared by a connection and all its lanes, so that the permits are released when the last of them
-/// is dropped. Contains `None` on the client side.
-type Permit = Arc<Option<ClientPermits>>;
+/// Shared by a connection and all its lanes, and so kept until the last of them is dropped.
+#[derive(Debug)]
+struct Shared {
+    /// `None` without certificates.
+    authorized: Option<Arc<Authorized>>,
+    /// `None` on the client side.
+    permits: Option<ClientPermits>,
+}
 
 /// A connection between a client and a node, as seen from either side. It ends when it is closed,
 /// or when it and all its lanes are dropped.
@@ -38,16 +44,17 @@ pub struct ClientConnection {
     connection: Connection,
     /// On the client side, the node's protocol version. 0 on the node's side.
     version: u8,
-    permit: Permit,
+    shared: Arc<Shared>,
 }
 
 impl ClientConnection {
     pub(super) fn new(
         connection: Connection,
         version: u8,
-        permit: Option<ClientPermits>,
+        authorized: Option<Arc<Authorized>>,
+        permits: Option<ClientPermits>,
     ) -> ClientConnection {
-        ClientConnection { connection, version, permit: Arc::new(permit) }
+        ClientConnection { connection, version, shared: Arc::new(Shared { authorized, permits }) }
     }
 
     /// The protocol version of the node, for a client.
@@ -63,7 +70,17 @@ impl ClientConnection {
 
     /// As whom a node has admitted the other side.
     pub(crate) fn caller(&self) -> Caller {
-        Option::as_ref(&self.permit).map_or(Caller::Client, |permits| permits.place.caller)
+        self.shared.permits.as_ref().map_or(Caller::Client, |permits| permits.place.caller)
+    }
+
+    /// The name in the other side's certificate. `None` without certificates.
+    pub(crate) fn certificate_name(&self) -> Option<&str> {
+        Some(&self.shared.authorized.as_ref()?.holder.name)
+    }
+
+    /// False if the other side has a certificate, and it is not that of a node.
+    pub(crate) fn may_be_node(&self) -> bool {
+        self.shared.authorized.as_ref().is_none_or(|authorized| authorized.holder.node.is_some())
     }
 
     /// The address of the other side.
@@ -101,9 +118,9 @@ impl ClientConnection {
         streams: Result<(SendStream, quinn::RecvStream), quinn::ConnectionError>,
     ) -> Result<Lane, TransportError> {
         let (send, receive) = streams.map_err(TransportError::of_connection)?;
-        let sender = LaneSender { stream: send, is_sending: false, _permit: self.permit.clone() };
+        let sender = LaneSender { stream: send, is_sending: false, _shared: self.shared.clone() };
         let receiver =
-            LaneReceiver { frames: FrameReader::new(receive, 0), _permit: self.permit.clone() };
+            LaneReceiver { frames: FrameReader::new(receive, 0), _shared: self.shared.clone() };
         Ok(Lane { sender, receiver })
     }
 
@@ -153,7 +170,7 @@ pub struct LaneSender {
     stream: SendStream,
     /// Set while a frame is being sent. It stays set if the sending future is dropped.
     is_sending: bool,
-    _permit: Permit,
+    _shared: Arc<Shared>,
 }
 
 impl LaneSender {
@@ -249,7 +266,7 @@ impl Drop for LaneSender {
 #[derive(Debug)]
 pub struct LaneReceiver {
     frames: FrameReader,
-    _permit: Permit,
+    _shared: Arc<Shared>,
 }
 
 impl LaneReceiver {

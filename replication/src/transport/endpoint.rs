@@ -1,5 +1,5 @@
-//! A QUIC socket that connects to nodes and accepts connections. `security` and `greeting` decide
-//! who is accepted.
+//! A QUIC socket that connects to nodes and accepts connections. `security`, `authorizer` and
+//! `greeting` decide who is accepted.
 //!
 //! The logs of a server share the socket, but each connection belongs to one log.
 //!
@@ -24,34 +24,30 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex as SyncMutex;
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{
-    ClientConfig, ConnectionId, ConnectionIdGenerator, EndpointConfig, ServerConfig, TokioRuntime,
-    VarInt,
-};
+use quinn::{ClientConfig, EndpointConfig, ServerConfig, TokioRuntime, VarInt};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use super::authorizer::Authorizer;
 use super::client::ClientConnection;
 use super::congestion::CongestionControl;
-use super::error::{TransportError, connect_error, crypto_error, file_error};
+use super::error::{TransportError, connect_error, crypto_error};
 use super::greeting::{self, Acceptor};
+use super::handshake::FailureHandler;
 use super::limits::{Limits, PACKET_BYTES_MAX};
 use super::names::{NameError, Names};
 use super::peer::PeerConnection;
-use super::places::{Caller, NODE_PLACES, OPERATOR_PLACES, Places, RefusalHandler, semaphore};
-use super::security::{CERTIFICATE_FILE, PEER_PROTOCOL, Security, Verification};
+use super::places::{Caller, Places, RefusalHandler, semaphore};
+use super::security::Security;
+use super::settings::{
+    FURTHER_CONNECTIONS_MAX, NODE_CONNECTIONS_MAX, OutgoingSettings, RandomIds, incoming_settings,
+    outgoing_settings,
+};
 use super::udp;
-use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
-/// Peer connections of one log. Each peer needs two while a new connection replaces an old one.
-const NODE_CONNECTIONS_MAX: usize = 64;
-/// Connections beyond the limit for clients. 256 of them are for handshakes, so that refused
-/// clients that keep trying leave room for others.
-const FURTHER_CONNECTIONS_MAX: usize = NODE_CONNECTIONS_MAX + NODE_PLACES + OPERATOR_PLACES + 256;
 /// How long [`Endpoint::close`] waits for the other sides to notice the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Capacity of the queue of connections that wait for [`Endpoint::accept`].
@@ -85,7 +81,9 @@ pub struct Endpoint {
 #[derive(Debug)]
 struct Inner {
     quinn: quinn::Endpoint,
-    verification: Verification,
+    /// `None` if the other side is not verified.
+    authorizer: Option<Arc<Authorizer>>,
+    failure_handler: OnceLock<FailureHandler>,
     local_addr: SocketAddr,
     warnings: Vec<String>,
     limits: Limits,
@@ -101,14 +99,6 @@ struct Inner {
     is_accepting: AtomicBool,
     /// The task that accepts connections.
     acceptor: OnceLock<AbortHandle>,
-}
-
-/// The TLS settings for outgoing connections.
-#[derive(Clone, Debug)]
-struct OutgoingSettings {
-    security: Security,
-    peers: ClientConfig,
-    servers: ClientConfig,
 }
 
 impl Drop for Inner {
@@ -190,8 +180,10 @@ impl Endpoint {
 
         let outgoing = outgoing_settings(security, limits, control, 1, Caller::Client)?;
         let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
+        let authorizer = Arc::new(Authorizer::new(Arc::clone(&security.names)));
         let inner = Arc::new(Inner {
-            verification: security.verification(),
+            authorizer: (!security.is_throw_away()).then_some(authorizer),
+            failure_handler: OnceLock::new(),
             local_addr: quinn.local_addr().map_err(bind_error)?,
             warnings,
             limits: limits.clone(),
@@ -230,45 +222,61 @@ impl Endpoint {
         let _ = self.inner.places.refusal_handler.set(handler);
     }
 
+    /// Sets the handler for failed handshakes of callers, unless there is one.
+    pub(crate) fn on_failed_handshake(&self, handler: FailureHandler) {
+        let _ = self.inner.failure_handler.set(handler);
+    }
+
+    /// Whether this endpoint accepts connections.
+    pub(crate) fn is_server(&self) -> bool {
+        self.inner.acceptor.get().is_some()
+    }
+
     /// The log that outgoing connections are for.
     pub(crate) fn log(&self) -> u32 {
         self.log
     }
 
-    /// Reloads the certificates from a folder; see [`Security::from_folder`]. New connections use
-    /// them. Returns whether they differ from the current ones.
+    /// Reloads the files of a folder; see [`Security::from_folder`]. New connections use them, and
+    /// open ones end if their names are no longer permitted. Returns whether anything has changed.
     ///
     /// # Errors
-    /// As for [`Security::from_folder`]; also if the certificate belongs to another node or is not
-    /// currently valid. The current certificates then stay in use.
+    /// As for [`Security::from_folder`]; also if a file would lock this endpoint out. The previous
+    /// file then stays in use.
     pub async fn renew(&self, folder: PathBuf) -> Result<bool, TransportError> {
-        let certificate = folder.join(CERTIFICATE_FILE);
-        let read = tokio::task::spawn_blocking(move || Security::from_folder(&folder)).await;
-        let security = read.map_err(crypto_error)??;
+        match self.reload(folder).await {
+            (_, Some(error)) => Err(error),
+            (has_changed, None) => Ok(has_changed),
+        }
+    }
 
+    /// Like [`Endpoint::renew`], but also tells of a change if another file is not used.
+    pub(crate) async fn reload(&self, folder: PathBuf) -> (bool, Option<TransportError>) {
+        let current = self.security();
+        let authorizer = self.inner.authorizer.as_deref();
+        let connected = authorizer.map(Authorizer::connected_nodes).unwrap_or_default();
+        match tokio::task::spawn_blocking(move || current.reload(&folder, &connected)).await {
+            Ok((security, failure)) => match self.replace_security(&security) {
+                Ok(has_changed) => (has_changed, failure),
+                Err(error) => (false, Some(error)),
+            },
+            Err(error) => (false, Some(crypto_error(error))),
+        }
+    }
+
+    fn replace_security(&self, security: &Security) -> Result<bool, TransportError> {
+        let Inner { limits, congestion_control: control, quinn, authorizer, .. } = &*self.inner;
         let mut outgoing = self.inner.outgoing.lock();
-        if outgoing.security.is_same_as(&security) {
+        if outgoing.security.is_same_as(security) {
             return Ok(false);
         }
-        let certificates = security.certificates();
-        let invalid = certificates.iter().find(|found| found.is_own() && !found.is_valid());
-        if let Some(warning) = invalid.and_then(CertificateStatus::warning) {
-            return Err(file_error(&certificate, warning));
+        *outgoing = outgoing_settings(security, limits, *control, 1, Caller::Client)?;
+        // The names come first, because they must apply to a new CA from its start.
+        if let Some(authorizer) = authorizer {
+            authorizer.replace_names(Arc::clone(&security.names));
         }
-        if security.node() != outgoing.security.node() {
-            return Err(file_error(
-                &certificate,
-                "the new certificate has a different node ID than the certificate in use",
-            ));
-        }
-
-        let limits = &self.inner.limits;
-        let control = self.inner.congestion_control;
-        *outgoing = outgoing_settings(&security, limits, control, 1, Caller::Client)?;
-        if self.inner.acceptor.get().is_some() {
-            self.inner
-                .quinn
-                .set_server_config(Some(incoming_settings(&security, limits, control)?));
+        if self.is_server() {
+            quinn.set_server_config(Some(incoming_settings(security, limits, *control)?));
         }
         Ok(true)
     }
@@ -285,9 +293,9 @@ impl Endpoint {
         outgoing_settings(security, &self.inner.limits, control, self.log, self.caller)
     }
 
-    /// The validity periods of the certificates in use. Empty for a throw-away certificate.
-    pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
-        self.inner.outgoing.lock().security.certificates()
+    /// The certificates and names in use.
+    pub(crate) fn security(&self) -> Security {
+        self.inner.outgoing.lock().security.clone()
     }
 
     /// Sets whether new connections are accepted; by default they are. While they are not, every
@@ -361,7 +369,7 @@ impl Endpoint {
     ) -> Result<PeerConnection, TransportError> {
         with_handshake_timeout(self.inner.limits.handshake_max(), target, async {
             let connection = self.dial(self.outgoing()?.peers, target).await?;
-            greeting::call_peer(connection, self.inner.verification, own, peer).await
+            greeting::call_peer(connection, self.inner.authorizer.as_deref(), own, peer).await
         })
         .await
     }
@@ -391,7 +399,7 @@ impl Endpoint {
             };
             let handshake = with_handshake_timeout(time_per_target, target, async {
                 let connection = self.dial(self.outgoing()?.servers, target).await?;
-                greeting::call_server(connection).await
+                greeting::call_server(connection, self.inner.authorizer.as_deref()).await
             });
             // Mark the address as unresponsive in advance, because the caller may drop this future
             // before the handshake times out.
@@ -430,7 +438,7 @@ impl Endpoint {
 
     /// Rejects a non-loopback address if the other side would not be verified (ENDPOINT-3).
     fn check_target(&self, target: SocketAddr) -> Result<SocketAddr, TransportError> {
-        if self.inner.verification == Verification::None && !is_loopback(target) {
+        if self.inner.authorizer.is_none() && !is_loopback(target) {
             return Err(TransportError::NotLoopback(target));
         }
         Ok(target)
@@ -475,39 +483,6 @@ fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
-fn incoming_settings(
-    security: &Security,
-    limits: &Limits,
-    control: CongestionControl,
-) -> Result<ServerConfig, TransportError> {
-    let crypto = QuicServerConfig::try_from(security.server_config()?).map_err(crypto_error)?;
-    let mut config = ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(limits.server_config(control));
-    // Limits the backlog of connection attempts. The backlog is normally short, because `accept`
-    // handles each attempt at once.
-    config.max_incoming(limits.connections_max.saturating_add(FURTHER_CONNECTIONS_MAX));
-    Ok(config)
-}
-
-fn outgoing_settings(
-    security: &Security,
-    limits: &Limits,
-    control: CongestionControl,
-    log: u32,
-    caller: Caller,
-) -> Result<OutgoingSettings, TransportError> {
-    let client_config = |protocols: &[&[u8]], transport| {
-        let crypto = security.for_calling(protocols, log)?;
-        let crypto = QuicClientConfig::try_from(crypto).map_err(crypto_error)?;
-        let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(transport);
-        Ok::<_, TransportError>(config)
-    };
-    let peers = client_config(&[PEER_PROTOCOL], limits.peer_config(log, control))?;
-    let servers = client_config(caller.protocols(), limits.client_config(control))?;
-    Ok(OutgoingSettings { security: security.clone(), peers, servers })
-}
-
 /// Runs a handshake with a time limit. If the connection closes during the handshake, that is
 /// reported as a failure to connect.
 async fn with_handshake_timeout<T>(
@@ -519,25 +494,6 @@ async fn with_handshake_timeout<T>(
         Ok(Err(TransportError::Closed(reason))) => Err(connect_error(target, reason)),
         Ok(result) => result,
         Err(_) => Err(connect_error(target, "it did not answer in time")),
-    }
-}
-
-/// Random connection ids. With its default generator, quinn ignores packets whose id was issued by
-/// another process, so it would send no stateless reset after a restart.
-struct RandomIds;
-
-impl ConnectionIdGenerator for RandomIds {
-    fn generate_cid(&mut self) -> ConnectionId {
-        let number = getrandom::u64().expect("the system has random numbers");
-        ConnectionId::new(&number.to_le_bytes())
-    }
-
-    fn cid_len(&self) -> usize {
-        size_of::<u64>()
-    }
-
-    fn cid_lifetime(&self) -> Option<Duration> {
-        None
     }
 }
 
@@ -564,7 +520,8 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
         }
 
         let acceptor = Acceptor {
-            verification: endpoint.verification,
+            authorizer: endpoint.authorizer.clone(),
+            failure_handler: endpoint.failure_handler.get().cloned(),
             own: endpoint.own.get().copied(),
             peer_window_bytes: limits.connection_window_bytes(),
             permit,
@@ -573,12 +530,8 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
         let handshake_max = limits.handshake_max();
         let accepted = accepted.clone();
         tokio::spawn(async move {
-            let handshake = async {
-                let connection = incoming.await.map_err(TransportError::of_connection)?;
-                greeting::accept(connection, acceptor).await
-            };
-            // Errors are ignored here: a rejected caller gets the reason when its connection is
-            // closed.
+            let handshake = greeting::accept(incoming, acceptor);
+            // A rejected caller gets the reason when its connection is closed.
             if let Ok(Ok(connection)) = timeout(handshake_max, handshake).await {
                 // Fails only if the endpoint was dropped.
                 let _ = accepted.send(connection).await;

@@ -1,10 +1,12 @@
 //! Errors of the transport. They hide quinn's error types from other modules.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
 
-use quinn::{ConnectionError, ReadError, WriteError};
+use quinn::{ConnectionError, ReadError, VarInt, WriteError};
+use rustls::{AlertDescription, CertificateError, OtherError};
 
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
@@ -16,7 +18,10 @@ const FIRST_ALERT_CODE: u64 = 0x100;
 /// The TLS alerts about certificates: `bad_certificate` to `certificate_unknown`, `unknown_ca`,
 /// `access_denied`, `decrypt_error` and `certificate_required`. Other alerts, such as an unknown
 /// protocol, have nothing to do with certificates.
-const CERTIFICATE_ALERTS: [u64; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
+const CERTIFICATE_ALERTS: [u8; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
+const REFUSAL_START: &str = "Other(OtherError(";
+/// Error code for closing a connection because of the names in the other side's certificate.
+pub(super) const NOT_PERMITTED: VarInt = VarInt::from_u32(4);
 
 /// Why a connection failed or could not be made.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +65,7 @@ pub enum TransportError {
     #[error("cannot connect to {0}: the host name does not exist")]
     UnknownName(String),
     /// One side does not accept the other's certificate, or received none. Use certificates from
-    /// the same CA on both sides.
+    /// the same CA on both sides, with names that `names.toml` permits.
     #[error("certificate not accepted: {0}")]
     Untrusted(String),
     /// Another node responded. Correct the addresses.
@@ -99,19 +104,53 @@ pub(super) fn connect_error(address: impl ToString, reason: impl ToString) -> Tr
     TransportError::Connect { address: address.to_string(), reason: reason.to_string() }
 }
 
+/// The error with which a verifier refuses a certificate. The other side gets an alert.
+pub(super) fn refusal_of_certificate(reason: String) -> rustls::Error {
+    CertificateError::Other(OtherError(Arc::new(Refusal(reason)))).into()
+}
+
+/// quinn keeps only the text of an error, and rustls formats this one with `Debug`, after
+/// [`REFUSAL_START`].
+#[derive(thiserror::Error)]
+#[error("{0}")]
+struct Refusal(String);
+
+impl fmt::Debug for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The QUIC error code with which either side has closed a connection, or 0.
+fn code_of(error: &ConnectionError) -> u64 {
+    match error {
+        ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),
+        ConnectionError::TransportError(error) => u64::from(error.code),
+        _ => 0,
+    }
+}
+
+/// The TLS alert with which either side has closed a connection.
+pub(super) fn alert_of(error: &ConnectionError) -> Option<AlertDescription> {
+    let alert = code_of(error).checked_sub(FIRST_ALERT_CODE)?;
+    u8::try_from(alert).ok().map(AlertDescription::from)
+}
+
 impl TransportError {
     pub(super) fn of_connection(error: ConnectionError) -> TransportError {
-        let code = match &error {
-            ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),
-            ConnectionError::TransportError(error) => u64::from(error.code),
-            _ => 0,
-        };
-        if let Some(alert) = code.checked_sub(FIRST_ALERT_CODE)
-            && CERTIFICATE_ALERTS.contains(&alert)
-        {
-            return TransportError::Untrusted(error.to_string());
+        if alert_of(&error).is_some_and(|alert| CERTIFICATE_ALERTS.contains(&alert.into())) {
+            let text = error.to_string();
+            let refusal =
+                text.split_once(REFUSAL_START).and_then(|(_, rest)| rest.strip_suffix("))"));
+            return TransportError::Untrusted(refusal.unwrap_or(&text).to_owned());
         }
-        if code == REFUSED {
+        if let ConnectionError::ApplicationClosed(close) = &error
+            && close.error_code == NOT_PERMITTED
+        {
+            let reason = String::from_utf8_lossy(&close.reason);
+            return TransportError::Untrusted(format!("the other side says: {reason}"));
+        }
+        if code_of(&error) == REFUSED {
             let reason =
                 "the node is still opening its log, or has too many connections: try again";
             return TransportError::Closed(reason.to_owned());

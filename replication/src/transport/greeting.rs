@@ -15,19 +15,21 @@
 //! Bounds: a greeting is exactly [`GREETING_BYTES`] long. Without certificates, only the greeting
 //! identifies a node.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{Connection, ReadExactError, RecvStream, VarInt};
-use rustls::pki_types::CertificateDer;
+use quinn::{Connection, Incoming, ReadExactError, RecvStream, VarInt};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::authorizer::{Authorized, Authorizer, Required};
 use super::client::{ClientConnection, ClientPermits};
 use super::endpoint::Accepted;
 use super::error::TransportError;
+use super::handshake::{FailureHandler, HandshakeFailure, HandshakeFault};
 use super::peer::PeerConnection;
 use super::places::{Caller, Certified, Places};
-use super::security::{PEER_PROTOCOL, Verification, node_of, split_protocol};
+use super::security::{PEER_PROTOCOL, split_protocol};
 use crate::layout::{Decoder, encode};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
@@ -52,7 +54,9 @@ struct Greeting {
 
 /// What the accepting side needs for a new connection.
 pub(super) struct Acceptor {
-    pub(super) verification: Verification,
+    /// `None` if this node has a throw-away certificate.
+    pub(super) authorizer: Option<Arc<Authorizer>>,
+    pub(super) failure_handler: Option<FailureHandler>,
     /// The number of this node, if it is known.
     pub(super) own: Option<NodeId>,
     /// The receive window if the caller is a node.
@@ -61,6 +65,14 @@ pub(super) struct Acceptor {
     pub(super) permit: OwnedSemaphorePermit,
     /// Limits the connections that speak the client protocol.
     pub(super) places: Arc<Places>,
+}
+
+impl Acceptor {
+    fn report(&self, address: SocketAddr, failure: Option<HandshakeFailure>) {
+        if let (Some(handler), Some(failure)) = (&self.failure_handler, failure) {
+            (handler.0)(address, failure);
+        }
+    }
 }
 
 /// Encodes the greeting of this build: number (8 bytes, 0 for none), magic, version.
@@ -85,12 +97,6 @@ async fn read_greeting(stream: &mut RecvStream) -> Result<Greeting, TransportErr
     Ok(parse_greeting(bytes)?)
 }
 
-/// The other side's certificate.
-pub(super) fn certificate_of(connection: &Connection) -> Option<CertificateDer<'static>> {
-    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.into_iter().next()
-}
-
 /// The negotiated ALPN protocol of a connection, and the number of its log. A server can host
 /// several logs.
 fn protocol_of(connection: &Connection) -> Option<(Vec<u8>, u32)> {
@@ -103,9 +109,13 @@ pub(super) fn log_of(connection: &Connection) -> u32 {
     protocol_of(connection).map_or(1, |(_, log)| log)
 }
 
-/// The node named in the other side's certificate.
-fn certified_node(connection: &Connection) -> Option<NodeId> {
-    certificate_of(connection).as_ref().and_then(node_of)
+/// `None` if this side verifies nobody.
+fn authorize(
+    connection: &Connection,
+    authorizer: Option<&Authorizer>,
+    required: Required,
+) -> Result<Option<Arc<Authorized>>, TransportError> {
+    authorizer.map(|authorizer| authorizer.authorize(connection, required)).transpose()
 }
 
 fn refuse(connection: &Connection, why: &str) -> TransportError {
@@ -116,7 +126,7 @@ fn refuse(connection: &Connection, why: &str) -> TransportError {
 /// Exchanges greetings on a connection that this node has made to the node `wanted`.
 pub(super) async fn call_peer(
     connection: Connection,
-    verification: Verification,
+    authorizer: Option<&Authorizer>,
     own: NodeId,
     wanted: NodeId,
 ) -> Result<PeerConnection, TransportError> {
@@ -125,11 +135,11 @@ pub(super) async fn call_peer(
             .close(REFUSED, b"the connecting node expected a different node ID at this address");
         TransportError::NotThatNode { wanted, found }
     };
-    if verification == Verification::Certificates {
-        let found = certified_node(&connection);
-        if found != Some(wanted) {
-            return Err(refuse_other_node(found));
-        }
+    let authorized = authorize(&connection, authorizer, Required::Node)?;
+    if let Some(authorized) = &authorized
+        && authorized.holder.node != Some(wanted)
+    {
+        return Err(refuse_other_node(authorized.holder.node));
     }
 
     let streams = connection.open_bi().await.map_err(TransportError::of_connection);
@@ -138,33 +148,48 @@ pub(super) async fn call_peer(
     let Greeting { node, version } = read_greeting(&mut receive).await?;
     match node {
         // A node without configured certificates may not know its own number, and then sends none.
-        None if verification == Verification::None => {}
+        None if authorized.is_none() => {}
         Some(found) if found == wanted => {}
         found => return Err(refuse_other_node(found)),
     }
-    Ok(PeerConnection::new(connection, wanted, version, send, receive, None))
+    Ok(PeerConnection::new(connection, wanted, version, send, receive, authorized, None))
 }
 
 /// Waits for the greeting on a connection that this client has made.
 pub(super) async fn call_server(
     connection: Connection,
+    authorizer: Option<&Authorizer>,
 ) -> Result<ClientConnection, TransportError> {
+    let authorized = authorize(&connection, authorizer, Required::Node)?;
     let mut stream = connection.accept_uni().await.map_err(TransportError::of_connection)?;
     let Greeting { version, .. } = read_greeting(&mut stream).await?;
-    Ok(ClientConnection::new(connection, version, None))
+    Ok(ClientConnection::new(connection, version, authorized, None))
 }
 
-/// Exchanges greetings on a connection that a node or a client has made to this node.
+/// Completes the handshake of a node or a client that calls this node, and exchanges greetings.
 pub(super) async fn accept(
-    connection: Connection,
+    incoming: Incoming,
     acceptor: Acceptor,
 ) -> Result<Accepted, TransportError> {
-    let Acceptor { verification, own, peer_window_bytes, permit, places } = acceptor;
+    let address = incoming.remote_address();
+    let connection = incoming.await.map_err(|error| {
+        acceptor.report(address, HandshakeFailure::of_quic(&error));
+        TransportError::of_connection(error)
+    })?;
     let protocol = protocol_of(&connection).map(|(protocol, _)| protocol).unwrap_or_default();
-    if protocol == PEER_PROTOCOL {
+    let is_peer = protocol == PEER_PROTOCOL;
+    let required = if is_peer { Required::Node } else { Required::NodeOrAdministrator };
+    let authorized = authorize(&connection, acceptor.authorizer.as_deref(), required);
+    let authorized = authorized.inspect_err(|error| {
+        let fault = HandshakeFault::NameNotPermitted;
+        acceptor.report(address, Some(HandshakeFailure { fault, detail: error.to_string() }));
+    })?;
+
+    let Acceptor { own, peer_window_bytes, permit, places, .. } = acceptor;
+    if is_peer {
         let window = VarInt::from_u64(peer_window_bytes).unwrap_or(VarInt::MAX);
         connection.set_receive_window(window);
-        return accept_peer(connection, verification, own, permit).await;
+        return accept_peer(connection, authorized, own, permit).await;
     }
     let Some(claimed) = Caller::of_protocol(&protocol) else {
         return Err(refuse(
@@ -173,32 +198,24 @@ pub(super) async fn accept(
         ));
     };
 
-    let certified = match verification {
-        Verification::None => Certified::Nothing,
-        Verification::Certificates if certified_node(&connection).is_some() => Certified::Node,
-        Verification::Certificates => Certified::Client,
+    let certified = match &authorized {
+        None => Certified::Nothing,
+        Some(authorized) if authorized.holder.node.is_some() => Certified::Node,
+        Some(_) => Certified::Client,
     };
     let Some(place) = places.take(claimed, certified) else {
         places.report_refusal(connection.remote_address());
         return Err(refuse(&connection, "the server has reached its limit of client connections"));
     };
-    accept_client(connection, own, ClientPermits { _connection: permit, place }).await
+    accept_client(connection, authorized, own, ClientPermits { _connection: permit, place }).await
 }
 
 async fn accept_peer(
     connection: Connection,
-    verification: Verification,
+    authorized: Option<Arc<Authorized>>,
     own: Option<NodeId>,
     permit: OwnedSemaphorePermit,
 ) -> Result<Accepted, TransportError> {
-    let certified = certified_node(&connection);
-    if verification == Verification::Certificates && certified.is_none() {
-        return Err(refuse(
-            &connection,
-            "the connecting side's certificate is not a node certificate",
-        ));
-    }
-
     let streams = connection.accept_bi().await.map_err(TransportError::of_connection);
     let (mut send, mut receive) = streams?;
     let Greeting { node, version } = match read_greeting(&mut receive).await {
@@ -209,7 +226,7 @@ async fn accept_peer(
         }
     };
     let caller = match node {
-        Some(caller) if verification == Verification::None || node == certified => caller,
+        Some(caller) if authorized.as_ref().is_none_or(|one| one.holder.node == node) => caller,
         _ => {
             return Err(refuse(
                 &connection,
@@ -227,12 +244,14 @@ async fn accept_peer(
         version,
         send,
         receive,
+        authorized,
         Some(permit),
     )))
 }
 
 async fn accept_client(
     connection: Connection,
+    authorized: Option<Arc<Authorized>>,
     own: Option<NodeId>,
     permits: ClientPermits,
 ) -> Result<Accepted, TransportError> {
@@ -242,7 +261,7 @@ async fn accept_client(
     // Fails only if the client does not read the greeting.
     let _ = stream.finish();
     // Clients do not send their version, so it is 0 here.
-    Ok(Accepted::Client(ClientConnection::new(connection, 0, Some(permits))))
+    Ok(Accepted::Client(ClientConnection::new(connection, 0, authorized, Some(permits))))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! - [`ClientConnection`] connects a client and a node; each [`Lane`] on it is a bidirectional QUIC
 //!   stream that carries frames.
 //! - [`Security`] holds the certificates, and [`make_development_certificates`] writes them.
+//! - `listeners` has the TLS settings of a server's TCP listeners.
 //! - [`certificates_in`] reports when certificates expire.
 //! - [`Limits`] bounds memory and time.
 //!
@@ -14,6 +15,7 @@
     allow(dead_code, unused_imports, reason = "a client uses only a part of it")
 )]
 
+mod authorizer;
 #[cfg(feature = "server")]
 mod certificates;
 mod client;
@@ -22,12 +24,20 @@ mod endpoint;
 mod error;
 mod frames;
 mod greeting;
+mod handshake;
 mod limits;
+#[cfg(feature = "server")]
+mod listeners;
 mod log_data;
 mod names;
 mod peer;
+mod pem;
+mod permitted;
 mod places;
+mod reload;
 mod security;
+mod settings;
+mod subject;
 mod udp;
 mod validity;
 mod writer;
@@ -43,8 +53,12 @@ pub use endpoint::bare_endpoint;
 pub use endpoint::{Accepted, Endpoint};
 pub use error::TransportError;
 pub(crate) use frames::{await_optional, poll_once};
+pub(crate) use handshake::FailureHandler;
+pub use handshake::{HandshakeFailure, HandshakeFault};
 pub(crate) use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
+#[cfg(feature = "server")]
+pub use listeners::{ClientCertificate, ListenerTls, https_settings};
 #[cfg(feature = "etcd")]
 pub(crate) use names::Names;
 #[cfg(feature = "server")]
@@ -59,6 +73,5 @@ pub use peer::{PeerConnection, PeerLink};
 pub(crate) use places::{Caller, OPERATOR_PLACES};
 pub(crate) use security::LOG_MAX;
 pub use security::Security;
-#[cfg(feature = "server")]
-pub use security::https_settings;
+pub(crate) use subject::{CertificateName, Subject};
 pub use validity::{CertificateStatus, certificates_in};

@@ -24,9 +24,9 @@ use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStre
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
+use super::authorizer::{Authorized, certificate_of};
 use super::error::TransportError;
 use super::frames::{FrameReader, STEP_BYTES, Step, await_optional};
-use super::security::node_of;
 use super::validity::CertificateStatus;
 use super::writer::{ONLY_FLOW, Writer};
 use super::{greeting, log_data};
@@ -113,6 +113,8 @@ struct Inner {
     control: Arc<Writer>,
     data: Arc<Writer>,
     receiving: Mutex<Receiving>,
+    /// `None` without certificates.
+    authorized: Option<Arc<Authorized>>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -138,6 +140,7 @@ impl PeerConnection {
         version: u8,
         send: SendStream,
         receive: RecvStream,
+        authorized: Option<Arc<Authorized>>,
         permit: Option<OwnedSemaphorePermit>,
     ) -> PeerConnection {
         // Fails only if the connection has ended.
@@ -151,6 +154,7 @@ impl PeerConnection {
             connection,
             peer,
             version,
+            authorized,
             _permit: permit,
         };
         PeerConnection { inner: Arc::new(inner) }
@@ -175,8 +179,8 @@ impl PeerConnection {
     /// The validity period of the other node's certificate. `None` if it has no certificate that
     /// names a node.
     pub(crate) fn certificate(&self) -> Option<CertificateStatus> {
-        let certificate = greeting::certificate_of(&self.inner.connection)?;
-        let node = node_of(&certificate)?;
+        let node = self.inner.authorized.as_ref()?.holder.node?;
+        let certificate = certificate_of(&self.inner.connection)?;
         CertificateStatus::of(format!("node-{node}"), &certificate)
     }
 

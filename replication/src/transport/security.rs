@@ -9,41 +9,37 @@
 //!
 //! Invariants
 //!  SECURITY-1. With certificates, both sides must present a certificate from the same authority.
-//!      The server's certificate must be for `node-N.cairnlog` and allow server authentication; the
-//!      caller's certificate must allow client authentication. Tests:
+//!      The server's certificate must allow server authentication, and the caller's client
+//!      authentication. `authorizer` checks their names after the handshake. Tests:
 //!      `certificates_of_another_authority_are_refused`,
 //!      `connections_without_a_certificate_are_refused` in `tests/quic.rs`.
 //!  SECURITY-2. Debug output and errors never contain a key.
-//!
-//! Bounds: a certificate or key file is at most [`FILE_BYTES_MAX`] long.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ring::hmac;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, PeerIncompatible, RootCertStore,
-    ServerConfig, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, PeerIncompatible, RootCertStore, ServerConfig,
+    SignatureScheme,
 };
 
-use super::error::{TransportError, crypto_error, file_error};
+use super::error::{TransportError, crypto_error, refusal_of_certificate};
+use super::pem::{KeyPair, ca_file, provider, read_certificates, trust};
+use super::permitted::{Holder, NAMES_FILE, PermittedNames};
+use super::subject::{CertificateName, Subject};
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
-pub(super) const CA_FILE: &str = "ca.pem";
-pub(super) const CERTIFICATE_FILE: &str = "cert.pem";
-pub(super) const KEY_FILE: &str = "key.pem";
-/// The name in certificates of clients.
-pub(super) const CLIENT_NAME: &str = "client.cairnlog";
+/// The CommonName of a CA that `certificates` has made, and which signs for one cluster only.
+pub(super) const OWN_AUTHORITY_NAME: &str = "Cairnlog development authority";
 /// Protocol between nodes.
 pub(super) const PEER_PROTOCOL: &[u8] = b"cairnlog-peer/1";
 /// Protocol between a client and a node.
@@ -60,7 +56,6 @@ const PROTOCOLS: [&[u8]; 4] =
 const LOG_SEPARATOR: &str = "/log-";
 /// The highest log number.
 pub(crate) const LOG_MAX: u32 = 24;
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The ALPN name that selects `protocol` and `log`.
 fn protocol_of(protocol: &[u8], log: u32) -> Vec<u8> {
@@ -77,47 +72,19 @@ pub(super) fn split_protocol(name: &[u8]) -> Option<(Vec<u8>, u32)> {
     Some((protocol.to_vec(), log))
 }
 
-/// The name in the certificate of a node.
-pub(super) fn node_name(node: NodeId) -> String {
-    format!("node-{node}.cairnlog")
-}
-
-/// The node named in a certificate; `None` for a client's certificate, or if it names several
-/// nodes.
-pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
-    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let mut nodes = parsed.valid_dns_names().filter_map(|name| {
-        // DNS names are case-insensitive.
-        let name = name.to_ascii_lowercase();
-        let number = name.strip_prefix("node-")?.strip_suffix(".cairnlog")?;
-        let node = NodeId::new(number.parse().ok()?)?;
-        // Accept only the canonical form of the number.
-        (node_name(node) == name).then_some(node)
-    });
-    let first = nodes.next()?;
-    nodes.all(|other| other == first).then_some(first)
-}
-
-/// How the other side of a connection is verified.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verification {
-    /// The other side's certificate must be signed by the authority.
-    Certificates,
-    /// The other side is not verified, because this side has a throw-away certificate or none.
-    None,
-}
-
 /// The certificate of a node or client, and the authority that it trusts.
 #[derive(Clone)]
 pub struct Security {
     provider: Arc<CryptoProvider>,
-    chain: Vec<CertificateDer<'static>>,
-    key: Arc<PrivateKeyDer<'static>>,
+    pub(super) pair: KeyPair,
+    pub(super) names: Arc<PermittedNames>,
     /// The trusted authorities. `None` if the other side is not verified.
     roots: Option<Arc<RootCertStore>>,
     /// The validity period of the authority. If `ca.pem` has several, this is the one that expires
     /// last, because the others are being rotated out.
     authority: Option<CertificateStatus>,
+    /// Whether one of the authorities may also sign for others than this cluster.
+    has_foreign_authority: bool,
 }
 
 impl fmt::Debug for Security {
@@ -132,60 +99,55 @@ impl Security {
     /// The key for QUIC stateless resets. It is derived from the private key, so that after a
     /// restart the node can still notify peers that their old connections are dead.
     pub(super) fn reset_key(&self) -> hmac::Key {
-        let own = hmac::Key::new(hmac::HMAC_SHA256, self.key.secret_der());
+        let own = hmac::Key::new(hmac::HMAC_SHA256, self.pair.key.secret_der());
         hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&own, b"cairnlog reset").as_ref())
     }
 
-    /// Reads `ca.pem`, `cert.pem` and `key.pem` from a folder. Both sides are verified against the
-    /// authority.
+    /// Reads `ca.pem`, `cert.pem`, `key.pem` and, if it exists, `names.toml` from a folder. Both
+    /// sides are verified against the authority.
     ///
     /// # Errors
     /// A file is missing or damaged, or the key does not belong to the certificate.
     pub fn from_folder(folder: &Path) -> Result<Security, TransportError> {
-        let ca = folder.join(CA_FILE);
-        let certificate = folder.join(CERTIFICATE_FILE);
-        let key_file = folder.join(KEY_FILE);
+        let security = Security::without_names(folder)?;
+        Ok(security.with_names(&Arc::new(PermittedNames::read(folder)?)))
+    }
 
-        let mut roots = RootCertStore::empty();
-        let mut authorities = Vec::new();
-        for root in read_chain(&ca)? {
-            authorities.extend(CertificateStatus::of("authority", &root));
-            roots.add(root).map_err(|error| file_error(&ca, error))?;
-        }
-        let authority = authorities.into_iter().max_by_key(|authority| authority.ends_ms);
-
-        let key = PrivateKeyDer::from_pem_slice(&read_file(&key_file)?)
-            .map_err(|error| file_error(&key_file, error))?;
-        let security = Security {
+    /// Like [`Security::from_folder`], but ignores `names.toml`.
+    pub(super) fn without_names(folder: &Path) -> Result<Security, TransportError> {
+        let ca = ca_file(folder);
+        let authorities = read_certificates(&ca)?;
+        let periods = authorities.iter().filter_map(|one| CertificateStatus::of("authority", one));
+        let own_name = CertificateName::Common(OWN_AUTHORITY_NAME.to_owned());
+        let is_own = |authority| Subject::of(authority).names().any(|name| *name == own_name);
+        Ok(Security {
             provider: provider(),
-            chain: read_chain(&certificate)?,
-            key: Arc::new(key),
-            roots: Some(Arc::new(roots)),
-            authority,
-        };
+            roots: Some(trust(&ca, &authorities)?),
+            pair: KeyPair::read(folder)?,
+            names: Arc::default(),
+            authority: periods.max_by_key(|authority| authority.ends_ms),
+            has_foreign_authority: !authorities.iter().all(is_own),
+        })
+    }
 
-        // Detects a key that does not belong to the certificate now, not at the first connection.
-        security.for_calling(&[PEER_PROTOCOL], 1).map_err(|error| match error {
-            TransportError::Making(reason) => {
-                TransportError::Certificate { file: key_file, reason }
-            }
-            other => other,
-        })?;
-        Ok(security)
+    pub(super) fn with_names(self, names: &Arc<PermittedNames>) -> Security {
+        Security { names: Arc::clone(names), ..self }
     }
 
     /// Settings without a certificate, for clients of a server that has a throw-away certificate.
     /// Works on loopback addresses only.
     #[must_use]
     pub fn without_certificate() -> Security {
+        // No caller sends a certificate to a server that it does not verify, so the key is never
+        // used.
+        let key = Arc::new(PrivateKeyDer::Pkcs8(Vec::new().into()));
         Security {
             provider: provider(),
-            chain: Vec::new(),
-            // No caller sends a certificate to a server that it does not verify, so the key is
-            // never used.
-            key: Arc::new(PrivateKeyDer::Pkcs8(Vec::new().into())),
+            pair: KeyPair { chain: Vec::new(), key, file: PathBuf::new() },
+            names: Arc::default(),
             roots: None,
             authority: None,
+            has_foreign_authority: false,
         }
     }
 
@@ -201,7 +163,8 @@ impl Security {
         let key =
             PrivateKeyDer::try_from(generated.signing_key.serialize_der()).map_err(crypto_error)?;
         let chain = vec![generated.cert.der().clone()];
-        Ok(Security { chain, key: Arc::new(key), ..Security::without_certificate() })
+        let pair = KeyPair { chain, key: Arc::new(key), file: PathBuf::new() };
+        Ok(Security { pair, ..Security::without_certificate() })
     }
 
     /// Whether this side has a throw-away certificate or none, and so does not verify the other
@@ -211,21 +174,82 @@ impl Security {
         self.roots.is_none()
     }
 
-    pub(super) fn verification(&self) -> Verification {
-        if self.is_throw_away() { Verification::None } else { Verification::Certificates }
+    pub(super) fn is_same_as(&self, other: &Security) -> bool {
+        self.has_same_certificates(other) && self.names == other.names
     }
 
     /// Whether both have the same certificate and authority.
-    pub(super) fn is_same_as(&self, other: &Security) -> bool {
-        let roots = |security: &Security| security.roots.as_ref().map(|roots| roots.roots.clone());
-        self.chain == other.chain
-            && self.key.secret_der() == other.key.secret_der()
-            && roots(self) == roots(other)
+    pub(super) fn has_same_certificates(&self, other: &Security) -> bool {
+        self.pair.is_same_as(&other.pair) && self.has_same_authorities(other)
     }
 
-    /// The node named in the certificate.
+    pub(super) fn has_same_authorities(&self, other: &Security) -> bool {
+        self.roots.as_ref().map(|store| &store.roots)
+            == other.roots.as_ref().map(|store| &store.roots)
+    }
+
+    fn subject(&self) -> Subject {
+        self.pair.chain.first().map(Subject::of).unwrap_or_default()
+    }
+
+    /// The node whose certificate this is.
     pub(crate) fn node(&self) -> Option<NodeId> {
-        self.chain.first().and_then(node_of)
+        self.names.holder_of(&self.subject()).ok()?.node
+    }
+
+    /// Why [`Security::node`] is `None`.
+    pub(crate) fn why_no_node(&self) -> String {
+        self.names.why_no_node(&self.subject())
+    }
+
+    /// Identifies the content of `names.toml`. `None` without that file.
+    pub(crate) fn names_digest(&self) -> Option<String> {
+        self.names.digest()
+    }
+
+    /// A warning if a server with these settings accepts strangers as administrators.
+    pub(crate) fn any_certificate_warning(&self) -> Option<String> {
+        (self.has_foreign_authority && !self.names.has_file()).then(|| {
+            format!(
+                "every certificate of the CAs in ca.pem can read and delete all streams, and \
+                 change the cluster: list the nodes and administrators in {NAMES_FILE}"
+            )
+        })
+    }
+
+    /// The warnings about the names that a server with these settings permits.
+    pub(crate) fn name_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.any_certificate_warning());
+        if self.has_foreign_authority && self.names.has_file() && !self.names.has_nodes() {
+            warnings.push(format!(
+                "every certificate with a name like node-1.cairnlog has full access, also one of \
+                 another cluster: add `[nodes]` to {NAMES_FILE}"
+            ));
+        }
+        for name in self.names.wildcards() {
+            warnings.push(format!("the wildcard {name} in {NAMES_FILE} matches no certificate"));
+        }
+        warnings
+    }
+
+    /// Verifies the own certificate as another node with the same authorities would.
+    pub(super) fn verify_own_chain(&self) -> Result<(), rustls::Error> {
+        let (Some(roots), Some((own, issuers))) = (&self.roots, self.pair.chain.split_first())
+        else {
+            return Ok(());
+        };
+        let now = UnixTime::now();
+        verify_server(&self.provider, roots, own, issuers, now)?;
+        self.client_verifier(roots)?.verify_client_cert(own, issuers, now).map(drop)
+    }
+
+    fn client_verifier(
+        &self,
+        roots: &Arc<RootCertStore>,
+    ) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), self.provider.clone());
+        builder.build().map_err(|error| rustls::Error::General(error.to_string()))
     }
 
     /// The validity periods of the certificate and its authority. Empty for a throw-away
@@ -234,12 +258,7 @@ impl Security {
         if self.is_throw_away() {
             return Vec::new();
         }
-        // The chain is valid only while each of its certificates is.
-        let own = self
-            .chain
-            .iter()
-            .filter_map(|certificate| CertificateStatus::of("own", certificate))
-            .reduce(CertificateStatus::intersect);
+        let own = CertificateStatus::of_chain("own", &self.pair.chain);
         own.into_iter().chain(self.authority.clone()).collect()
     }
 
@@ -250,16 +269,11 @@ impl Security {
             .map_err(crypto_error)?;
         let builder = match &self.roots {
             None => builder.with_no_client_auth(),
-            Some(roots) => {
-                let provider = self.provider.clone();
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider)
-                    .build()
-                    .map_err(crypto_error)?;
-                builder.with_client_cert_verifier(verifier)
-            }
+            Some(roots) => builder
+                .with_client_cert_verifier(self.client_verifier(roots).map_err(crypto_error)?),
         };
         let mut config = builder
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
+            .with_single_cert(self.pair.chain.clone(), self.pair.key.clone_key())
             .map_err(crypto_error)?;
         let protocols_for_log = |log| PROTOCOLS.map(|name| protocol_of(name, log));
         config.alpn_protocols = (1..=LOG_MAX).flat_map(protocols_for_log).collect();
@@ -269,27 +283,17 @@ impl Security {
         Ok(config)
     }
 
-    /// TLS settings for HTTP: any client may connect.
-    #[cfg(feature = "server")]
-    fn for_https(&self) -> Result<ServerConfig, TransportError> {
-        let builder = ServerConfig::builder_with_provider(self.provider.clone())
-            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-            .map_err(crypto_error)?;
-        let builder = builder.with_no_client_auth();
-        let mut config = builder
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(crypto_error)?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(config)
-    }
-
     /// TLS settings for connecting to a node, for one of its logs.
     pub(super) fn for_calling(
         &self,
         protocols: &[&[u8]],
         log: u32,
     ) -> Result<ClientConfig, TransportError> {
-        let verifier = NodeVerifier { provider: self.provider.clone(), roots: self.roots.clone() };
+        let verifier = NodeVerifier {
+            provider: self.provider.clone(),
+            roots: self.roots.clone(),
+            names: Arc::clone(&self.names),
+        };
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(crypto_error)?
@@ -298,8 +302,8 @@ impl Security {
         let mut config = if self.is_throw_away() {
             builder.with_no_client_auth()
         } else {
-            let chain = self.chain.clone();
-            let key = self.key.clone_key();
+            let chain = self.pair.chain.clone();
+            let key = self.pair.key.clone_key();
             builder.with_client_auth_cert(chain, key).map_err(crypto_error)?
         };
         config.alpn_protocols = protocols.iter().map(|name| protocol_of(name, log)).collect();
@@ -324,20 +328,11 @@ impl Security {
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(crypto_error)?
             .with_root_certificates(roots)
-            .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
+            .with_client_auth_cert(self.pair.chain.clone(), self.pair.key.clone_key())
             .map_err(crypto_error)?;
         config.resumption = Resumption::disabled();
         Ok(config)
     }
-}
-
-/// TLS settings for an HTTPS server with the certificate in a folder.
-///
-/// # Errors
-/// As for [`Security::from_folder`].
-#[cfg(feature = "server")]
-pub fn https_settings(folder: &Path) -> Result<Arc<ServerConfig>, TransportError> {
-    Security::from_folder(folder)?.for_https().map(Arc::new)
 }
 
 /// Verifies that the other side is a node. A calling node checks the node number after the
@@ -346,6 +341,7 @@ pub fn https_settings(folder: &Path) -> Result<Arc<ServerConfig>, TransportError
 struct NodeVerifier {
     provider: Arc<CryptoProvider>,
     roots: Option<Arc<RootCertStore>>,
+    names: Arc<PermittedNames>,
 }
 
 impl ServerCertVerifier for NodeVerifier {
@@ -358,19 +354,11 @@ impl ServerCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        // This also checks the extended key usage, so a client certificate is rejected.
-        rustls::client::verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            roots,
-            intermediates,
-            now,
-            algorithms,
-        )?;
-        match node_of(end_entity) {
-            Some(_) => Ok(ServerCertVerified::assertion()),
-            None => Err(CertificateError::NotValidForName.into()),
+        verify_server(&self.provider, roots, end_entity, intermediates, now)?;
+        let subject = Subject::of(end_entity);
+        match self.names.holder_of(&subject) {
+            Ok(Holder { node: Some(_), .. }) => Ok(ServerCertVerified::assertion()),
+            _ => Err(refusal_of_certificate(self.names.why_no_node(&subject))),
         }
     }
 
@@ -398,42 +386,28 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// rustls 0.23.49 deprecates the `ring` provider, because it has no post-quantum key exchange.
-#[allow(deprecated, reason = "the workspace has ring alone")]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
-
-fn read_file(file: &Path) -> Result<Vec<u8>, TransportError> {
-    let mut bytes = Vec::new();
-    // Read one byte more than the limit, to detect a file that is too large.
-    let read =
-        File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    match read {
-        Ok(length) if length as u64 > FILE_BYTES_MAX => Err(file_error(
-            file,
-            format!("the file is too large: the limit is {FILE_BYTES_MAX} bytes"),
-        )),
-        Ok(_) => Ok(bytes),
-        Err(error) => Err(file_error(file, error)),
-    }
-}
-
-fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, TransportError> {
-    let bytes = read_file(file)?;
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let chain = chain.map_err(|error| file_error(file, error))?;
-    if chain.is_empty() {
-        Err(file_error(file, "the file contains no PEM certificate"))
-    } else {
-        Ok(chain)
-    }
+/// This also checks the extended key usage, so a client certificate is rejected.
+fn verify_server(
+    provider: &CryptoProvider,
+    roots: &RootCertStore,
+    certificate: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<(), rustls::Error> {
+    rustls::client::verify_server_cert_signed_by_trust_anchor(
+        &ParsedCertificate::try_from(certificate)?,
+        roots,
+        intermediates,
+        now,
+        provider.signature_verification_algorithms.all,
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::transport::make_development_certificates;
+    use crate::transport::pem::{CA_FILE, CERTIFICATE_FILE, FILE_BYTES_MAX, KEY_FILE};
 
     #[test]
     fn certificates_name_their_nodes() {

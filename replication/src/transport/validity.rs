@@ -10,21 +10,25 @@ use der::{Decode, Reader, SliceReader, Tag};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::EndEntityCert;
 
-use super::error::TransportError;
+use super::error::{TransportError, file_error};
 use super::security::Security;
 
+/// The name of the certificate of the listeners for HTTPS and Kafka.
+pub(super) const PUBLIC: &str = "public";
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 /// Warnings begin this long before a certificate expires.
 const WARNING_MS: u64 = 30 * DAY_MS;
+/// The same for the public certificate, which certbot and cert-manager renew with 30 days left.
+const PUBLIC_WARNING_MS: u64 = 14 * DAY_MS;
 
 /// A certificate and its validity period.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateStatus {
-    /// `own` for `cert.pem`, `authority` for `ca.pem`, or `node-N` for the certificate of a
-    /// connected node.
+    /// `own` for `cert.pem`, `authority` for `ca.pem`, `public` for the certificate of HTTPS and
+    /// Kafka if it is a separate one, or `node-N` for the certificate of a connected node.
     pub certificate: String,
     /// The start of the validity period (`notBefore`), in milliseconds since 1970.
     pub starts_ms: u64,
@@ -48,8 +52,14 @@ impl CertificateStatus {
         })
     }
 
+    /// A chain is valid only while each of its certificates is.
+    pub(super) fn of_chain(name: &str, chain: &[CertificateDer<'_>]) -> Option<CertificateStatus> {
+        let periods = chain.iter().filter_map(|one| CertificateStatus::of(name, one));
+        periods.reduce(CertificateStatus::intersect)
+    }
+
     /// The period in which both certificates are valid.
-    pub(super) fn intersect(self, other: CertificateStatus) -> CertificateStatus {
+    fn intersect(self, other: CertificateStatus) -> CertificateStatus {
         let starts_ms = self.starts_ms.max(other.starts_ms);
         CertificateStatus { starts_ms, ends_ms: self.ends_ms.min(other.ends_ms), ..self }
     }
@@ -67,15 +77,17 @@ impl CertificateStatus {
         (self.starts_ms..=self.ends_ms).contains(&now_ms())
     }
 
-    /// The days left, if the certificate is valid and expires within 30 days. `None` otherwise.
+    /// The days left, if the certificate is valid and expires within 30 days, or 14 days for
+    /// `public`. `None` otherwise.
     #[must_use]
     pub fn ends_in_days(&self) -> Option<u64> {
         let left_ms = self.ends_ms.saturating_sub(now_ms());
-        (self.is_valid() && left_ms <= WARNING_MS).then_some(left_ms / DAY_MS)
+        let warning_ms = if self.certificate == PUBLIC { PUBLIC_WARNING_MS } else { WARNING_MS };
+        (self.is_valid() && left_ms <= warning_ms).then_some(left_ms / DAY_MS)
     }
 
-    /// A warning for an operator, if the certificate is not currently valid, or expires within 30
-    /// days.
+    /// A warning for an operator, if the certificate is not currently valid, or
+    /// [expires soon](Self::ends_in_days).
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let now_ms = now_ms();
@@ -92,6 +104,7 @@ impl CertificateStatus {
         let subject = match &self.certificate[..] {
             "own" => "the certificate in cert.pem".to_owned(),
             "authority" => "the CA certificate in ca.pem".to_owned(),
+            PUBLIC => "the certificate in `public_tls_dir`".to_owned(),
             node => format!("the certificate of {}", node.replace('-', " ")),
         };
         Some(format!("{subject} {problem}"))
@@ -104,6 +117,18 @@ impl CertificateStatus {
 /// A file is missing or damaged, or the key does not belong to the certificate.
 pub fn certificates_in(folder: &Path) -> Result<Vec<CertificateStatus>, TransportError> {
     Ok(Security::from_folder(folder)?.certificates())
+}
+
+/// Fails unless the certificate in `file` is currently valid. Nobody checks the dates of a CA.
+pub(super) fn check_dates(
+    certificates: &[CertificateStatus],
+    file: &Path,
+) -> Result<(), TransportError> {
+    let mut presented = certificates.iter().filter(|one| one.is_own() || one.certificate == PUBLIC);
+    match presented.find(|one| !one.is_valid()).and_then(CertificateStatus::warning) {
+        Some(warning) => Err(file_error(file, warning)),
+        None => Ok(()),
+    }
 }
 
 /// Reads the field `validity` of a certificate of version 3 (RFC 5280, section 4.1), which webpki
@@ -136,7 +161,7 @@ fn format_duration(ms: u64) -> String {
     }
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     to_unix_ms(UnixTime::now())
 }
 

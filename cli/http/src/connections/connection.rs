@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::Caller;
+use cairnlog_replication::frontend::{Caller, HandshakeFailure};
 use futures_util::FutureExt;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use super::activity::Activity;
 use super::exchange::exchange;
@@ -70,8 +71,8 @@ pub(super) struct Connection<H> {
 }
 
 impl<H: Handler> Connection<H> {
-    /// Serves requests until either side closes the connection. On an error, the connection is
-    /// closed without a log message.
+    /// Serves requests until either side closes the connection. Only a failed TLS handshake is
+    /// reported.
     pub(super) async fn serve(self, socket: std::net::TcpStream) {
         // This registers the socket with the runtime of the current thread.
         let Ok(socket) = TcpStream::from_std(socket) else { return };
@@ -96,9 +97,10 @@ impl<H: Handler> Connection<H> {
     }
 
     async fn serve_tls(self, socket: TcpStream, local_address: IpAddr) {
-        let Some(tls) = self.handler.tls() else { return };
-        let handshake = TlsAcceptor::from(tls).accept(socket);
-        let Ok(Ok(socket)) = timeout(self.limits.handshake, handshake).await else { return };
+        let socket = match self.accept_tls(socket).await {
+            Ok(socket) => socket,
+            Err(failure) => return self.handler.report_failed_handshake(self.peer, &failure),
+        };
 
         let (_, session) = socket.get_ref();
         let version = match session.alpn_protocol() {
@@ -107,6 +109,16 @@ impl<H: Handler> Connection<H> {
         };
         let caller = Caller::encrypted(self.peer, local_address);
         self.serve_http(socket, caller, version).await;
+    }
+
+    async fn accept_tls(
+        &self,
+        socket: TcpStream,
+    ) -> Result<TlsStream<TcpStream>, HandshakeFailure> {
+        let tls = self.handler.tls().ok_or_else(HandshakeFailure::without_server_certificate)?;
+        let accepted = timeout(self.limits.handshake, TlsAcceptor::from(tls).accept(socket)).await;
+        let accepted = accepted.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        accepted.map_err(|error| HandshakeFailure::of_tcp(&error))
     }
 
     async fn serve_http(

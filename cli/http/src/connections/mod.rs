@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
-use cairnlog_replication::frontend::Caller;
+use cairnlog_replication::frontend::{Caller, HandshakeFailure};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -82,6 +82,8 @@ pub(super) trait Handler: Send + Sync + 'static {
 
     /// Returns the current TLS settings. `None` if the server has no certificate.
     fn tls(&self) -> Option<Arc<ServerConfig>>;
+
+    fn report_failed_handshake(&self, peer: IpAddr, failure: &HandshakeFailure);
 }
 
 /// The open connections of a server.

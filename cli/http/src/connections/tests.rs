@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode};
-use cairnlog_replication::frontend::Caller;
+use cairnlog_replication::frontend::{Caller, HandshakeFailure};
 use futures_util::{StreamExt, stream};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
@@ -69,6 +69,8 @@ impl Handler for Slow {
     fn tls(&self) -> Option<Arc<ServerConfig>> {
         None
     }
+
+    fn report_failed_handshake(&self, _: IpAddr, _: &HandshakeFailure) {}
 }
 
 /// Serves on two threads of its own, as in the server. Each response takes `delay`, and the

@@ -86,6 +86,7 @@ const JOURNAL: &str = "journalctl --unit cairnlog";
 const START: &str = "systemctl start cairnlog";
 const DISK_USAGE: &str = "cairnlog du --server ADDR";
 const VERIFY_BACKUP: &str = "cairnlog backup verify --from URL";
+const CHECK_CONFIG: &str = "cairnlog config check --config FILE";
 const RESTART: &str = "systemctl restart cairnlog";
 
 const FIRST_CHECKS: &str = "run/emergencies.md#first-checks";
@@ -96,6 +97,7 @@ const BACKUP_CORRUPTION: &str = "reference/backups.md#corruption-in-a-backup";
 const DISK: &str = "run/disk-space.md#what-fills-the-disk";
 const JOBS: &str = "reference/status.md#background-jobs";
 const COMPACTION: &str = "reference/status.md#compaction";
+const NAMES: &str = "reference/security.md#permitted-names";
 const SETTINGS: &str = "reference/settings.md#settings-that-must-agree";
 
 kinds! {
@@ -172,6 +174,10 @@ kinds! {
     /// A certificate needs attention.
     Certificate: "certificate", Attention, Node,
         "cairnlog cert create --help", "run/access.md#renew-certificates";
+    /// Every certificate of a foreign CA is an administrator.
+    AnyCertificate: "any_certificate", Attention, Cluster, CHECK_CONFIG, NAMES;
+    /// Other nodes permit other certificates.
+    NamesDiffer: "names_differ", Attention, Cluster, DETAILS, NAMES;
     /// Other nodes serve Kafka's clients, but this one does not.
     WithoutKafka: "without_kafka", Attention, Node, RESTART, SETTINGS;
     /// Other nodes have another token file.

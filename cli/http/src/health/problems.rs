@@ -393,6 +393,9 @@ impl Checker<'_> {
             let problem = Problem::new(self.replica.log, Kind::Certificate, warning);
             self.problems.push(Problem { certificate_of, ..problem });
         }
+        if let Some(reason) = &self.replica.status.any_certificate_because {
+            self.add(Kind::AnyCertificate, reason);
+        }
     }
 }
 
@@ -426,12 +429,14 @@ mod tests {
         let second = json!({"log": 2, "folder": "a/", "role": "follower", "ready": true});
         let node = json!({"ready": true, "members": [1, 2, 3], "logs": [second, third],
             "setting_differences": [{"setting": "kafka", "minority": true}, {"setting": "tokens"},
-                {"setting": "backup_to"}],
+                {"setting": "backup_to"}, {"setting": "names"}],
+            "any_certificate_because": "no list",
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
         let node = ParsedStatus::from(node);
         let health = NodeHealth::of(&node);
         for kind in Kind::of_nodes() {
-            let concerns_node = kind == Kind::Certificate || settings::KINDS.contains(&kind);
+            let concerns_node = matches!(kind, Kind::Certificate | Kind::AnyCertificate)
+                || settings::KINDS.contains(&kind);
             assert_eq!(health.has(1, kind), concerns_node, "{kind:?}");
             assert!(!health.has(2, kind), "{kind:?}");
             assert_eq!(health.has(3, kind), !concerns_node, "{kind:?}");
@@ -439,7 +444,7 @@ mod tests {
         let reported = NodeHealth::added_to(&node);
         assert_eq!(reported["ready"], true);
         assert_eq!(reported["all_logs_ready"], false);
-        assert_eq!(reported["problems"][4], json!({"log": 3, "kind": "not_ready", "text": "late"}));
+        assert_eq!(reported["problems"][6], json!({"log": 3, "kind": "not_ready", "text": "late"}));
     }
 
     #[test]

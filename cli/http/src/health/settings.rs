@@ -8,7 +8,8 @@ use cairnlog_replication::internals::{SettingDifference, SharedSettings};
 use super::{Kind, ParsedStatus, Problem};
 
 /// The kinds of problem that this file finds. They are reported for log 1.
-pub(super) const KINDS: [Kind; 3] = [Kind::SettingsDiffer, Kind::WithoutKafka, Kind::TokensDiffer];
+pub(super) const KINDS: [Kind; 4] =
+    [Kind::SettingsDiffer, Kind::WithoutKafka, Kind::TokensDiffer, Kind::NamesDiffer];
 
 /// The problem for a difference, as one node sees it.
 pub(super) fn problem_of(difference: &SettingDifference) -> Problem {
@@ -29,6 +30,12 @@ pub(super) fn problem_of(difference: &SettingDifference) -> Problem {
              still work: copy the right file to all nodes"
         );
         return Problem::new(1, Kind::TokensDiffer, &text);
+    }
+    if setting == SharedSettings::NAMES {
+        let text = "names.toml is missing on some nodes, or differs, or a node is too old to use \
+                    it, so an unlisted certificate may have full access: copy the file to all \
+                    nodes, and upgrade them";
+        return Problem::new(1, Kind::NamesDiffer, text);
     }
 
     let mut values = Vec::new();

@@ -50,8 +50,9 @@ impl Operator {
         let operator = Arc::new(Operator { broker, groups, monitor: monitor.clone() });
         let shared = Arc::clone(&operator);
         let runtime = Handle::current();
-        monitor.serve_administration(move |body, sender| {
-            runtime.spawn(Arc::clone(&shared).respond(body, sender.ip().to_canonical()))
+        monitor.serve_administration(move |body, sender, certificate| {
+            let sender = sender.ip().to_canonical();
+            runtime.spawn(Arc::clone(&shared).respond(body, sender, certificate))
         });
         operator
     }
@@ -86,8 +87,17 @@ impl Operator {
         permissions.allows(Permission::Append, &(self.broker.config.group_permission_name)(group))
     }
 
-    async fn respond(self: Arc<Self>, body: String, sender: IpAddr) -> String {
+    /// `certificate` is that of a command. Only a node may speak for another client.
+    async fn respond(
+        self: Arc<Self>,
+        body: String,
+        sender: IpAddr,
+        certificate: Option<String>,
+    ) -> String {
         let result = match serde_json::from_str::<Call>(&body) {
+            Ok(call) if certificate.is_some() => {
+                self.route(Call { certificate, peer: None, ..call }, sender).await
+            }
             Ok(call) => self.route(call, sender).await,
             Err(error) => Err(error.into()),
         };
@@ -110,6 +120,7 @@ impl Operator {
             peer,
             frontend: if call.is_from_web { Frontend::Http } else { Frontend::Native },
             client_id: String::new(),
+            certificate: call.certificate,
             listener: 0,
             own_address: Address { host: String::new(), port: 0 },
             permissions: Ok(Permissions::of_forwarded(call.token)),

@@ -45,6 +45,9 @@ pub(super) struct Call {
     pub(super) token: Option<Token>,
     /// The address of the client, if a node has forwarded the request.
     pub(super) peer: Option<IpAddr>,
+    /// What identifies the certificate of the client, if a node has forwarded the request.
+    #[serde(default)]
+    pub(super) certificate: Option<String>,
     /// Whether the client uses the web UI, and not the native protocol.
     #[serde(default)]
     pub(super) is_from_web: bool,
@@ -58,6 +61,7 @@ impl Call {
             for_leader: R::FOR_LEADER,
             token: None,
             peer: None,
+            certificate: None,
             is_from_web: false,
         }
     }

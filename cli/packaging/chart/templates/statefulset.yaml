@@ -84,6 +84,9 @@ spec:
             {{- if .Values.tokenSecret }}
             - --token-file=/etc/cairnlog/tokens/tokens.toml
             {{- end }}
+            {{- if .Values.publicTlsSecret }}
+            - --public-tls-dir=/etc/cairnlog/public-tls
+            {{- end }}
             {{- range $key, $value := omit .Values.settings "compact_new" "kafka_timestamp_after_max" }}
             {{- $flag := printf "--%s" (replace "_" "-" $key) }}
             {{- $text := include "cairnlog.flagValue" $value }}
@@ -180,6 +183,9 @@ spec:
             {{- if .Values.tokenSecret }}
             - {name: tokens, mountPath: /etc/cairnlog/tokens, readOnly: true}
             {{- end }}
+            {{- if .Values.publicTlsSecret }}
+            - {name: public-tls, mountPath: /etc/cairnlog/public-tls, readOnly: true}
+            {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -194,6 +200,9 @@ spec:
               - {key: ca.pem, path: node-{{ $node }}/ca.pem}
               - {key: node-{{ $node }}-cert.pem, path: node-{{ $node }}/cert.pem}
               - {key: node-{{ $node }}-key.pem, path: node-{{ $node }}/key.pem}
+              {{- if $.Values.tlsSecretHasNames }}
+              - {key: names.toml, path: node-{{ $node }}/names.toml}
+              {{- end }}
               {{- end }}
         {{- with .Values.tokenSecret }}
         - name: tokens
@@ -202,6 +211,15 @@ spec:
             defaultMode: 288
             items:
               - {key: tokens.toml, path: tokens.toml}
+        {{- end }}
+        {{- with .Values.publicTlsSecret }}
+        - name: public-tls
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 288
+            items:
+              - {key: tls.crt, path: tls.crt}
+              - {key: tls.key, path: tls.key}
         {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}

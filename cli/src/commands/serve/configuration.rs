@@ -1,11 +1,11 @@
 //! Builds the configuration of a server from the arguments of `serve`.
 
-#[cfg(feature = "etcd")]
 use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(feature = "etcd")]
 use cairnlog_replication::coordination::EtcdStore;
+use cairnlog_replication::frontend::ListenerTls;
 use cairnlog_replication::{Coordination, ServerConfig};
 
 use super::address::resolve_loopback;
@@ -17,9 +17,28 @@ use crate::exit::Failure;
 /// Builds and validates the configuration. Changes nothing on disk. An error also lists the
 /// settings that came from environment variables.
 pub(in crate::commands) fn from_args(args: &ServeArgs) -> Result<ServerConfig, Failure> {
-    let config = build(args).map_err(|failure| add_variables_note(failure, args))?;
+    let mut config = build(args).map_err(|failure| add_variables_note(failure, args))?;
     config.check().map_err(|error| add_variables_note(error.to_string().into(), args))?;
+    config.listener_tls =
+        listener_tls(args).map_err(|failure| add_variables_note(failure, args))?;
     Ok(config)
+}
+
+/// The certificates for HTTPS and Kafka. `None` if the server has none.
+fn listener_tls(args: &ServeArgs) -> Result<Option<Arc<ListenerTls>>, Failure> {
+    let has_certificate = args.tls_dir.is_some() || args.public_tls_dir.is_some();
+    if args.client_ca.is_some() && !(has_certificate && args.token_file.is_some()) {
+        return Err("--client-ca requires --token-file, and --tls-dir or --public-tls-dir".into());
+    }
+    if !has_certificate {
+        return Ok(None);
+    }
+    let tls = ListenerTls::open(
+        args.tls_dir.as_deref(),
+        args.public_tls_dir.as_deref(),
+        args.client_ca.as_deref(),
+    );
+    Ok(Some(Arc::new(tls.map_err(|error| error.to_string())?)))
 }
 
 pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_http::{Site, SiteConfig};
+use cairnlog_http::SiteConfig;
 use cairnlog_kafka::{BrokerConfig, Listener, PROTOCOL, Retention, Running};
 use cairnlog_replication::ServerConfig;
-use cairnlog_replication::frontend::{NodeMonitor, NodeStreams};
+use cairnlog_replication::frontend::{ListenerTls, NodeMonitor, NodeStreams};
 use tokio::runtime::Handle;
 
 use super::log::EventLog;
@@ -19,6 +19,7 @@ use crate::tcp;
 pub(super) struct Prepared {
     listeners: Vec<Listener>,
     config: BrokerConfig,
+    tls: Arc<ListenerTls>,
     runtimes: Vec<Handle>,
 }
 
@@ -64,18 +65,10 @@ impl Prepared {
             },
             warn: Box::new(move |text| events.send(warning(text))),
         };
-        Ok(Prepared { listeners, config, runtimes: runtimes.to_vec() })
+        Ok(Prepared { listeners, config, tls: Arc::clone(&site.tls), runtimes: runtimes.to_vec() })
     }
 
-    /// Begins to serve, with the certificate that `site` keeps current.
-    pub(super) fn serve(
-        self,
-        streams: NodeStreams,
-        monitor: NodeMonitor,
-        site: &Arc<Site>,
-    ) -> Arc<Running> {
-        let site = Arc::clone(site);
-        let tls = Box::new(move || site.certificate());
-        Running::start(self.listeners, self.config, streams, monitor, tls, self.runtimes)
+    pub(super) fn serve(self, streams: NodeStreams, monitor: NodeMonitor) -> Arc<Running> {
+        Running::start(self.listeners, self.config, streams, monitor, self.tls, self.runtimes)
     }
 }

@@ -37,6 +37,7 @@ fn settings_of(args: &ServeArgs) -> Vec<(&'static str, String)> {
         |seconds: Option<u64>| seconds.map_or("none".to_owned(), |seconds| seconds.to_string());
     let mut settings = vec![
         ("token_file", SharedSettings::switch(args.token_file.is_some())),
+        ("client_ca", SharedSettings::switch(args.client_ca.is_some())),
         (SharedSettings::KAFKA, SharedSettings::switch(!args.kafka.is_empty())),
         ("kafka_partitions", args.kafka_partitions.to_string()),
         ("kafka_keep_for", time(args.kafka_keep_for)),

@@ -213,8 +213,10 @@ read_with_token() {
 equal "$(read_with_token 'orders/eu?offset=now')" 200
 equal "$(read_with_token 'greetings?offset=now')" 403
 run cairnlog-token.2
-prints cairnlog-token.2 '^shop +"orders/"'
 run cairnlog-token.3
+prints cairnlog-token.3 '^shop +"orders/"'
+prints cairnlog-token.3 '^cert:billing.example.com +"orders/"'
+run cairnlog-token.4
 run cairnlog-completions
 complete -p cairnlog
 HOME=$PWD run cairnlog-man

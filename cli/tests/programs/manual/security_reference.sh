@@ -11,9 +11,6 @@ eventually cairnlog ready
 grep -q 'warning: .*set --http 0.0.0.0:7480' server.log
 kill $! && wait $!
 
-# A node serves HTTPS with the certificate of another CA.
-mkdir own && cd own || exit
-run certificates
-cairnlog serve --dir log --tls-dir . 2>server.log &
-eventually cairnlog ready
-curl -sf -o /dev/null --cacert ca.pem --resolve node-1.cairnlog:7480:127.0.0.1 https://node-1.cairnlog:7480/readyz
+cairnlog cert create --out tls --nodes 1 --host log-1.example.com
+code permitted-names >tls/node-1/names.toml
+cairnlog config check --dir log --tls-dir tls/node-1

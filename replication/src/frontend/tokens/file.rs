@@ -8,6 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::json;
 
 use super::{Expiry, Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
+use crate::transport::Subject;
 
 /// A fingerprint covers only this many digits of each hash, so that it cannot confirm the guess of
 /// a secret that a person has chosen. It misses one in 65,536 changes of nothing but a secret.
@@ -31,6 +32,8 @@ pub(crate) struct TokenFile {
 pub(crate) struct TokenHandle {
     tokens: Weak<TokenTable>,
     sha256: Arc<str>,
+    /// For a client with a certificate, the name that the entry must keep.
+    required_name: Option<Arc<str>>,
 }
 
 // A panic under the lock leaves the table intact: it is only ever replaced whole.
@@ -43,7 +46,9 @@ impl TokenHandle {
     /// The entry as of the last reload. `None` if it is missing or has expired.
     pub(crate) fn current(&self) -> Option<Arc<Token>> {
         let token = self.tokens.upgrade()?.read().get(&*self.sha256).cloned();
-        token.filter(|token| !token.has_expired())
+        let is_same =
+            |token: &Token| self.required_name.as_deref().is_none_or(|name| name == token.name);
+        token.filter(|token| !token.has_expired() && is_same(token))
     }
 }
 
@@ -107,7 +112,24 @@ impl TokenFile {
 
     /// A handle for a hash that is already verified. Its lookups do not take constant time.
     pub(crate) fn handle(&self, sha256: &str) -> TokenHandle {
-        TokenHandle { tokens: Arc::downgrade(&self.tokens), sha256: sha256.into() }
+        TokenHandle {
+            tokens: Arc::downgrade(&self.tokens),
+            sha256: sha256.into(),
+            required_name: None,
+        }
+    }
+
+    /// The unexpired entries for a certificate.
+    pub(crate) fn entries_for(&self, subject: &Subject) -> Vec<TokenHandle> {
+        let mut entries = Vec::new();
+        for token in self.tokens.read().values() {
+            let Some(wanted) = token.certificate_name() else { continue };
+            if subject.names().any(|name| *name == wanted) && !token.has_expired() {
+                let required_name = Some(token.name.as_str().into());
+                entries.push(TokenHandle { required_name, ..self.handle(&token.sha256) });
+            }
+        }
+        entries
     }
 }
 

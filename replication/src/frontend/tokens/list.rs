@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{Expiry, Token};
-use crate::text_file::{decode_text, describe_lookalike};
+use crate::text_file::{decode_text, describe_toml_error};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Some editors begin a file with this character.
@@ -88,10 +88,8 @@ impl From<Vec<Token>> for Tokens {
 }
 
 fn syntax_error(text: &str, error: &toml::de::Error) -> InvalidTokens {
-    let text_before = error.span().map_or("", |span| &text[..span.start]);
-    let line = text_before.split('\n').count();
-    let lookalike = text.lines().nth(line - 1).and_then(describe_lookalike);
-    InvalidTokens::Syntax { line, message: lookalike.unwrap_or_else(|| error.message().to_owned()) }
+    let (line, message) = describe_toml_error(text, error);
+    InvalidTokens::Syntax { line, message }
 }
 
 /// A token file cannot be used. An operator has to correct it.

@@ -32,6 +32,8 @@ use toml::value::Datetime;
 pub(super) use self::file::{TokenFile, TokenHandle};
 pub use self::list::{InvalidTokens, TokenFileError, Tokens};
 use crate::events::now_ms;
+use crate::traffic::CERTIFICATE_PREFIX;
+use crate::transport::CertificateName;
 
 /// Lets people, and tools that scan for leaked secrets, recognize a secret.
 const SECRET_PREFIX: &str = "cairnlog_";
@@ -47,7 +49,8 @@ const HASH_DIGITS: usize = 64;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Token {
-    /// A name for operators. Clients do not send it.
+    /// A name for operators. Clients do not send it. An entry named `cert:NAME` applies to the
+    /// Kafka clients whose certificate has that name.
     pub name: String,
     /// The SHA-256 hash of the secret, in lowercase hexadecimal digits.
     pub sha256: String,
@@ -89,6 +92,24 @@ impl Token {
     #[must_use]
     pub fn named(name: impl Into<String>) -> Token {
         Token { name: name.into(), ..Token::default() }
+    }
+
+    /// The name of the entry for the certificates with this name.
+    ///
+    /// # Errors
+    /// The name can match no certificate.
+    #[doc(hidden)]
+    pub fn name_for_certificate(name: &str) -> Result<String, String> {
+        let name: CertificateName = name.parse()?;
+        if name.is_wildcard() {
+            return Err(format!("the wildcard {name} matches no certificate: use a full name"));
+        }
+        Ok(format!("{CERTIFICATE_PREFIX}{name}"))
+    }
+
+    /// The name in the certificates to which the entry applies, if there are any.
+    fn certificate_name(&self) -> Option<CertificateName> {
+        self.name.strip_prefix(CERTIFICATE_PREFIX)?.parse().ok()
     }
 
     /// Gives the token a new secret, and returns it. The token keeps only the hash.

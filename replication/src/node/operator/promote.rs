@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -16,35 +16,29 @@ use crate::node::{Log, failure};
 use crate::protocol::members::vote_quorum;
 use crate::status::report::{Role, Status};
 use crate::wire::messages::Response;
-use crate::wire::request::{Outcome, Reason};
+use crate::wire::request::{Failure, Outcome, Reason};
 
 /// A candidate wins or abandons its election within this time.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Log {
     /// Serves the request `promote`.
-    pub(crate) async fn promote(&self, dry_run: bool) -> Response {
-        if dry_run { self.predict_promotion() } else { self.campaign().await }
-    }
-
-    /// Makes this node campaign, and responds with the result.
-    async fn campaign(&self) -> Response {
+    pub(crate) async fn campaign(&self) -> Result<Value, Failure> {
         let (sender, receiver) = oneshot::channel();
         self.handle.send(Event::Promote(sender));
         let Ok(Ok(election)) = timeout(ELECTION_TIMEOUT, receiver).await else {
             // The election has timed out, the event loop has ended, or a later request has replaced
             // this one.
             let text = "the result of the election is unknown: check the status of this node";
-            return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
+            return Err(failure(Outcome::Unknown, Reason::TimedOut, text));
         };
-        let report = match election {
+        Ok(match election {
             Ok(epoch) => {
                 self.promoted_epoch.store(epoch.get(), Ordering::Relaxed);
                 json!({ "leads": true, "epoch": epoch.get() })
             }
             Err(reason) => json!({ "leads": false, "because": reason }),
-        };
-        Response::Json(report.to_string())
+        })
     }
 
     /// Whether this node leads because an operator has promoted it.
@@ -53,7 +47,7 @@ impl Log {
     }
 
     /// Responds with the expected result of a promotion, as far as this node knows.
-    fn predict_promotion(&self) -> Response {
+    pub(crate) fn predict_promotion(&self) -> Response {
         let status = self.status();
         let protocol = self.protocol_status();
         let connected_members =

@@ -70,7 +70,9 @@ impl LocalNode {
 impl Site {
     /// The certificates of this node, and those of the connected nodes.
     pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
-        let mut certificates = self.endpoint.certificates();
+        let mut certificates = self.endpoint.security().certificates();
+        let listeners = self.config.listener_tls.as_ref();
+        certificates.extend(listeners.and_then(|listeners| listeners.public_certificate()));
         certificates.extend(self.peers.certificates());
         certificates
     }

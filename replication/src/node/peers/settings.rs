@@ -56,11 +56,8 @@ impl Values {
     }
 
     fn to_shared(&self, node: NodeId) -> SharedSettings {
-        SharedSettings {
-            node_id: node.get(),
-            values: self.by_name.clone(),
-            tokens_age_ms: self.tokens_since.map_or(0, |since| in_ms(since.elapsed())),
-        }
+        let tokens_age_ms = self.tokens_since.map_or(0, |since| in_ms(since.elapsed()));
+        SharedSettings::new(node.get(), self.by_name.clone(), tokens_age_ms)
     }
 }
 

@@ -106,6 +106,8 @@ fn full_status() -> Status {
         followers: vec![FollowerStatus { catch_up_ms: Some(0), ..FollowerStatus::default() }],
         // It has expired, and so has a warning.
         certificates: vec![CertificateStatus::default()],
+        names_digest: Some(text()),
+        any_certificate_because: Some(text()),
         archive: Some(archive),
         backup: Some(full_backup()),
         streams: Some(full_streams()),

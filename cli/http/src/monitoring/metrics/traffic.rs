@@ -1,6 +1,8 @@
 //! The metrics of the front ends. No label has a value that a client can choose.
 
-use cairnlog_replication::frontend::{Frontend, LATENCY_BOUNDS, Traffic};
+use cairnlog_replication::frontend::{
+    Frontend, HandshakeFault, LATENCY_BOUNDS, ListenerKind, Traffic,
+};
 
 use crate::monitoring::exposition::{Exposition, Histogram, Label};
 
@@ -30,6 +32,20 @@ pub(super) fn add(exposition: &mut Exposition, traffic: &Traffic) {
             };
             let help = "Time from the arrival of a request to its response.";
             exposition.add_histogram("request_duration_seconds", help, &labels, &histogram);
+        }
+    }
+
+    for listener in ListenerKind::ALL {
+        for fault in HandshakeFault::ALL {
+            let labels =
+                [Label::new("listener", listener.name()), Label::new("reason", fault.name())];
+            let count = traffic.failed_handshakes.count(listener, fault);
+            exposition.add(
+                "tls_handshake_failures_total",
+                "Failed TLS handshakes.",
+                &labels,
+                count,
+            );
         }
     }
 }

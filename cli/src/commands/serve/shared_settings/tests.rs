@@ -19,6 +19,7 @@ const MUST_AGREE: &[(&str, &str, &str)] = &[
         "--backup-to /b",
         "--backup-to /b --backup-verify-interval-seconds 0",
     ),
+    ("client_ca", "", "--client-ca ca.pem"),
     ("coordination", "", "--coordination quorum"),
     ("degrade_after_ms", "", "--degrade-after-ms 9"),
     ("etcd_key", "--etcd http://127.0.0.1:1", "--etcd http://127.0.0.1:1 --etcd-key /other"),
@@ -45,8 +46,9 @@ const MUST_AGREE: &[(&str, &str, &str)] = &[
 const MAY_DIFFER: &str = "adopt backend bandwidth_bytes_per_second catch_up_bytes_per_second
     client_memory_bytes compact compact_new config confirm_retention congestion_control dir etcd
     etcd_password_file etcd_tls_dir etcd_user from_snapshot gso http leader_priority listen
-    log_format log_level node_id pack parity peer retain_for_followers_bytes reuse_files
-    scrub_bytes_per_second scrub_interval_seconds tls_dir trust_network window_bytes zone";
+    log_format log_level node_id pack parity peer public_tls_dir retain_for_followers_bytes
+    reuse_files scrub_bytes_per_second scrub_interval_seconds tls_dir trust_network window_bytes
+    zone";
 
 /// What a node with these flags reports to the others.
 fn reported(flags: &str) -> BTreeMap<&'static str, String> {

@@ -1,0 +1,58 @@
+//! Serves an operator's changes of the leader, the members and the logs, and logs who made them.
+
+use super::Process;
+use super::memory::Client;
+use crate::node::Log;
+use crate::protocol::members::MembershipChange;
+use crate::traffic::changes::{Action, Change};
+use crate::wire::messages::Response;
+use crate::wire::request::Failure;
+use crate::wire::streams::{LogChange, NewLogs};
+
+impl Process {
+    pub(super) async fn serve_promotion(&self, log: &Log, client: &Client) -> Response {
+        let change = Change::of_log(Action::Promote, log.site.log_number());
+        let pending = self.begin_change(client, change.with_node(log.site.config.node));
+        let report = match log.campaign().await {
+            Ok(report) => report,
+            Err(failure) => {
+                pending.fail(failure.outcome);
+                return Response::Failed(failure);
+            }
+        };
+        if report["leads"] == true {
+            pending.succeed()
+        } else {
+            pending.discard()
+        }
+        Response::Json(report.to_string())
+    }
+
+    pub(super) async fn serve_member_change(
+        &self,
+        log: &Log,
+        client: &Client,
+        wanted: MembershipChange,
+    ) -> Response {
+        let action = if wanted.counts { Action::AddMember } else { Action::RemoveMember };
+        let change = Change::of_log(action, log.site.log_number()).with_node(wanted.node);
+        let pending = self.begin_change(client, change);
+        let response = self.change_member(log, wanted).await;
+        match &response {
+            Response::Failed(failure) => pending.fail(failure.outcome),
+            _ => pending.succeed(),
+        }
+        response
+    }
+
+    pub(super) async fn serve_new_logs(
+        &self,
+        client: &Client,
+        request: &NewLogs,
+    ) -> Result<LogChange, Failure> {
+        // A dry run has no number.
+        let Some(first) = request.confirm else { return self.add_logs(request).await };
+        let pending = self.begin_change(client, Change::of_log(Action::AddLogs, first));
+        pending.finish(self.add_logs(request).await)
+    }
+}

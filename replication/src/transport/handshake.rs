@@ -1,0 +1,142 @@
+//! Why a TLS handshake with a client has failed, in the same terms for QUIC and for TCP.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use quinn::ConnectionError;
+use rustls::AlertDescription;
+
+use super::error::alert_of;
+
+/// The category of a failed handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum HandshakeFault {
+    /// The client does not accept the server's certificate.
+    ServerNotTrusted,
+    /// The server has no certificate.
+    NoServerCertificate,
+    /// The client has sent no certificate.
+    NoCertificate,
+    /// No CA of the server has signed the client's certificate.
+    UnknownCa,
+    /// The client's certificate has expired, or is not valid yet.
+    Expired,
+    /// The client's certificate has another fault, such as the wrong key usage.
+    BadCertificate,
+    /// `names.toml` does not permit the client's certificate.
+    NameNotPermitted,
+    /// The two sides have no version, cipher or protocol in common, or a message is malformed.
+    Protocol,
+    /// The client has left or stalled in the middle of the handshake.
+    Aborted,
+}
+
+impl HandshakeFault {
+    /// Every category.
+    pub const ALL: [HandshakeFault; 9] = [
+        Self::ServerNotTrusted,
+        Self::NoServerCertificate,
+        Self::NoCertificate,
+        Self::UnknownCa,
+        Self::Expired,
+        Self::BadCertificate,
+        Self::NameNotPermitted,
+        Self::Protocol,
+        Self::Aborted,
+    ];
+
+    /// The name in metrics and events.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ServerNotTrusted => "server_not_trusted",
+            Self::NoServerCertificate => "no_server_certificate",
+            Self::NoCertificate => "no_certificate",
+            Self::UnknownCa => "unknown_ca",
+            Self::Expired => "expired",
+            Self::BadCertificate => "bad_certificate",
+            Self::NameNotPermitted => "name_not_permitted",
+            Self::Protocol => "protocol",
+            Self::Aborted => "aborted",
+        }
+    }
+
+    /// For an alert that the server sends. `None` if it is not about a certificate.
+    fn of_own_alert(alert: AlertDescription) -> Option<HandshakeFault> {
+        match alert {
+            AlertDescription::CertificateRequired => Some(Self::NoCertificate),
+            // A wrong signature is that of another CA with the same name.
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => Some(Self::UnknownCa),
+            AlertDescription::CertificateExpired => Some(Self::Expired),
+            AlertDescription::BadCertificate
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::CertificateRevoked
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::AccessDenied => Some(Self::BadCertificate),
+            _ => None,
+        }
+    }
+
+    fn of_received_alert(alert: AlertDescription) -> HandshakeFault {
+        match alert {
+            AlertDescription::CloseNotify | AlertDescription::UserCanceled => Self::Aborted,
+            _ if Self::of_own_alert(alert).is_some() => Self::ServerNotTrusted,
+            _ => Self::Protocol,
+        }
+    }
+}
+
+/// Gets the failed handshakes of an endpoint, each with the address of the caller.
+#[derive(Clone)]
+pub(crate) struct FailureHandler(
+    pub(crate) Arc<dyn Fn(SocketAddr, HandshakeFailure) + Send + Sync>,
+);
+
+impl fmt::Debug for FailureHandler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FailureHandler").finish_non_exhaustive()
+    }
+}
+
+/// A failed handshake.
+#[derive(Clone, Debug)]
+pub struct HandshakeFailure {
+    pub(crate) fault: HandshakeFault,
+    pub(crate) detail: String,
+}
+
+impl HandshakeFailure {
+    /// `None` without a TLS alert. A client that tries several nodes at once abandons the others.
+    pub(super) fn of_quic(error: &ConnectionError) -> Option<HandshakeFailure> {
+        let alert = alert_of(error)?;
+        let fault = match error {
+            ConnectionError::ConnectionClosed(_) => HandshakeFault::of_received_alert(alert),
+            _ => HandshakeFault::of_own_alert(alert).unwrap_or(HandshakeFault::Protocol),
+        };
+        Some(HandshakeFailure { fault, detail: error.to_string() })
+    }
+
+    /// For the error of a handshake over TCP, which may contain one of rustls.
+    #[must_use]
+    pub fn of_tcp(error: &io::Error) -> HandshakeFailure {
+        let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        let fault = match of_tls {
+            None => HandshakeFault::Aborted,
+            Some(rustls::Error::AlertReceived(alert)) => HandshakeFault::of_received_alert(*alert),
+            Some(rustls::Error::InvalidCertificate(fault)) => {
+                HandshakeFault::of_own_alert(fault.clone().into())
+                    .unwrap_or(HandshakeFault::BadCertificate)
+            }
+            Some(_) => HandshakeFault::Protocol,
+        };
+        HandshakeFailure { fault, detail: error.to_string() }
+    }
+
+    /// For a client that uses TLS with a server that has no certificate.
+    #[must_use]
+    pub fn without_server_certificate() -> HandshakeFailure {
+        let detail = "the client uses TLS, but neither --tls-dir nor --public-tls-dir is set";
+        HandshakeFailure { fault: HandshakeFault::NoServerCertificate, detail: detail.to_owned() }
+    }
+}
