@@ -27,6 +27,7 @@ pub(crate) const NAMES: &str = "admins = ['ops.example.com', 'cn:backup']
 pub(crate) struct Company {
     root: CertifiedIssuer<'static, KeyPair>,
     intermediate: CertifiedIssuer<'static, KeyPair>,
+    intermediate_params: CertificateParams,
     scratch: Scratch,
 }
 
@@ -41,13 +42,21 @@ impl Company {
         let key = || KeyPair::generate().unwrap();
         let root = CertifiedIssuer::self_signed(params("root"), key()).unwrap();
         let intermediate = CertifiedIssuer::signed_by(params("issuing"), key(), &root).unwrap();
-        let company = Company { root, intermediate, scratch: Scratch::new() };
+        let intermediate_params = params("issuing");
+        let company = Company { root, intermediate, intermediate_params, scratch: Scratch::new() };
         fs::write(company.ca_file(), company.root.pem()).unwrap();
         company
     }
 
     pub(crate) fn ca_file(&self) -> PathBuf {
         self.scratch.path().join("root.pem")
+    }
+
+    /// The intermediate CA with another end, as PEM.
+    pub(crate) fn intermediate_until(&self, end: SystemTime) -> String {
+        let mut params = self.intermediate_params.clone();
+        params.not_after = end.into();
+        params.signed_by(self.intermediate.key(), &self.root).unwrap().pem()
     }
 
     /// Writes a `tls_dir` for a year, and returns it. `holder` is its name, and the CommonName.

@@ -73,11 +73,24 @@ fn a_wrong_public_certificate_is_refused() {
         fs::write(folder.join("cert.pem"), &chain[..length_of(&chain)]).unwrap();
         folder
     };
+    let before_intermediate: fn(&str) -> usize = |chain| chain.rfind("-----BEGIN").unwrap();
+    let other = Company::new("Other");
+    let with_intermediate = |holder: &str, intermediate: &str| {
+        let folder = other.issue_for_localhost(holder, ServerAuth);
+        let chain = fs::read_to_string(folder.join("cert.pem")).unwrap();
+        let own = &chain[..before_intermediate(&chain)];
+        fs::write(folder.join("cert.pem"), format!("{own}{intermediate}")).unwrap();
+        folder
+    };
+    let past = SystemTime::now() - DAY;
     let mistakes = [
         (cut("half", |chain| chain.len() - 99), "tls.crt: the file is incomplete"),
-        (cut("leaf", |chain| chain.rfind("-----BEGIN").unwrap()), "lacks the intermediate"),
+        (cut("leaf", before_intermediate), "lacks the intermediate"),
+        (with_intermediate("none", ""), "lacks the intermediate"),
+        (with_intermediate("wrong", &company.intermediate_until(past + 9 * DAY)), "lacks the"),
+        (with_intermediate("expired", &other.intermediate_until(past)), "CA has expired"),
         (company.issue_for_localhost("client", ClientAuth), "lacks server authentication"),
-        (company.issue_until("old", &["localhost"], &[], SystemTime::now() - DAY), "expired"),
+        (company.issue_until("old", &["localhost"], &[], past), "expired"),
         (good.join("missing"), "tls.key: No such file"),
     ];
     let servers = mistakes.map(|(wrong, cause)| {

@@ -254,12 +254,12 @@ fn next_public_pair(folder: &Path, current: &KeyPair) -> Result<KeyPair, Transpo
     if next.is_same_as(current) {
         return Ok(next);
     }
-    // Clients may have another path than that through an expired issuer.
+    // Above the issuer, clients may have another path than that through an expired CA.
     let own = next.chain.first().and_then(|own| CertificateStatus::of(PUBLIC, own));
     check_dates(own.as_slice(), &next.file)?;
-    if lacks_intermediate(&next.chain, &current.chain) {
-        let reason = "the file lacks the intermediate certificate that the previous one had, so \
-                      it may be incomplete: the previous one stays in use until a restart";
+    if has_intermediate(&current.chain) && !has_valid_issuer(&next.chain) {
+        let reason = "the file lacks the intermediate CA that has signed its certificate, or that \
+                      CA has expired. If a root CA has signed it, add the root to the file";
         return Err(file_error(&next.file, reason));
     }
     Ok(next)
@@ -272,11 +272,22 @@ fn allows_servers(certificate: &CertificateDer<'_>) -> Option<bool> {
     Some(usage.0.contains(&SERVER_AUTHENTICATION))
 }
 
-/// Whether `chain` is one certificate, whose issuer is an intermediate CA in `previous`. The root
-/// that clients trust is unknown here, so the chain cannot be verified.
-fn lacks_intermediate(chain: &[CertificateDer<'_>], previous: &[CertificateDer<'_>]) -> bool {
-    let [own] = chain else { return false };
-    let Ok(own) = EndEntityCert::try_from(own) else { return false };
-    let mut issuers = previous.iter().skip(1).filter_map(|one| EndEntityCert::try_from(one).ok());
-    issuers.any(|one| one.subject() == own.issuer() && one.subject() != one.issuer())
+/// The certificates in a chain that have the name of the first one's issuer. The root that clients
+/// trust is unknown here, so the chain cannot be verified.
+fn issuers_in<'a, 'c>(chain: &'a [CertificateDer<'c>]) -> Vec<&'a CertificateDer<'c>> {
+    let Some(Ok(own)) = chain.first().map(EndEntityCert::try_from) else { return Vec::new() };
+    let is_issuer = |certificate: &&CertificateDer<'_>| {
+        EndEntityCert::try_from(*certificate).is_ok_and(|one| one.subject() == own.issuer())
+    };
+    chain.iter().filter(is_issuer).collect()
+}
+
+fn has_intermediate(chain: &[CertificateDer<'_>]) -> bool {
+    let issuers = issuers_in(chain).into_iter();
+    issuers.flat_map(EndEntityCert::try_from).any(|one| one.subject() != one.issuer())
+}
+
+fn has_valid_issuer(chain: &[CertificateDer<'_>]) -> bool {
+    let issuers = issuers_in(chain).into_iter();
+    issuers.filter_map(|one| CertificateStatus::of(PUBLIC, one)).any(|one| one.is_valid())
 }
