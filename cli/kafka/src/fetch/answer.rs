@@ -104,6 +104,8 @@ pub(super) struct FilledPartition {
     pub(super) batches: Batches,
     /// The offset at which the consumer continues.
     pub(super) next: u64,
+    /// Whether the batches have a record for the application.
+    pub(super) has_data: bool,
 }
 
 /// The average length of a stream's records.
@@ -198,6 +200,7 @@ struct PartitionAnswer {
     end: u64,
     /// Whether the read has found a record, even if that did not fit.
     has_record: bool,
+    has_data: bool,
     hides_markers: bool,
     /// The length of `batches` when the last stored batch ended.
     bytes_at_batch_end: usize,
@@ -217,6 +220,7 @@ impl PartitionAnswer {
             next: source.from,
             end: source.info.sequences.end,
             has_record: false,
+            has_data: false,
             hides_markers: source.hides_markers,
             bytes_at_batch_end: 0,
             is_reached: false,
@@ -338,8 +342,11 @@ impl Answer {
 
     fn finish(mut self) -> Filled {
         self.reservation.shrink_to(COPIES * self.bytes + self.codec_bytes);
-        let finish =
-            |one: PartitionAnswer| FilledPartition { next: one.next, batches: one.finish() };
+        let finish = |one: PartitionAnswer| FilledPartition {
+            next: one.next,
+            has_data: one.has_data,
+            batches: one.finish(),
+        };
         let partitions = self.partitions.into_iter().map(finish).collect();
         Filled { partitions, bytes: self.bytes, reservation: self.reservation }
     }
@@ -372,6 +379,7 @@ impl MergedVisitor for Answer {
             // As a record, a command would look like a tombstone.
             partition.step_past(record.sequence, timestamp);
         } else {
+            partition.has_data = true;
             let fetched = FetchedRecord {
                 offset: record.sequence,
                 timestamp,

@@ -16,6 +16,7 @@
 mod ahead;
 mod answer;
 mod pace;
+mod spans;
 mod subscription;
 mod turns;
 mod zones;
@@ -30,6 +31,7 @@ use tokio::time::{Instant, sleep_until};
 use self::ahead::Filler;
 use self::answer::{Batches, Source, average_bytes, records_from};
 pub(crate) use self::pace::SEND_TIME_MAX;
+use self::spans::Spans;
 use self::subscription::{Description, Subscription, TopicSlots, may_read_all};
 use self::zones::Location;
 use super::broker::Client;
@@ -55,6 +57,7 @@ const TOPIC_ID_VERSION_MIN: i16 = 13;
 pub(super) struct Fetches {
     subscription: Subscription,
     filler: Filler,
+    spans: Spans,
 }
 
 impl Fetches {
@@ -123,12 +126,12 @@ pub(super) async fn fetch(
         return (FetchResponse { error_code, ..Default::default() }, Reservation::default());
     }
     let names = names_in(client, version, &request).await;
-    let subscription = &mut fetches.subscription;
+    let Fetches { subscription, filler, spans } = fetches;
     let slots = subscription.begin_request(client, &request, &names);
     let location = Location::of(client, &request.rack_id);
     wait_for_records(client, &request, &slots, &location, subscription).await;
     let mut wanted = describe(&request, &slots, &location, &subscription.descriptions);
-    let read = read(client, version, &wanted, request.max_bytes, &mut fetches.filler).await;
+    let read = read(client, version, &wanted, request.max_bytes, filler, spans).await;
     let (records, reservation) = match read {
         Ok(read) => read,
         // All partitions get this code, so it must be one that resets no consumer's offset.
@@ -290,6 +293,7 @@ async fn read(
     wanted: &[Wanted<'_>],
     bytes_max: i32,
     filler: &mut Filler,
+    spans: &mut Spans,
 ) -> Result<(Vec<Batches>, Reservation), Refusal> {
     let mut results = vec![Ok(Vec::new()); wanted.len()];
     let mut indices = Vec::new();
@@ -321,7 +325,9 @@ async fn read(
     }
 
     let bytes_max = usize::try_from(bytes_max).unwrap_or(0);
+    spans.handle_request(&mut sources);
     let filled = filler.fill(client, &sources, bytes_max).await?;
+    spans.handle_response(&sources, &filled);
     for (index, partition) in indices.into_iter().zip(filled.partitions) {
         results[index] = partition.batches;
     }

@@ -73,6 +73,31 @@ fn a_hole_carries_no_reader_into_an_open_transaction() {
 }
 
 #[test]
+fn an_old_consumer_gets_markers_only_if_it_ignores_a_span() {
+    let scratch = Scratch::new();
+    let node = start_with_topic(&scratch, &[]);
+    let mut producer = Producer::init(&node, "t");
+    let mut kafka = Connection::to(&node);
+    let mut fetch = |from| {
+        let response = kafka.call(10, request_from(from, READ_COMMITTED));
+        offsets_in(&response.responses[0].partitions[0])
+    };
+    let mut abort_three = || {
+        for _ in 0..3 {
+            producer.send("a", 0, None, "aborted");
+        }
+        producer.abort();
+    };
+
+    // Like kafka-go, the consumer first continues after the span.
+    abort_three();
+    assert_eq!(fetch(0), [(-1, true)]);
+    abort_three();
+    assert_eq!(fetch(4)[0], (3, true));
+    assert_eq!(fetch(5), [(7, true)]);
+}
+
+#[test]
 fn a_full_response_skips_no_record_of_another_partition() {
     let scratch = Scratch::new();
     let node = start_with_topic(&scratch, &[]);

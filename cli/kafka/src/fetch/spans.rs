@@ -1,0 +1,40 @@
+//! Finds out how a consumer with an old version of Fetch steps past markers and holes.
+//!
+//! kafka-go would pass a marker to its application, so such a consumer first gets a batch that only
+//! spans the offsets. sarama ignores the span, and advances by one offset for each Fetch. That
+//! gives it away, and its connection gets markers from then on.
+
+use std::ops::Range;
+
+use cairnlog_replication::Lsn;
+
+use super::answer::{Filled, Source};
+
+/// What a connection has shown of its handling of spans.
+#[derive(Default)]
+pub(super) struct Spans {
+    /// A stream for which the last response had nothing but a span, and its offsets.
+    last: Option<((u32, Lsn), Range<u64>)>,
+    are_ignored: bool,
+}
+
+impl Spans {
+    /// Chooses markers for the partitions of a request, if spans do not move the consumer.
+    pub(super) fn handle_request(&mut self, sources: &mut [Source<'_>]) {
+        if let Some((key, span)) = self.last.take() {
+            let has_stepped = |one: &Source<'_>| one.key() == key && one.from == span.start + 1;
+            self.are_ignored |= sources.iter().any(has_stepped);
+        }
+        for source in sources {
+            source.hides_markers |= self.are_ignored;
+        }
+    }
+
+    pub(super) fn handle_response(&mut self, sources: &[Source<'_>], filled: &Filled) {
+        let mut partitions = sources.iter().zip(&filled.partitions);
+        let spanned = partitions.find(|(source, partition)| {
+            !source.hides_markers && !partition.has_data && partition.next > source.from + 1
+        });
+        self.last = spanned.map(|(source, partition)| (source.key(), source.from..partition.next));
+    }
+}
