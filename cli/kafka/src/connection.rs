@@ -132,7 +132,13 @@ async fn read_requests(
     let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
     let mut expiry = pin!(sleep(time_left.unwrap_or_default()));
     loop {
-        let stalled = session.stage.stalled(&session.client, &session.groups);
+        let Session { stage, caller, client, groups, .. } = &session;
+        let unwanted = async {
+            tokio::select! {
+                () = stage.stalled(client, groups) => {}
+                () = caller.outdated(client, groups) => {}
+            }
+        };
         let (frame, share) = tokio::select! {
             biased;
             _ = closing.wait_for(|must_close| *must_close) => return Ok(()),
@@ -140,7 +146,7 @@ async fn read_requests(
             () = &mut expiry, if time_left.is_some() => {
                 return Err(disconnect(&session.client, EXPIRED));
             }
-            frame = read_frame(&session.client, input, &window, stalled) => frame?,
+            frame = read_frame(&session.client, input, &window, unwanted) => frame?,
             () = stays_revoked(&session.client) => return Err(disconnect(&session.client, REVOKED)),
         };
         let slot = queue.reserve().await.map_err(io::Error::other)?;
@@ -181,13 +187,13 @@ async fn stays_revoked(client: &Client) {
     }
 }
 
-/// Returns the next frame, and its share of the connection's window. Fails if `stalled` completes
+/// Returns the next frame, and its share of the connection's window. Fails if `unwanted` completes
 /// before the frame's length has arrived.
 async fn read_frame(
     client: &Client,
     input: &mut (impl AsyncRead + Unpin),
     window: &Arc<Semaphore>,
-    stalled: impl Future<Output = ()>,
+    unwanted: impl Future<Output = ()>,
 ) -> io::Result<(Frame, OwnedSemaphorePermit)> {
     let has_access = client.permissions.is_ok();
     let (wait, bytes_max) = if has_access {
@@ -198,7 +204,7 @@ async fn read_frame(
     let announced = tokio::select! {
         biased;
         announced = timeout(wait, input.read_u32()) => announced??,
-        () = stalled => return Err(io::ErrorKind::TimedOut.into()),
+        () = unwanted => return Err(io::ErrorKind::TimedOut.into()),
     };
     check_token(client)?;
     let length = announced as usize;

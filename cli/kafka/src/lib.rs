@@ -10,6 +10,7 @@
 //! | `listener` | accepts and limits connections, with or without TLS |
 //! | `connection` | reads requests ahead, and answers them in order |
 //! | `requests` | hands each request to its handler |
+//! | `waking`, `inheriting` | close the idle connections on which a client would get stuck |
 //! | `operator` | the requests of commands and of the web UI |
 //! | `produce`, `fetch`, `offsets`, `search`, `topic_names` | records and their positions |
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
@@ -36,6 +37,7 @@ mod connection;
 mod fetch;
 mod groups;
 mod guards;
+mod inheriting;
 mod keys;
 mod listener;
 mod login;

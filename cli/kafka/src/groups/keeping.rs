@@ -37,14 +37,18 @@ impl Groups {
     /// Loads and stores the groups of each term. Never returns.
     pub(super) async fn keep_groups(&self) {
         loop {
-            let Some((term_id, epoch)) = self.with_term(|term, _| (term.id, term.epoch)) else {
+            let term = self.with_term(|term, _| (term.id, term.epoch, term.first_connection));
+            let Some((term_id, epoch, first_connection)) = term else {
                 self.changed.notified().await;
                 continue;
             };
             let notes = self.broker.streams.leader_notes(FOLDER, epoch);
             let mut keeper =
                 Keeper { groups: self, term_id, epoch, notes, stamp: None, may_have_stamp: false };
-            keeper.run().await;
+            tokio::select! {
+                _ = keeper.run() => {}
+                never = self.announce_inheritance(epoch, first_connection) => match never {},
+            }
         }
     }
 

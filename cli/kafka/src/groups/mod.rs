@@ -13,6 +13,7 @@ mod commits;
 mod deletion;
 mod eviction;
 mod fetching;
+mod inheritance;
 mod keeping;
 mod label;
 mod markers;
@@ -58,6 +59,8 @@ pub(super) struct Groups {
     term: Mutex<Option<Term>>,
     /// Tells `keeping` of a new term, or of a change of a snapshot.
     changed: Notify,
+    /// The first connection of the last term that has inherited an open transaction.
+    inherited_at: watch::Sender<u64>,
     /// One permit for each commit that adds a group to a partition.
     newcomers: Semaphore,
     /// The lock that orders the requests in each queue that is in use.
@@ -111,6 +114,7 @@ impl Groups {
             started: Instant::now(),
             term: Mutex::default(),
             changed: Notify::new(),
+            inherited_at: watch::Sender::new(0),
             newcomers: Semaphore::new(NEWCOMERS_MAX),
             turns: Mutex::default(),
         }

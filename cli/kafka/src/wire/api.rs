@@ -22,6 +22,12 @@ pub struct RequestHeader {
     pub client_id: String,
 }
 
+impl RequestHeader {
+    pub(crate) fn is_flexible(&self) -> bool {
+        Api::find(self.api_key).is_some_and(|api| api.is_flexible(self.version))
+    }
+}
+
 /// The body of a response.
 pub(crate) trait Response: Encode {}
 
@@ -250,7 +256,7 @@ impl ResponseFrame {
 
 /// Encodes the whole frame that answers the request with this header, with its length.
 pub(crate) fn encode_response(header: &RequestHeader, response: &impl Response) -> ResponseFrame {
-    let is_flexible = Api::find(header.api_key).is_some_and(|api| api.is_flexible(header.version));
+    let is_flexible = header.is_flexible();
     let mut writer = Writer {
         bytes: vec![0; 4],
         inserts: Vec::new(),

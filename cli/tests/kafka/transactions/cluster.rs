@@ -330,6 +330,35 @@ fn a_silent_librdkafka_is_woken_after_a_failover() {
     }
 }
 
+/// kafkajs does not retry a commit that is refused because of the age of its connection.
+#[test]
+#[ignore = "slow"]
+fn an_old_producer_reconnects_before_it_ends_an_inherited_transaction() {
+    let cluster = cluster_with_topic();
+    let [old, new] = [1, 2].map(|number| &cluster.nodes[&number]);
+    let greet_like_kafkajs = || {
+        let mut kafka = Connection::to(new);
+        assert_eq!(kafka.call(2, ApiVersionsRequest::default()).error_code, 0);
+        kafka
+    };
+    let producer = begin(old, "t");
+    let [mut idle, mut consumer] = [(); 2].map(|()| greet_like_kafkajs());
+    consumer.call(10, fetch_request("a", &[0], 1 << 20));
+    let other_client = greet(new, "apache-kafka-java");
+
+    cluster.wait_until_equal(1);
+    cluster.promote(2);
+    assert_eq!(idle.socket.read(&mut [0]).unwrap(), 0);
+    let mut reconnected = greet_like_kafkajs();
+    eventually("the commit", || {
+        let ended = reconnected.call(1, producer.commit_request());
+        expect_code(ended.error_code, 0).map_err(|code| code.to_string())
+    });
+    for mut kept in [consumer, other_client] {
+        assert_eq!(kept.call(2, ApiVersionsRequest::default()).error_code, 0);
+    }
+}
+
 /// COORDINATION-1.
 #[test]
 #[ignore = "slow"]

@@ -1,0 +1,34 @@
+//! Tells the connections when a term begins with open transactions.
+
+use std::convert::Infallible;
+use std::future::pending;
+
+use cairnlog_replication::frontend::TransactionQuery;
+use cairnlog_replication::{Epoch, Lsn};
+use tokio::time::sleep;
+
+use super::{Groups, TICK_INTERVAL};
+use crate::broker::Client;
+
+impl Groups {
+    /// Runs beside the keeper of a term, which begins with the connection of this number.
+    pub(super) async fn announce_inheritance(&self, epoch: Epoch, connection: u64) -> Infallible {
+        let streams = &self.broker.streams;
+        let open = loop {
+            match streams.transactions(epoch, TransactionQuery::OpenAfter(Lsn::NONE), 1).await {
+                Ok(open) => break open,
+                Err(_) => sleep(TICK_INTERVAL).await,
+            }
+        };
+        if !open.is_empty() {
+            self.inherited_at.send_replace(connection);
+        }
+        pending().await
+    }
+
+    /// Waits until a term that is younger than the client's connection inherits a transaction.
+    pub(crate) async fn wait_for_inheritance_after(&self, client: &Client) {
+        // `self` has the sender, so this cannot fail.
+        let _ = self.inherited_at.subscribe().wait_for(|first| client.connection < *first).await;
+    }
+}

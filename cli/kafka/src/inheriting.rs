@@ -1,0 +1,40 @@
+//! Decides which connections a new leader closes, so that kafkajs can end a transaction that the
+//! leader has inherited.
+//!
+//! A connection from before the term cannot end it (ENDING-3). Other clients then connect again and
+//! retry, but kafkajs fails for good. If its connection is closed first, it opens a new one.
+
+use std::future::pending;
+
+use super::broker::Client;
+use super::groups::Groups;
+use super::wire::{Request, RequestHeader};
+
+/// What the requests of a connection say about its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Caller {
+    Unknown,
+    /// It may be a producer of kafkajs, which has no request in a flexible version.
+    OldProducer,
+    Other,
+}
+
+impl Caller {
+    pub(super) fn after(self, header: &RequestHeader, request: &Request) -> Caller {
+        let is_consumer =
+            matches!(request, Request::Fetch(_) | Request::JoinGroup(_) | Request::Heartbeat(_));
+        if self == Caller::Other || is_consumer || header.is_flexible() {
+            Caller::Other
+        } else {
+            Caller::OldProducer
+        }
+    }
+
+    /// Completes when an idle connection of this caller should be closed.
+    pub(super) async fn outdated(self, client: &Client, groups: &Groups) {
+        match self {
+            Caller::OldProducer => groups.wait_for_inheritance_after(client).await,
+            Caller::Unknown | Caller::Other => pending().await,
+        }
+    }
+}
