@@ -6,6 +6,7 @@
 mod latencies;
 mod local;
 mod phase;
+mod records;
 mod remote;
 
 use std::time::Duration;

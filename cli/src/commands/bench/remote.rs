@@ -15,7 +15,8 @@ use tokio::task::{AbortHandle, JoinHandle, spawn_blocking};
 
 use super::latencies::Latencies;
 use super::phase::Phase;
-use super::{Measurement, print_results, random_bytes, record_bytes};
+use super::records::Records;
+use super::{Measurement, print_results, record_bytes};
 use crate::args::{BenchArgs, Cluster};
 use crate::commands::connecting;
 use crate::exit::Failure;
@@ -71,9 +72,9 @@ async fn measure(
 
     let phase = Arc::new(Phase::default());
     let mut tasks = Vec::new();
-    for (seed, writer) in (1..).zip(writers) {
-        let record = random_bytes(load.record_bytes, seed);
-        tasks.push(tokio::spawn(writer.append_until_over(record, Arc::clone(&phase))));
+    let records = Records::for_writers(writers.len(), load.record_bytes);
+    for (writer, records) in writers.into_iter().zip(records) {
+        tasks.push(tokio::spawn(writer.append_until_over(records, Arc::clone(&phase))));
     }
 
     // The abort handles are used only to check from another thread whether a task has finished.
@@ -119,7 +120,7 @@ impl Writer {
     /// Appends until the measurement is over, and then waits for the appends in flight.
     async fn append_until_over(
         mut self,
-        record: Vec<u8>,
+        mut records: Records,
         phase: Arc<Phase>,
     ) -> Result<Latencies, Failure> {
         let mut latencies = Latencies::new();
@@ -127,7 +128,7 @@ impl Writer {
         loop {
             if start_times.len() < self.load.in_flight && !phase.is_over() {
                 start_times.push_back(Instant::now());
-                self.appender.submit(&[&record]).await?;
+                self.appender.submit(&[records.next_record()]).await?;
                 continue;
             }
             let Some(start) = start_times.pop_front() else { return Ok(latencies) };
