@@ -14,16 +14,20 @@ use super::wire::{Request, RequestHeader};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Caller {
     Unknown,
-    /// It may be a producer of kafkajs, which has no request in a flexible version.
+    /// It may be a transactional producer of kafkajs, which uses no flexible version.
     OldProducer,
     Other,
 }
 
 impl Caller {
     pub(super) fn after(self, header: &RequestHeader, request: &Request) -> Caller {
-        let is_consumer =
-            matches!(request, Request::Fetch(_) | Request::JoinGroup(_) | Request::Heartbeat(_));
-        if self == Caller::Other || is_consumer || header.is_flexible() {
+        let has_other_use = match request {
+            Request::Fetch(_) | Request::JoinGroup(_) | Request::Heartbeat(_) => true,
+            // A producer that does not retry would lose records with its connection.
+            Request::Produce(request) => request.transactional_id.is_none(),
+            _ => false,
+        };
+        if self == Caller::Other || has_other_use || header.is_flexible() {
             Caller::Other
         } else {
             Caller::OldProducer

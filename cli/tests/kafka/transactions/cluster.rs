@@ -18,7 +18,9 @@ use super::{READ_COMMITTED, ends, stable_offset};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{assert_code, cairnlog, feed};
-use crate::kafka::client::{Connection, fetch_request, records_in, text};
+use crate::kafka::client::{
+    Connection, batch_of, fetch_request, produce_request, record, records_in, text,
+};
 use crate::kafka::groups::{PATIENT, at_coordinator, expect_code};
 use crate::kafka::{KAFKA, create_topic};
 
@@ -342,8 +344,9 @@ fn an_old_producer_reconnects_before_it_ends_an_inherited_transaction() {
         kafka
     };
     let producer = begin(old, "t");
-    let [mut idle, mut consumer] = [(); 2].map(|()| greet_like_kafkajs());
+    let [mut idle, mut consumer, mut plain] = [(); 3].map(|()| greet_like_kafkajs());
     consumer.call(10, fetch_request("a", &[0], 1 << 20));
+    plain.call(7, produce_request("a", 0, batch_of(&record("plain"))));
     let other_client = greet(new, "apache-kafka-java");
 
     cluster.wait_until_equal(1);
@@ -354,7 +357,7 @@ fn an_old_producer_reconnects_before_it_ends_an_inherited_transaction() {
         let ended = reconnected.call(1, producer.commit_request());
         expect_code(ended.error_code, 0).map_err(|code| code.to_string())
     });
-    for mut kept in [consumer, other_client] {
+    for mut kept in [consumer, plain, other_client] {
         assert_eq!(kept.call(2, ApiVersionsRequest::default()).error_code, 0);
     }
 }
