@@ -35,7 +35,7 @@ fn a_public_certificate_is_renewed_beside_that_of_the_node() {
     let (tls, public) = (scratch.path().join("tls"), scratch.path().join("public"));
     answer(bare("cert create --nodes 1 --out").arg(&tls));
     let first =
-        company.issue_until("a", &["localhost"], &[ServerAuth], SystemTime::now() + 9 * DAY);
+        company.issue_until("a", &["localhost"], &[ServerAuth], SystemTime::now() + 17 * DAY / 2);
     mount(&first, &public);
     let own = tls.join("node-1");
     let flags = ["--tls-dir", own.to_str().unwrap(), "--public-tls-dir", public.to_str().unwrap()];
