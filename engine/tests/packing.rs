@@ -351,6 +351,12 @@ fn packing_goes_on_beside_appends() {
     };
     let log = open(&config);
     append(&log, 9);
+    // Without packing, the appends do not wait for the reserve, which another thread creates.
+    let begun = Instant::now();
+    while !disk.files().contains(&"fork.reserve".to_owned()) {
+        assert!(begun.elapsed() < Duration::from_secs(60), "the log has no reserve");
+        sleep(Duration::from_millis(1));
+    }
     log.close().expect("nothing fails");
     disk.set_free_bytes(Some(32 << 10));
     config.pack = true;
