@@ -132,11 +132,11 @@ async fn read_requests(
     let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
     let mut expiry = pin!(sleep(time_left.unwrap_or_default()));
     loop {
-        let Session { stage, caller, client, groups, .. } = &session;
+        let Session { stage, client_kind, client, groups, .. } = &session;
         let unwanted = async {
             tokio::select! {
                 () = stage.stalled(client, groups) => {}
-                () = caller.outdated(client, groups) => {}
+                () = client_kind.outdated(client, groups) => {}
             }
         };
         let (frame, share) = tokio::select! {

@@ -12,33 +12,33 @@ use super::wire::{Request, RequestHeader};
 
 /// What the requests of a connection say about its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(super) enum ClientKind {
     Unknown,
     /// It may be a transactional producer of kafkajs, which uses no flexible version.
     OldProducer,
     Other,
 }
 
-impl Caller {
-    pub(super) fn after(self, header: &RequestHeader, request: &Request) -> Caller {
+impl ClientKind {
+    pub(super) fn after(self, header: &RequestHeader, request: &Request) -> ClientKind {
         let has_other_use = match request {
             Request::Fetch(_) | Request::JoinGroup(_) | Request::Heartbeat(_) => true,
             // A producer that does not retry would lose records with its connection.
             Request::Produce(request) => request.transactional_id.is_none(),
             _ => false,
         };
-        if self == Caller::Other || has_other_use || header.is_flexible() {
-            Caller::Other
+        if self == ClientKind::Other || has_other_use || header.is_flexible() {
+            ClientKind::Other
         } else {
-            Caller::OldProducer
+            ClientKind::OldProducer
         }
     }
 
-    /// Completes when an idle connection of this caller should be closed.
+    /// Completes when an idle connection of this kind should be closed.
     pub(super) async fn outdated(self, client: &Client, groups: &Groups) {
         match self {
-            Caller::OldProducer => groups.wait_for_inheritance_after(client).await,
-            Caller::Unknown | Caller::Other => pending().await,
+            ClientKind::OldProducer => groups.wait_for_inheritance_after(client).await,
+            ClientKind::Unknown | ClientKind::Other => pending().await,
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use super::broker::{Broker, Client, FrameMemory};
 use super::fetch::{Fetches, fetch};
 use super::groups::Groups;
-use super::inheriting::Caller;
+use super::inheriting::ClientKind;
 use super::login::Login;
 use super::produce::{KeptFrame, Producer, Submitted};
 use super::refusal::Refusal;
@@ -54,7 +54,7 @@ pub(super) struct Session {
     /// What the latest frame was.
     pub(super) kind: RequestKind,
     pub(super) stage: Stage,
-    pub(super) caller: Caller,
+    pub(super) client_kind: ClientKind,
     pub(super) groups: Arc<Groups>,
     login: Login,
     producer: Producer,
@@ -81,7 +81,7 @@ impl Session {
             meter,
             kind: RequestKind::Other,
             stage: Stage::Other,
-            caller: Caller::Unknown,
+            client_kind: ClientKind::Unknown,
             groups,
             login,
             producer: Producer::new(must_close.clone()),
@@ -160,7 +160,7 @@ impl Session {
     /// Notes the kind of a request, and its client.
     fn classify(&mut self, header: &RequestHeader, request: &Request) {
         self.stage = self.stage.after(header.version, request);
-        self.caller = self.caller.after(header, request);
+        self.client_kind = self.client_kind.after(header, request);
         match request {
             Request::Produce(_) => self.kind = RequestKind::Append,
             Request::Fetch(_) => self.kind = RequestKind::Read,

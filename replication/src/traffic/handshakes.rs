@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn an_address_is_logged_again_after_the_window() {
-        let (mut history, start) = (History::default(), Instant::now());
+        let mut history = History::default();
+        let start = Instant::now();
         let times = [start, start + WINDOW / 2, start + WINDOW];
         assert_eq!(
             times.map(|now| history.add(IpAddr::from([10, 0, 0, 1]), now)),

@@ -48,7 +48,8 @@ impl KeyPair {
     pub(super) fn read(folder: &Path) -> Result<KeyPair, TransportError> {
         let found = PAIR_FILES.into_iter().find(|(_, key)| exists(&folder.join(key)));
         let (chain_name, key_name) = found.unwrap_or((CERTIFICATE_FILE, KEY_FILE));
-        let (file, key_file) = (folder.join(chain_name), folder.join(key_name));
+        let file = folder.join(chain_name);
+        let key_file = folder.join(key_name);
         let key = read_key(&key_file)?;
         let chain = read_certificates(&file)?;
 
@@ -84,7 +85,8 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 
 /// The file with the CAs of a folder.
 pub(super) fn ca_file(folder: &Path) -> PathBuf {
-    let (own, of_secret) = (folder.join(CA_FILE), folder.join(SECRET_CA_FILE));
+    let own = folder.join(CA_FILE);
+    let of_secret = folder.join(SECRET_CA_FILE);
     if !exists(&own) && exists(&of_secret) { of_secret } else { own }
 }
 

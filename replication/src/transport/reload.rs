@@ -126,7 +126,8 @@ mod tests {
     /// RELOAD-1.
     #[test]
     fn a_wrong_file_is_refused() {
-        let (authority, other) = (Authority::new().unwrap(), Authority::new().unwrap());
+        let authority = Authority::new().unwrap();
+        let other = Authority::new().unwrap();
         let temporary = tempfile::tempdir().unwrap();
         let folder = temporary.path();
         let names = folder.join(NAMES_FILE);

@@ -4,8 +4,6 @@
 //! spans the offsets. sarama ignores the span, and advances by one offset for each Fetch. That
 //! gives it away, and its connection gets markers from then on.
 
-use std::ops::Range;
-
 use cairnlog_replication::Lsn;
 
 use super::answer::{Filled, Source};
@@ -13,16 +11,22 @@ use super::answer::{Filled, Source};
 /// What a connection has shown of its handling of spans.
 #[derive(Default)]
 pub(super) struct Spans {
-    /// A stream for which the last response had nothing but a span, and its offsets.
-    last: Option<((u32, Lsn), Range<u64>)>,
+    /// A span that was all that the last response had for its stream.
+    last: Option<Span>,
     are_ignored: bool,
+}
+
+struct Span {
+    /// The log and the id of the stream.
+    key: (u32, Lsn),
+    start: u64,
 }
 
 impl Spans {
     /// Chooses markers for the partitions of a request, if spans do not move the consumer.
     pub(super) fn handle_request(&mut self, sources: &mut [Source<'_>]) {
-        if let Some((key, span)) = self.last.take() {
-            let has_stepped = |one: &Source<'_>| one.key() == key && one.from == span.start + 1;
+        if let Some(Span { key, start }) = self.last.take() {
+            let has_stepped = |one: &Source<'_>| one.key() == key && one.from == start + 1;
             self.are_ignored |= sources.iter().any(has_stepped);
         }
         for source in sources {
@@ -35,6 +39,6 @@ impl Spans {
         let spanned = partitions.find(|(source, partition)| {
             !source.hides_markers && !partition.has_data && partition.next > source.from + 1
         });
-        self.last = spanned.map(|(source, partition)| (source.key(), source.from..partition.next));
+        self.last = spanned.map(|(source, _)| Span { key: source.key(), start: source.from });
     }
 }
