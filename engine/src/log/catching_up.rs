@@ -1,16 +1,17 @@
 //! Lets a replica catch up through compacted segments. It cannot rebuild a state from them, so it
 //! first receives a checkpoint that is ahead of its log. That checkpoint becomes its horizon.
 //!
-//! The LSN at which the log ended when the first such checkpoint arrived is stored as its way back.
-//! Up to there, the replica can still rebuild its state from its own checkpoints. A full replica
-//! gives the way back up, if it can free space only by compacting with a checkpoint that is ahead.
+//! The LSN at which the log ended when the first such checkpoint arrived is stored as its rollback
+//! limit. Up to there, the replica can still rebuild its state from its own checkpoints. A full
+//! replica gives up the rollback limit, if it can free space only by compacting with a checkpoint
+//! that is ahead.
 //!
 //! Invariants
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.
 //!      Test: `a_compacted_batch_needs_its_checkpoint`.
 //!  CATCH-UP-2. Until the log reaches that checkpoint, the replica does not lead. While it has a
-//!      way back, it removes no checkpoint and no record. Asserted in
-//!      `retention::assert_droppable`. Test: `a_replica_keeps_its_way_back`.
+//!      rollback limit, it removes no checkpoint and no record. Asserted in
+//!      `retention::assert_droppable`. Test: `a_replica_keeps_its_rollback_limit`.
 //!  CATCH-UP-3. A transfer is renamed into place only after the superblock refers to it. Otherwise
 //!      recovery would conclude from its LSN that the log has lost durable records. Test:
 //!      `a_power_cut_at_every_operation_of_a_catch_up`.
@@ -22,7 +23,7 @@ use std::io;
 use super::horizon::{Horizon, remove_state_before};
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
-use super::truncate::way_back_before_horizon;
+use super::truncate::rollback_limit_before_horizon;
 use crate::checkpoint;
 use crate::directory::file_names::transfer_name;
 use crate::directory::files::NewFile;
@@ -37,17 +38,19 @@ impl CompactionState {
         self.way_back_lsn = Lsn::NONE;
     }
 
-    /// Adjusts the way back to a log that was cut at `lsn`.
+    /// Adjusts the rollback limit to a log that was cut at `lsn`.
     pub(super) fn handle_cut(&mut self, superblock: &Superblock, lsn: Lsn) {
-        let has_way_back = superblock.beginning.state_lsn > Lsn::NONE && lsn >= self.horizon_lsn;
-        self.way_back_lsn = if has_way_back { self.way_back_lsn.min(lsn) } else { Lsn::NONE };
+        let has_rollback_limit =
+            superblock.beginning.state_lsn > Lsn::NONE && lsn >= self.horizon_lsn;
+        self.way_back_lsn = if has_rollback_limit { self.way_back_lsn.min(lsn) } else { Lsn::NONE };
     }
 }
 
 impl Horizon {
-    /// Whether the log has yet to reach its horizon, or still keeps its way back (CATCH-UP-2).
+    /// Whether the log has yet to reach its horizon, or still keeps its rollback limit
+    /// (CATCH-UP-2).
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.has_way_back() || self.reads.progress().durable_lsn() < self.lsn()
+        self.has_rollback_limit() || self.reads.progress().durable_lsn() < self.lsn()
     }
 
     /// Makes the finished transfer at `lsn` a checkpoint of this log, and its horizon. The log must
@@ -60,9 +63,9 @@ impl Horizon {
         self.install_locked(log, &mut maintenance, lsn)
     }
 
-    /// Like [`Horizon::install_checkpoint`], but leaves no way back, so that the log can be
+    /// Like [`Horizon::install_checkpoint`], but leaves no rollback limit, so that the log can be
     /// compacted by this checkpoint. `transfer` is complete and synced, but not yet renamed.
-    pub(crate) fn install_without_way_back(
+    pub(crate) fn install_without_rollback_limit(
         &self,
         log: &LogShared,
         lsn: Lsn,
@@ -102,7 +105,8 @@ impl Horizon {
 
         let end_lsn = log.reads.progress().durable_lsn();
         let stored = maintenance.superblock.change_with_compaction(|superblock, state| {
-            // A replica that is still behind an earlier checkpoint keeps the way back that it has.
+            // A replica that is still behind an earlier checkpoint keeps the rollback limit that it
+            // has.
             if end_lsn >= horizon_lsn {
                 state.adopt_received(superblock);
                 state.way_back_lsn = end_lsn;
@@ -125,7 +129,8 @@ impl Horizon {
         checkpoint::remove_transfers(&*log.disk)
     }
 
-    /// Gives up the way back and the earlier checkpoints, if the log has reached the received one.
+    /// Gives up the rollback limit and the earlier checkpoints, if the log has reached the received
+    /// one.
     pub(super) fn finish_catch_up(
         &self,
         log: &LogShared,
@@ -151,13 +156,13 @@ impl Horizon {
     ///
     /// # Errors
     /// [`ChangeError::NoWayBack`] if no state can be rebuilt at any LSN of the log.
-    pub(crate) fn way_back(&self, log: &LogShared) -> Result<Option<Lsn>, ChangeError> {
+    pub(crate) fn rollback_limit(&self, log: &LogShared) -> Result<Option<Lsn>, ChangeError> {
         let end_lsn = log.reads.progress().durable_lsn();
         let horizon_lsn = self.lsn();
         if end_lsn >= horizon_lsn {
             return Ok(None);
         }
         let state = log.maintenance.lock().superblock.compaction();
-        way_back_before_horizon(state, log.reads.segments(), end_lsn, horizon_lsn)
+        rollback_limit_before_horizon(state, log.reads.segments(), end_lsn, horizon_lsn)
     }
 }

@@ -47,8 +47,8 @@ pub(crate) struct Horizon {
     pub(super) reads: Arc<ReadState>,
     /// Mirrors the superblock; see [`Horizon::accepted_lsn`].
     accepted_lsn: AtomicU64,
-    /// Mirrors the superblock; 0 without a way back.
-    way_back_lsn: AtomicU64,
+    /// Mirrors the superblock; 0 without a rollback limit.
+    rollback_limit_lsn: AtomicU64,
     /// The checkpoint to which the horizon is about to move; 0 for none. It is not pruned.
     pinned_lsn: AtomicU64,
     repair_request: Mutex<Option<RepairRequest>>,
@@ -66,7 +66,7 @@ impl Horizon {
             superblock,
             reads,
             accepted_lsn: AtomicU64::new(0),
-            way_back_lsn: AtomicU64::new(0),
+            rollback_limit_lsn: AtomicU64::new(0),
             pinned_lsn: AtomicU64::new(0),
             repair_request: Mutex::new(None),
             read_living: Mutex::new(None),
@@ -80,7 +80,7 @@ impl Horizon {
         let state = store.compaction();
         let horizon_lsn = state.effective_horizon_lsn(store.current());
         self.accepted_lsn.store(horizon_lsn.get(), Ordering::SeqCst);
-        self.way_back_lsn.store(state.way_back_lsn.get(), Ordering::SeqCst);
+        self.rollback_limit_lsn.store(state.way_back_lsn.get(), Ordering::SeqCst);
     }
 
     /// The horizon; 0 if no record of the log can have been removed. On a replica, the log may not
@@ -99,8 +99,8 @@ impl Horizon {
     }
 
     /// Whether the replica catches up, and may have to go back to its own checkpoints.
-    pub(crate) fn has_way_back(&self) -> bool {
-        Lsn::new(self.way_back_lsn.load(Ordering::SeqCst)) > Lsn::NONE
+    pub(crate) fn has_rollback_limit(&self) -> bool {
+        Lsn::new(self.rollback_limit_lsn.load(Ordering::SeqCst)) > Lsn::NONE
     }
 
     /// The checkpoints that compaction needs, whatever their age (COMPACTION-HORIZON-1).

@@ -370,7 +370,10 @@ fn assert_droppable(log: &LogShared, maintenance: &Maintenance, segment: &Segmen
     if log.config.is_replica {
         assert!(end_lsn < log.reads.commit_lsn(), "RETENTION-2: the last committed record stays");
     }
-    assert!(!log.horizon.has_way_back(), "CATCH-UP-2: the records of the way back stay");
+    assert!(
+        !log.horizon.has_rollback_limit(),
+        "CATCH-UP-2: the records up to the rollback limit stay"
+    );
 
     let pending_lsn = log.checkpoints.pending_lsn();
     let kept_lsns = maintenance.checkpoints.intact().take(log.config.checkpoints_kept);

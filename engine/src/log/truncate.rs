@@ -147,7 +147,7 @@ impl Reach<'_> {
 
 /// The last LSN at which a replica can continue without the others, if its log ends before its
 /// horizon. `None` if that is the end of the log.
-pub(crate) fn way_back_before_horizon(
+pub(crate) fn rollback_limit_before_horizon(
     state: CompactionState,
     segments: &Segments,
     end_lsn: Lsn,

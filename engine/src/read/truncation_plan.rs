@@ -10,7 +10,7 @@ use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::align_to_append_start;
 use crate::format::version::LEVEL_STREAMS;
-use crate::log::truncate::{Reach, way_back_before_horizon};
+use crate::log::truncate::{Reach, rollback_limit_before_horizon};
 use crate::segment::batches::{Cursor, ReadMode};
 use crate::{ChangeError, Lsn, checkpoint};
 
@@ -97,8 +97,9 @@ impl LogReader {
         let horizon_lsn = self.horizon_lsn().map_err(ChangeError::Unreadable)?;
         if range.end < horizon_lsn && lsn != range.end {
             let segments = &self.snapshot.segments;
-            let way_back = way_back_before_horizon(state, segments, range.end, horizon_lsn)?;
-            if let Some(way_back_lsn) = way_back.filter(|way_back_lsn| lsn > *way_back_lsn) {
+            let rollback_limit =
+                rollback_limit_before_horizon(state, segments, range.end, horizon_lsn)?;
+            if let Some(way_back_lsn) = rollback_limit.filter(|way_back_lsn| lsn > *way_back_lsn) {
                 return Err(ChangeError::CatchingUp { lsn, way_back_lsn });
             }
         }

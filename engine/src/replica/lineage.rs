@@ -49,7 +49,7 @@ impl Replica {
     /// # Errors
     /// [`ChangeError::NoWayBack`] if the replica has no state from before the catch-up.
     pub fn way_back(&self) -> Result<Option<Lsn>, ChangeError> {
-        self.shared().horizon.way_back(self.shared())
+        self.shared().horizon.rollback_limit(self.shared())
     }
 
     /// Like [`Replica::begin_lineage`], and turns this replica into a standalone log:

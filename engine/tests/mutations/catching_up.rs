@@ -2,7 +2,7 @@
 
 use super::Mutation;
 
-const WAY_BACK: &str = "all::replica::gaps::a_replica_keeps_its_way_back";
+const ROLLBACK_LIMIT: &str = "all::replica::gaps::a_replica_keeps_its_rollback_limit";
 const POWER_CUT: &str = "all::replica::gaps::a_power_cut_at_every_operation_of_a_catch_up";
 const DAMAGE: &str = "all::replica::gaps::damage_before_the_horizon_keeps_the_checkpoint";
 
@@ -19,21 +19,21 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     Mutation {
         what: "catching up: a replica leads before it has reached its checkpoint",
         edits: &[("replica/appending.rs", "if end_lsn < horizon_lsn {", "if false {")],
-        test: WAY_BACK,
+        test: ROLLBACK_LIMIT,
     },
     Mutation {
-        what: "catching up: the way back is not stored",
+        what: "catching up: the rollback limit is not stored",
         edits: &[("log/catching_up.rs", "state.way_back_lsn = end_lsn;", "")],
-        test: WAY_BACK,
+        test: ROLLBACK_LIMIT,
     },
     Mutation {
         what: "catching up: the replica prunes its own checkpoints",
         edits: &[(
             "log/checkpoints/mod.rs",
-            "if placement == Placement::Earlier || self.horizon.has_way_back() {",
+            "if placement == Placement::Earlier || self.horizon.has_rollback_limit() {",
             "if placement == Placement::Earlier {",
         )],
-        test: WAY_BACK,
+        test: ROLLBACK_LIMIT,
     },
     Mutation {
         what: "catching up: the next open does not finish an installation",
@@ -75,15 +75,15 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
             "if let Some(lsn) = self.way_back()? {",
             "if let Some(lsn) = self.way_back()?.filter(|_| false) {",
         )],
-        test: WAY_BACK,
+        test: ROLLBACK_LIMIT,
     },
     Mutation {
-        what: "catching up: retention drops the segments of the way back",
+        what: "catching up: retention drops the segments up to the rollback limit",
         edits: &[
-            ("log/checkpoints/needed.rs", "if self.horizon.has_way_back() {", "if false {"),
+            ("log/checkpoints/needed.rs", "if self.horizon.has_rollback_limit() {", "if false {"),
             ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
         ],
-        test: WAY_BACK,
+        test: ROLLBACK_LIMIT,
     },
     Mutation {
         what: "catching up: erased records are sent from memory",

@@ -262,7 +262,7 @@ fn received_segments_are_packed_at_once() {
 
 /// CATCH-UP-2.
 #[test]
-fn a_replica_keeps_its_way_back() {
+fn a_replica_keeps_its_rollback_limit() {
     let mut cluster = Cluster::new();
     let own_checkpoints = cluster.absent().log().checkpoints();
     let node = cluster.halfway();
@@ -291,7 +291,7 @@ fn a_replica_keeps_its_way_back() {
 }
 
 #[test]
-fn the_fork_of_a_way_back_has_the_living_records_and_no_gaps() {
+fn the_fork_of_a_rollback_limit_has_the_living_records_and_no_gaps() {
     let cluster = Cluster::new();
     let node = cluster.halfway();
     let truncated = node.replica.roll_back(cluster.absent_end.lsn, NEW, &[]).unwrap();

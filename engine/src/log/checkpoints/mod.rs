@@ -207,7 +207,7 @@ impl Checkpoints {
 
     /// Like [`Checkpoints::remove_before`], but keeps those that compaction needs.
     fn remove_spare_checkpoints(&self, maintenance: &mut Maintenance, lsn: Lsn) {
-        if self.horizon.has_way_back() {
+        if self.horizon.has_rollback_limit() {
             return;
         }
         let needed = self.horizon.needed_checkpoints();
@@ -279,7 +279,7 @@ impl Checkpoints {
         }
         maintenance.checkpoints.damaged.retain(|damaged| *damaged != lsn);
         // A replica that catches up keeps its own checkpoints (CATCH-UP-2).
-        if placement == Placement::Earlier || self.horizon.has_way_back() {
+        if placement == Placement::Earlier || self.horizon.has_rollback_limit() {
             maintenance.checkpoints.insert(lsn);
         } else {
             self.register_and_prune(&mut maintenance, lsn);

@@ -92,7 +92,7 @@ impl Checkpoints {
 
     /// Segments with records at or after this LSN are not dropped.
     pub(in crate::log) fn trim_limit(&self, maintenance: &Maintenance) -> Lsn {
-        if self.horizon.has_way_back() {
+        if self.horizon.has_rollback_limit() {
             // The replica may have to go back to its own checkpoints (CATCH-UP-2).
             return Lsn::NONE;
         }

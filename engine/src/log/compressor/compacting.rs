@@ -60,7 +60,7 @@ impl Compressor {
             return Err(interrupted());
         }
         // A received checkpoint has become the horizon during this round (CATCH-UP-2).
-        if self.horizon.has_way_back() {
+        if self.horizon.has_rollback_limit() {
             return Err(interrupted());
         }
         if !self.scrubber.install_file(&mut maintenance, segment, rewritten)? {

@@ -46,7 +46,7 @@ impl ReplicaStreams {
         };
         let first_lsn = replica.log().first_lsn();
         let needed_lsn = StreamTable::needed_lsn(&mut content.as_slice(), first_lsn, true)?;
-        // Compacting costs the way back, which is in vain if the living records do not fit.
+        // Compacting costs the rollback limit, which is in vain if the living records do not fit.
         let may_compact =
             living.is_compaction_on && living.bytes <= shared.reads.segments().bytes();
         shared.later_checkpoints.set(LaterCheckpoint {

@@ -105,11 +105,11 @@ impl Compactor {
 }
 
 impl LaterRound {
-    /// Makes the checkpoint the horizon, without a way back, unless it is that already.
+    /// Makes the checkpoint the horizon, without a rollback limit, unless it is that already.
     pub(super) fn install(&self, compactor: &Compactor) -> Result<(), CompactionWait> {
         let shared = &*compactor.shared;
         let lsn = self.checkpoint.lsn;
-        if shared.horizon.lsn() >= lsn && !shared.horizon.has_way_back() {
+        if shared.horizon.lsn() >= lsn && !shared.horizon.has_rollback_limit() {
             return Ok(());
         }
         // The disk may have got space in another way during the round.
@@ -131,7 +131,10 @@ impl LaterRound {
             let mut writer = ChunkWriter::new(Arc::clone(&file), &header);
             writer.write_all(content)?;
             writer.finish(&mut header, Protection::Checksums)?;
-            shared.horizon.install_without_way_back(shared, lsn, file).map_err(io::Error::other)
+            shared
+                .horizon
+                .install_without_rollback_limit(shared, lsn, file)
+                .map_err(io::Error::other)
         };
         install().map_err(failure)
     }
