@@ -204,9 +204,9 @@ fn advice(replicas: &[ReplicaUsage], commands: &[Option<String>]) -> Vec<String>
             None => groups.push((text, Vec::from_iter(*node_id))),
         };
         if let Some(hold) = &usage.hold {
-            let cure = command.as_ref().map(|command| format!("To free them: {command}\n"));
-            let cure = cure.unwrap_or_default();
-            add(format!("log {log}: dead records stay: {}\n{cure}", hold.text));
+            let remedy = command.as_ref().map(|command| format!("To free them: {command}\n"));
+            let remedy = remedy.unwrap_or_default();
+            add(format!("log {log}: dead records stay: {}\n{remedy}", hold.text));
         }
         if usage.copy_bytes > 0 {
             add(format!(

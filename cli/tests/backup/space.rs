@@ -65,7 +65,7 @@ fn a_restore_fits_the_disk_of_its_source() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_restore_without_enough_space_names_the_cure() {
+fn a_restore_without_enough_space_names_the_remedy() {
     let scratch = Scratch::new();
     let url = &*scratch.path().join("backup");
     let lines = noise(4000);

@@ -8,7 +8,7 @@ use crate::take_processors;
 
 #[test]
 #[ignore = "needs root and outside clients"]
-fn the_cures_of_the_manual_work_on_the_same_disks() {
+fn the_recovery_procedures_of_the_manual_work_on_the_same_disks() {
     needs::root();
     let _processors = take_processors();
     let drill = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/drill/drill.py");

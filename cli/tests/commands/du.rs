@@ -20,7 +20,7 @@ fn report(du: &mut Command) -> Value {
 }
 
 #[test]
-fn a_deletion_shows_at_once_with_its_holder_and_the_cure() {
+fn a_deletion_shows_at_once_with_its_holder_and_the_remedy() {
     let scratch = Scratch::new();
     // A stream is a holder only if it keeps sealed segments.
     let node = serve_short_segments(&scratch.log(), &[]);

@@ -143,7 +143,7 @@ fn a_packed_segment_is_repaired_with_the_reserve_or_names_the_missing_bytes() {
 }
 
 #[test]
-fn a_repair_cures_the_parity_that_verify_reports() {
+fn a_repair_fixes_the_parity_that_verify_reports() {
     let (packed, _) = packed_log();
     let last_header = packed.read_file(&file_name(2)).len() as u64 - 4096;
     flip(&packed, 2, last_header + 20);

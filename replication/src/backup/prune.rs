@@ -79,7 +79,7 @@ pub struct LogPrune {
     pub unfinished: Option<Unfinished>,
 }
 
-/// Why a prune leaves dead records. Its text names the cure.
+/// Why a prune leaves dead records. Its text names the remedy.
 #[derive(Debug)]
 pub struct Unfinished {
     cause: BackupError,
@@ -93,7 +93,7 @@ impl fmt::Display for Unfinished {
             Some(count) => write!(f, "{count} of the old objects cannot be compacted")?,
             None => write!(f, "the old objects cannot be compacted")?,
         }
-        let cure = match &self.cause {
+        let remedy = match &self.cause {
             BackupError::Store(error) if error.is_full_bucket() => {
                 "A shorter period may also free enough"
             }
@@ -108,7 +108,7 @@ impl fmt::Display for Unfinished {
                  store keeps, or keep this backup and back up to another location"
             }
         };
-        write!(f, ", so their deleted records stay: {}. {cure}", self.cause)
+        write!(f, ", so their deleted records stay: {}. {remedy}", self.cause)
     }
 }
 

@@ -294,7 +294,7 @@ impl BackupThread {
         leads: bool,
         result: &Result<Copied, BackupError>,
     ) -> Option<String> {
-        // A prune is the cure for a full backup, so it cannot wait for a copy to succeed.
+        // A prune is the remedy for a full backup, so it cannot wait for a copy to succeed.
         let is_full = matches!(result, Err(BackupError::Store(error)) if error.is_full())
             && self.copier.as_ref().is_some_and(Copier::may_edit);
         let may_start = leads && (result.is_ok() || is_full) && !self.verifier.is_running();

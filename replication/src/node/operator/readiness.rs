@@ -102,16 +102,16 @@ impl Site {
     }
 }
 
-/// The cause and the cure, if the disks of its followers make this leader refuse records.
+/// The cause and the remedy, if the disks of its followers make this leader refuse records.
 fn explain_full_followers(status: &NodeStatus) -> Option<String> {
     let reason = status.quorum_refusal()?;
-    let cure = if status.is_ahead_of_room {
+    let remedy = if status.is_ahead_of_room {
         "Free space there, or bring back any node that is down, for the records that any deletion \
          has to wait for"
     } else {
         "Free space there, or delete or trim streams"
     };
-    Some(format!("{reason}. {cure}: appends then continue without a restart"))
+    Some(format!("{reason}. {remedy}: appends then continue without a restart"))
 }
 
 impl Log {
