@@ -18,12 +18,12 @@
 //! Crash: recovery is the same as for a standalone log, except that it does not start a new epoch.
 
 mod appending;
+mod capacity;
 mod checkpoint_repair;
 mod directory_reader;
 mod lineage;
 mod packing;
 pub(crate) mod raw_reader;
-mod room;
 mod segment_repair;
 mod snapshot;
 

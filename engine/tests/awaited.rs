@@ -48,7 +48,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(work)
 }
 
-/// WAITING-1. More records than segments and memory have room for, from one thread.
+/// WAITING-1. More records than segments and memory have capacity for, from one thread.
 #[test]
 fn many_tasks_share_a_thread() {
     let disk = SimDisk::new(1);
@@ -60,7 +60,7 @@ fn many_tasks_share_a_thread() {
                 tokio::spawn(async move {
                     let mut record = vec![7; RECORD_BYTES];
                     record[..4].copy_from_slice(&number.to_le_bytes());
-                    (log.append_async(&record).await.expect("there is room"), number)
+                    (log.append_async(&record).await.expect("there is capacity"), number)
                 })
             })
             .collect();
@@ -78,9 +78,9 @@ fn many_tasks_share_a_thread() {
     assert_eq!(log.durable_lsn(), Lsn::new(501));
 }
 
-/// WAITING-1. Without room, a poll returns although the disk never answers.
+/// WAITING-1. Without capacity, a poll returns although the disk never answers.
 #[test]
-fn tasks_wait_for_room_without_blocking() {
+fn tasks_wait_for_capacity_without_blocking() {
     for kind in [OperationKind::Write, OperationKind::Create] {
         let disk = SimDisk::new(1);
         let log = open(&disk);
@@ -109,7 +109,7 @@ fn one_clone_closes_the_log_for_all() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     let other = log.clone();
-    log.append_buffered(b"one").expect("there is room");
+    log.append_buffered(b"one").expect("there is capacity");
     log.close().expect("nothing fails");
     assert!(matches!(other.append(b"two"), Err(AppendError::Closed)));
     assert_eq!(other.read(Lsn::FIRST).expect("it is durable").bytes(), b"one");
@@ -125,15 +125,15 @@ fn one_clone_closes_the_log_for_all() {
 fn records_are_taken_and_given_as_they_come() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
-    log.append_record("a text").expect("there is room");
-    log.append_record(String::from("a string")).expect("there is room");
-    log.append_record(vec![1, 2, 3]).expect("there is room");
-    log.append_record(b"an array").expect("there is room");
-    log.append_record(&b"a slice"[..]).expect("there is room");
+    log.append_record("a text").expect("there is capacity");
+    log.append_record(String::from("a string")).expect("there is capacity");
+    log.append_record(vec![1, 2, 3]).expect("there is capacity");
+    log.append_record(b"an array").expect("there is capacity");
+    log.append_record(&b"a slice"[..]).expect("there is capacity");
     log.append_record([]).expect("a record may be empty");
-    log.append_batch::<&[u8]>(&[b"of", b"different", b"lengths"]).expect("there is room");
+    log.append_batch::<&[u8]>(&[b"of", b"different", b"lengths"]).expect("there is capacity");
     let copied = log.read(Lsn::FIRST).expect("it is durable");
-    log.append_record(copied).expect("there is room");
+    log.append_record(copied).expect("there is capacity");
 
     let texts = block_on(async {
         let mut tail = log.tail(Lsn::FIRST).expect("it is in the log");
@@ -189,7 +189,7 @@ fn a_state_has_every_record_whose_ticket_is_done() {
             .map(|number| {
                 let log = log.clone();
                 tokio::spawn(async move {
-                    let lsn = log.append_async([number]).await.expect("there is room");
+                    let lsn = log.append_async([number]).await.expect("there is capacity");
                     assert!(log.applied_lsn() > lsn);
                     log.read(|numbers| assert!(numbers.0.contains(&number)));
                 })
@@ -201,7 +201,7 @@ fn a_state_has_every_record_whose_ticket_is_done() {
     });
     let tickets: Vec<_> = (200..=255).map(|number| log.submit([number])).collect();
     for ticket in tickets {
-        ticket.expect("there is room").wait().expect("it is applied");
+        ticket.expect("there is capacity").wait().expect("it is applied");
     }
     let found = log.read(|numbers| numbers.0.clone());
     assert_eq!(found.len(), 256);
@@ -232,7 +232,7 @@ fn a_closed_log_cannot_be_changed() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     for _ in 0..100 {
-        log.append(&[7; RECORD_BYTES]).expect("there is room");
+        log.append(&[7; RECORD_BYTES]).expect("there is capacity");
     }
     let other = log.clone();
     log.close().expect("nothing fails");
@@ -242,7 +242,7 @@ fn a_closed_log_cannot_be_changed() {
     assert!(closed(other.set_cell(b"old")));
     assert!(closed(other.truncate(Lsn::new(50)).map(drop)));
     assert!(closed(other.checkpoint(Lsn::new(50), |out| out.write_all(b"old"))));
-    log.set_cell(b"new").expect("there is room");
+    log.set_cell(b"new").expect("there is capacity");
     log.close().expect("nothing fails");
     assert_eq!(open(&disk).cell(), b"new");
 }
@@ -254,7 +254,7 @@ fn an_ordered_appender_leaves_no_gap_in_a_task() {
     for round in 0..60 {
         let disk = SimDisk::new(round);
         let log = open(&disk);
-        log.append(b"first").expect("there is room");
+        log.append(b"first").expect("there is capacity");
         for nth in 1..=1 + round % 6 {
             disk.fail_nth(OperationKind::Create, nth, io::ErrorKind::PermissionDenied);
         }
@@ -290,7 +290,7 @@ fn a_waker_may_drop_the_last_clone() {
     let mut tail = log.tail(Lsn::FIRST).expect("it is the next one");
     assert!(tail.poll_next(&Context::from_waker(&waker)).is_pending());
     drop(waker);
-    let ticket = log.submit(b"one").expect("there is room");
+    let ticket = log.submit(b"one").expect("there is capacity");
     drop(log);
     ticket.wait().expect("nothing fails");
     // The log ends in a thread of its own.

@@ -56,7 +56,7 @@ fn reader(disk: &SimDisk) -> LogReader {
 
 fn append(log: &StateLog<Count>, records: u64) {
     for _ in 0..records {
-        log.append(&RECORD).expect("there is room");
+        log.append(&RECORD).expect("there is space");
     }
 }
 
@@ -76,7 +76,7 @@ fn a_trim_waits_for_consumers() {
     for _ in 0..500 {
         assert_eq!(records.next_record().expect("it is whole").expect("it is there").len(), 1000);
     }
-    mailer.commit(records.next_lsn()).expect("there is room");
+    mailer.commit(records.next_lsn()).expect("there is space");
     append(&log, 300);
     let first = log.log().first_lsn();
     assert!(first > Lsn::new(400) && first <= Lsn::new(501), "{first}");
@@ -116,7 +116,7 @@ fn retention_does_not_wait_for_consumers() {
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("an empty disk opens");
     drop(log.consumer("absent").expect("it is new"));
     for _ in 0..1000 {
-        log.append(&RECORD).expect("there is room");
+        log.append(&RECORD).expect("there is space");
     }
     let absent = log.consumer("absent").expect("it is free");
     assert_eq!(absent.missing(), Some(Lsn::FIRST..log.first_lsn()));
@@ -129,19 +129,19 @@ fn a_truncation_moves_consumers_back() {
     let disk = SimDisk::new(1);
     let (log, _) = Log::open_on(Arc::new(disk), config()).expect("an empty disk opens");
     for _ in 0..100 {
-        log.append(&RECORD).expect("there is room");
+        log.append(&RECORD).expect("there is space");
     }
     for (name, lsn) in [("behind", 20), ("ahead", 90)] {
-        log.consumer(name).expect("it is new").commit(Lsn::new(lsn)).expect("there is room");
+        log.consumer(name).expect("it is new").commit(Lsn::new(lsn)).expect("there is space");
     }
     log.truncate(Lsn::new(50)).expect("the records are there");
     for _ in 0..100 {
-        log.append(&RECORD).expect("there is room");
+        log.append(&RECORD).expect("there is space");
     }
     assert_eq!(log.consumer("behind").expect("it is free").next_lsn(), Lsn::new(20));
     let mut ahead = log.consumer("ahead").expect("it is free");
     assert_eq!(ahead.next_lsn(), Lsn::new(50));
-    ahead.commit(Lsn::new(60)).expect("there is room");
+    ahead.commit(Lsn::new(60)).expect("there is space");
     drop(ahead);
     assert_eq!(log.consumer("ahead").expect("it is free").next_lsn(), Lsn::new(60));
 }
@@ -151,7 +151,7 @@ fn a_commit_survives_a_power_cut() {
     for cut in 0..40 {
         let disk = SimDisk::new(1);
         let (log, _) = Log::open_on(Arc::new(disk.clone()), config()).expect("it opens");
-        log.append_batch(&[RECORD; 20]).expect("there is room");
+        log.append_batch(&[RECORD; 20]).expect("there is space");
         disk.cut_at(disk.operations() + 1 + cut);
         let mut committed = Lsn::FIRST;
         if let Ok(mut consumer) = log.consumer("mailer") {
@@ -194,7 +194,7 @@ fn names_are_checked_and_shown() {
 fn plain(disk: &SimDisk, records: u64) -> Log {
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config()).expect("nothing is damaged");
     for _ in 0..records {
-        log.append(&RECORD).expect("there is room");
+        log.append(&RECORD).expect("there is space");
     }
     log
 }
@@ -203,13 +203,13 @@ fn plain(disk: &SimDisk, records: u64) -> Log {
 #[test]
 fn trims_and_cuts_leave_what_a_consumer_needs() {
     let log = plain(&SimDisk::new(1), 900);
-    log.consumer("ahead").expect("it is new").commit(Lsn::new(900)).expect("there is room");
-    log.consumer("behind").expect("it is new").commit(Lsn::new(500)).expect("there is room");
+    log.consumer("ahead").expect("it is new").commit(Lsn::new(900)).expect("there is space");
+    log.consumer("behind").expect("it is new").commit(Lsn::new(500)).expect("there is space");
     log.trim(Lsn::new(400)).expect("the records are there");
     for lsn in [800, 790] {
         log.truncate(Lsn::new(lsn)).expect("the records are there");
         for _ in 0..900 {
-            log.append(&RECORD).expect("there is room");
+            log.append(&RECORD).expect("there is space");
         }
     }
     log.trim(Lsn::new(1500)).expect("the records are there");
@@ -234,8 +234,8 @@ fn damage_is_reported_and_removed() {
     let disk = SimDisk::new(1);
     let log = plain(&disk, 500);
     let mut mailer = log.consumer("mailer").expect("it is new");
-    mailer.commit(log.durable_lsn()).expect("there is room");
-    mailer.commit(log.durable_lsn()).expect("there is room");
+    mailer.commit(log.durable_lsn()).expect("there is space");
+    mailer.commit(log.durable_lsn()).expect("there is space");
     drop(mailer);
     let next_lsn = log.consumer("mailer").expect("it is free").next_lsn();
     assert_eq!(next_lsn, log.end_lsn());

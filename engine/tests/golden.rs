@@ -179,7 +179,7 @@ fn the_old_format_can_be_read_on_a_real_disk() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&directory).expect("the target directory can be written");
     for name in names() {
-        std::fs::write(directory.join(&name), read_fixture(&name)).expect("there is room");
+        std::fs::write(directory.join(&name), read_fixture(&name)).expect("there is space");
     }
     let mut config = config();
     config.backend = BackendChoice::Blocking;
@@ -238,6 +238,6 @@ fn write_the_fixture() {
     let (disk, _) = written_now();
     std::fs::create_dir_all(fixture()).expect("the source can be written");
     for name in names() {
-        std::fs::write(fixture().join(&name), disk.read_file(&name)).expect("there is room");
+        std::fs::write(fixture().join(&name), disk.read_file(&name)).expect("there is space");
     }
 }

@@ -213,7 +213,7 @@ fn the_reserve_grows_when_there_is_space_again() {
 }
 
 #[test]
-fn a_follower_has_no_room_until_the_segment_of_its_leader_fits() {
+fn a_follower_has_no_space_until_the_segment_of_its_leader_fits() {
     let node = |number, starts_small| {
         let mut config = replica_config();
         config.segment_bytes = 256 << 10;

@@ -336,7 +336,7 @@ fn packing_frees_a_full_disk() {
     assert!(disk.files().contains(&"fork.reserve".to_owned()));
 }
 
-/// A log that has filled its disk gets room when packing is turned on, although clients take each
+/// A log that has filled its disk gets space when packing is turned on, although clients take each
 /// free byte at once.
 #[test]
 #[ignore = "slow"]

@@ -16,6 +16,7 @@ use cairnlog_engine::replica::{
 };
 use cairnlog_engine::{Log, Lsn, Verdict};
 
+mod capacity;
 mod damaged;
 mod deferred;
 mod divergence;
@@ -25,7 +26,6 @@ mod keeping;
 mod lengths;
 mod logs;
 mod rollback;
-mod room;
 
 use crate::common::replicas::{LOG, Node, assert_identical, replica_config};
 use crate::common::{Random, config};

@@ -52,7 +52,7 @@ fn producer_runs_are_read_batch_by_batch() {
                 continue;
             }
             let id = who as u128 + 1;
-            let ticket = log.submit_batch_as(id, next[who], &records).expect("room");
+            let ticket = log.submit_batch_as(id, next[who], &records).expect("space");
             let lsns = ticket.lsns_if_durable();
             ticket.wait().expect("nothing fails");
             expected.push(Run { producer_id: id, first_sequence: next[who], lsns });

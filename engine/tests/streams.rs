@@ -124,7 +124,7 @@ fn streams_are_separate_and_stay_after_an_open() {
 
 /// A request that a full disk has refused is not taken for a repeated one.
 #[test]
-fn a_refused_request_is_stored_when_there_is_room() {
+fn a_refused_request_is_stored_when_there_is_space() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     create(&log, &["a"]);

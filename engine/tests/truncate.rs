@@ -194,7 +194,7 @@ fn a_producer_continues_after_a_truncation() {
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config()).expect("an empty disk");
     let batch = |first: u64, count: usize| {
         let records = vec![b"record".to_vec(); count];
-        log.submit_batch_as(7, first, &records).expect("room").wait().expect("nothing fails")
+        log.submit_batch_as(7, first, &records).expect("space").wait().expect("nothing fails")
     };
     assert_eq!(batch(0, 10), Lsn::new(1));
     assert_eq!(batch(10, 10), Lsn::new(11));
@@ -221,7 +221,7 @@ fn a_full_disk_is_truncated_from_the_reserve() {
         .truncate(&log, Lsn::new(log.end_lsn().get() - 6))
         .expect("the fork fits into the reserve");
     assert!(fork.is_some());
-    model.append(&log).expect("the segment has room");
+    model.append(&log).expect("the segment has space");
     // The reserve is used up. Another truncation is refused and changes nothing.
     let before = log.end_lsn();
     let refused = log.truncate(Lsn::new(2)).expect_err("the disk is full");

@@ -119,7 +119,7 @@ enum Operation {
         full: bool,
     },
     /// Sets the free disk space in KiB; 255: unlimited.
-    SetRoom {
+    SetSpace {
         kib: u8,
     },
     SetClock {

@@ -97,7 +97,7 @@ enum Event {
         full: bool,
     },
     /// Sets the free disk space in KiB; from 128 on: unlimited.
-    SetRoom {
+    SetSpace {
         kib: u8,
     },
 }
@@ -108,7 +108,7 @@ enum Failed {
     /// By a rule that the model knows too.
     Refused(String),
     /// Nothing has changed, and the log continues.
-    NoRoom,
+    NoSpace,
     /// The log has to be opened again. The change may be in it.
     Storage(String),
 }
@@ -119,7 +119,7 @@ impl Failed {
             AppendError::Full(failure) | AppendError::NoSegment(failure)
                 if failure.source.kind() != POWER_CUT =>
             {
-                Failed::NoRoom
+                Failed::NoSpace
             }
             error => Failed::Storage(error.to_string()),
         }
@@ -185,7 +185,7 @@ impl<S: Subject> World<S> {
             (Ok(()), None) => panic!("C3: step {step} must be refused"),
             (Err(Failed::Refused(reason)), Some(_)) => panic!("C1: step {step}: {reason}"),
             (Err(Failed::Refused(_)), None) => {}
-            (Err(Failed::NoRoom), _) => assert_ne!(self.threat, Threat::None, "step {step}"),
+            (Err(Failed::NoSpace), _) => assert_ne!(self.threat, Threat::None, "step {step}"),
             (Err(Failed::Storage(reason)), predicted) => self.recover(&reason, predicted),
         }
     }
@@ -223,7 +223,7 @@ impl<S: Subject> World<S> {
                 self.disk.fail_nth(kind, u64::from(nth % 16) + 1, error);
                 self.threat = Threat::Disk;
             }
-            Event::SetRoom { kib } => {
+            Event::SetSpace { kib } => {
                 self.disk.set_free_bytes((kib < 128).then(|| u64::from(kib) << 10));
                 self.threat = Threat::Disk;
             }

@@ -40,7 +40,7 @@ clocked_tests!(
     i5_idle_clients_do_not_delay_others,
     #[ignore = "slow"]
     i6_unread_answers_do_not_delay_others,
-    i5_endless_requests_leave_room_for_others,
+    i5_endless_requests_leave_capacity_for_others,
     #[ignore = "alone: each append has a connection that ends within 1 s"]
     s3_connections_end_after_their_lifetime,
     #[ignore = "alone: a stall of 500 ms causes an election"]
@@ -201,7 +201,7 @@ async fn i5_idle_clients_do_not_delay_others() {
 }
 
 /// I5: endless requests use up the memory that clients share. Further ones get `Busy`.
-async fn i5_endless_requests_leave_room_for_others() {
+async fn i5_endless_requests_leave_capacity_for_others() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = cluster(folder.path(), 1).remove(0);
     config.client_memory_bytes = 190 << 20;

@@ -141,7 +141,7 @@ async fn appends_and_reads() {
     client.close().await;
 }
 
-/// Each reader has more data waiting than one connection had room for.
+/// Each reader has more data waiting than one connection had capacity for.
 #[tokio::test]
 #[ignore = "slow"]
 async fn paused_readers_do_not_delay_appends() {

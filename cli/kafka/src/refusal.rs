@@ -5,7 +5,7 @@ use cairnlog_replication::{ClientError, ErrorKind, Outcome, StreamError};
 
 use super::wire::ErrorCode;
 
-/// An error code, with a message for the requests that have room for one.
+/// An error code, with a message for the requests that have capacity for one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) code: ErrorCode,

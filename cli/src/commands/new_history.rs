@@ -25,7 +25,7 @@ pub(super) fn advise_consumer_restart() {
 }
 
 /// The directory of a log that a reader follows. The reader keeps it open, so it would wait forever
-/// in a directory that was moved away to make room for a restored log.
+/// in a directory that was moved away to make space for a restored log.
 pub(super) struct FollowedDirectory<'a> {
     path: &'a Path,
     id: Option<DirectoryId>,

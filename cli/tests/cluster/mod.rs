@@ -5,6 +5,7 @@
 //! Coordination is manual where a test chooses which node leads, and when.
 
 mod absent;
+mod capacity;
 mod failover;
 mod full_follower;
 mod late_node;
@@ -12,7 +13,6 @@ mod lineage;
 mod lost_records;
 mod reading_elsewhere;
 mod recover;
-mod room;
 mod same_disk;
 mod settings;
 mod uncommitted;

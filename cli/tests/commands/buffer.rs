@@ -293,7 +293,7 @@ fn a_small_disk_is_enough() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_disk_without_room_is_named() {
+fn a_disk_without_space_is_named() {
     let target = Target::start(PLACES[1]);
     let disk = Mounted::in_memory(target.scratch.path(), 8 << 20);
     let buffer = disk.folder().join("buffer");
@@ -302,7 +302,7 @@ fn a_disk_without_room_is_named() {
     let refused = feed(&mut target.append(&buffer), b"x\n");
     assert_code(&refused, 2);
     assert!(said(&refused).contains("a buffer needs 2097152"), "{refused:?}");
-    // Another program takes the room for the second segment.
+    // Another program takes the space for the second segment.
     std::fs::remove_file(&filler).unwrap();
     target.send(&buffer, "first\n");
     for entry in std::fs::read_dir(&buffer).unwrap().flatten() {

@@ -14,7 +14,7 @@ use crate::fuse::filesystem::Way;
 use crate::fuse::mount::{Mount, under_each_driver};
 use crate::fuse::store::Store;
 
-/// Fixed segments fill a small disk, and no compression makes room again.
+/// Fixed segments fill a small disk, and no compression makes space again.
 const FILLING: [[&str; 2]; 2] = [SEGMENT, NO_PACKING];
 
 /// Three nodes. The log of node 1 is on this file system. On a busy machine, short heartbeats would

@@ -30,7 +30,7 @@ fn d5_enospc_is_retryable_and_appends_resume() {
             let (log, _) = Log::open(mount.log(), config.clone()).unwrap();
             let mut model = Model::default();
             model.append(&log).unwrap();
-            // Room for two more segments.
+            // Space for two more segments.
             mount.device.faults(|faults| faults.bytes_max = Some(300 << 10));
             while model.refused() < 5 {
                 model.append_together(&log, 2).unwrap();
@@ -74,7 +74,7 @@ fn d5_a_log_on_a_full_disk_opens_and_reads() {
             mount.device.faults(|faults| faults.bytes_max = Some(bytes_max));
             match Model::default().run(&mount.log(), &config) {
                 Err(Stop::Open(OpenError::Full(_))) => {}
-                // There was room for the files of the log, but not for a segment.
+                // There was space for the files of the log, but not for a segment.
                 Ok(()) => assert!(bytes_max > 4096, "{bytes_max}"),
                 other => panic!("{bytes_max}: {other:?}"),
             }
@@ -104,8 +104,8 @@ fn d5_the_program_reports_a_full_disk() {
     });
 }
 
-/// While room comes and goes, the log never holds a line without the lines before it. Otherwise the
-/// next run, which continues after the last stored line, would leave a gap.
+/// While space comes and goes, the log never holds a line without the lines before it. Otherwise
+/// the next run, which continues after the last stored line, would leave a gap.
 #[test]
 #[ignore = "needs root and FUSE"]
 fn d5_a_repeated_import_leaves_no_gap() {
@@ -160,7 +160,7 @@ fn d5_ordered_tickets_leave_no_gap() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
         let (log, _) = Log::open(mount.log(), config(backend, DurableWrite::Dsync)).unwrap();
-        // The first segment is full, and there is no room for another one.
+        // The first segment is full, and there is no space for another one.
         log.append(b"first").unwrap();
         mount.device.faults(|faults| faults.bytes_max = Some(0));
         while log.append(&[1; 3000]).is_ok() {}
@@ -285,7 +285,7 @@ fn s6_a_second_process_is_refused_until_the_first_one_dies() {
     });
 }
 
-/// A server on a full disk reports it, and reports when there is room again. Appends wait until
+/// A server on a full disk reports it, and reports when there is space again. Appends wait until
 /// then.
 #[test]
 #[ignore = "needs root and FUSE"]

@@ -121,7 +121,7 @@ fn d2_each_write_fails() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn d5_writes_find_no_room() {
+fn d5_writes_find_no_space() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Write, ENOSPC, backend);
         each.step = 3;
@@ -192,19 +192,19 @@ fn d4_each_listing_fails() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn d5_each_allocation_finds_no_room() {
+fn d5_each_allocation_finds_no_space() {
     fail_each(Operation::Allocate, ENOSPC);
 }
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn d5_each_create_finds_no_room() {
+fn d5_each_create_finds_no_space() {
     fail_each(Operation::Create, ENOSPC);
 }
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn d5_each_rename_finds_no_room() {
+fn d5_each_rename_finds_no_space() {
     fail_each(Operation::Rename, ENOSPC);
 }
 

@@ -154,9 +154,9 @@ impl Device {
         std::thread::sleep(time);
         let (mut state, effect) = self.enter(Operation::Write, &self.name_of(ino))?;
         let end = offset + to_u64(bytes.len());
-        state.has_room(end.saturating_sub(state.store.len(ino)))?;
+        state.has_space(end.saturating_sub(state.store.len(ino)))?;
         let half = (bytes.len() / 2).next_multiple_of(512).min(bytes.len());
-        // File systems reserve room for whole blocks.
+        // File systems reserve space for whole blocks.
         let reserved = bytes.len().saturating_sub(1) / 2 / 4096 * 4096;
         let (written, answer) = match effect {
             None => (bytes.len(), Ok(bytes.len())),
@@ -195,15 +195,15 @@ impl Device {
     fn allocate(&self, ino: Ino, bytes: u64) -> Result<(), Errno> {
         let mut state = self.pass(Operation::Allocate, &self.name_of(ino))?;
         let more = bytes.saturating_sub(state.store.len(ino));
-        state.has_room(more)?;
+        state.has_space(more)?;
         if more > 0 { state.store.resize(ino, bytes).ok_or(Errno::EISDIR) } else { Ok(()) }
     }
 
     fn make(&self, operation: Operation, directory: Ino, name: &OsStr) -> Result<FileAttr, Errno> {
         let name = utf8(name)?;
         let mut state = self.pass(operation, name)?;
-        // A new name needs room too.
-        state.has_room(1)?;
+        // A new name needs space too.
+        state.has_space(1)?;
         let kind = match operation {
             Operation::MakeDirectory => FileType::Directory,
             _ => FileType::RegularFile,
@@ -234,7 +234,7 @@ impl State {
     }
 
     /// Whether this many more bytes fit. Existing bytes can always be overwritten.
-    fn has_room(&self, more: u64) -> Result<(), Errno> {
+    fn has_space(&self, more: u64) -> Result<(), Errno> {
         match self.faults.bytes_max {
             Some(bytes_max) if more > 0 && self.store.bytes_used() + more > bytes_max => {
                 Err(Errno::ENOSPC)

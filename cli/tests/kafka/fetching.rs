@@ -17,7 +17,7 @@ use crate::common::serving::Node;
 const CODEC_AT: usize = 22;
 
 #[test]
-fn a_backlog_leaves_room_for_a_new_record() {
+fn a_backlog_leaves_capacity_for_a_new_record() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);

@@ -100,7 +100,7 @@ impl Direction {
             let mut bytes = self.packets.pop_front()?.bytes;
             complete_checksum(&mut bytes);
             let destination = SocketAddrV4::new(address_at(&bytes, DESTINATION_AT), 0);
-            // A packet for which the kernel has no room is lost, as in any router.
+            // A packet for which the kernel has no space is lost, as in any router.
             if sendto(outgoing, &bytes, SendFlags::empty(), &destination).is_ok() {
                 self.delivered_bytes += bytes.len() as u64;
             }

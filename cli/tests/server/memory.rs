@@ -116,7 +116,7 @@ fn a_storm_stays_below_the_bound() {
         (endpoint, stormers)
     });
     // Well-behaved clients are served: short appends at once, reads of long records when there is
-    // room.
+    // space.
     let start = Instant::now();
     text(feed(&mut to("append"), b"one\ntwo\n"));
     let appended = start.elapsed();

@@ -230,10 +230,10 @@ fn a_mirrored_btrfs_returns_no_old_copies() {
     });
 }
 
-/// The removed records need room, because they are kept.
+/// The removed records need space, because they are kept.
 #[test]
 #[ignore = "needs root"]
-fn a_rollback_without_room_removes_nothing() {
+fn a_rollback_without_space_removes_nothing() {
     let scratch = Scratch::new();
     let mounted = Mounted::new(scratch.path(), "ext4");
     let log = mounted.folder().join("log");

@@ -283,10 +283,10 @@ impl LogShared {
             if state.is_paused_by_other_thread() {
                 return Ok(None);
             }
-            let lacks_room = self.must_wait_for_next_segment(&state, records, space_use)
+            let lacks_space = self.must_wait_for_next_segment(&state, records, space_use)
                 || (state.writer.is_near_quorum_limit()
-                    && !state.writer.check_quorum_room(payload_bytes(records), space_use));
-            if lacks_room
+                    && !state.writer.check_quorum_capacity(payload_bytes(records), space_use));
+            if lacks_space
                 && !state.writer.roll_for_remedy(
                     payload_bytes(records),
                     space_use,
@@ -332,7 +332,7 @@ impl LogShared {
     }
 
     /// Whether only appends that free space are accepted, because this replica or its quorum has no
-    /// room for another segment.
+    /// space for another segment.
     pub(crate) fn has_only_reserve(&self) -> bool {
         let state = self.state.lock();
         let is_full = self.space.is_full() && !state.writer.can_roll();

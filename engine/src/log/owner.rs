@@ -208,7 +208,7 @@ mod tests {
     fn a_failed_spawn_drops_no_owner_in_the_calling_thread() {
         let config = Config::with_segment_bytes(64 << 10);
         let (log, _) = Log::open_on(Arc::new(SimDisk::new(1)), config).unwrap();
-        // No address space has room for this stack.
+        // No address space is large enough for this stack.
         log.owner.shut_down_in(thread::Builder::new().stack_size(1 << 60));
         log.append(b"still open").unwrap();
     }

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //!  WAITING-1. No task blocks its thread on the disk, or on another thread that waits for the disk.
-//!      Test: `tasks_wait_for_room_without_blocking`.
+//!      Test: `tasks_wait_for_capacity_without_blocking`.
 //!
 //! Threads: any. If tasks need a new segment or the end of a truncation, one temporary thread waits
 //! on behalf of all tasks.

@@ -2,12 +2,12 @@
 //!
 //! This file holds the entry points and the report types. `survey` finds the valid parts of a log,
 //! and `salvage` and `stream_salvage` read them. `checkpoints` finds the unusable checkpoints.
-//! `plan` decides what to do, and `rebuild` writes the new files. If `space` finds no room for
+//! `plan` decides what to do, and `rebuild` writes the new files. If `space` finds no space for
 //! those, `low_space` repairs the segments. A torn tail needs no repair: an open removes it.
 //!
 //! Invariants
 //!  REPAIR-1. Planning changes nothing. A repair keeps every file that it replaces,
-//!      in the log's directory, unless its report says that there is no room for that.
+//!      in the log's directory, unless its report says that there is no space for that.
 //!      Test: `what_is_replaced_is_kept`.
 //!  REPAIR-2. A repaired segment replaces the damaged one only after it was synced and read back. A
 //!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`. `low_space` has its
@@ -190,7 +190,7 @@ pub struct RepairReport {
     /// Whether the streams cannot be opened even after the steps: old records were dropped or
     /// compacted, and no checkpoint after them is usable. Only a backup or another replica helps.
     pub are_streams_lost: bool,
-    /// Whether the disk has room for copies of the files that are replaced. If not, the repair
+    /// Whether the disk has space for copies of the files that are replaced. If not, the repair
     /// overwrites them.
     pub keeps_originals: bool,
     /// The free space that the steps lack even so; 0 if they can be carried out.

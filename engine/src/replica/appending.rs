@@ -95,7 +95,7 @@ impl Replica {
         let _guard = shared.health.poison_on_panic();
         let _turn = shared.take_turn();
         let commit = Arc::new(Commit::default());
-        shared.pool.make_room_for_election();
+        shared.pool.make_space_for_election();
         loop {
             let mut state = shared.state.lock();
             while state.is_paused_by_other_thread() {

@@ -112,7 +112,7 @@ impl ReadCache {
         }
     }
 
-    /// Keeps a file open, if there can be room for it.
+    /// Keeps a file open, if there can be capacity for it.
     pub(super) fn keep_file(&self, number: u64, file: &Arc<dyn DiskFile>) {
         self.files.find_or_keep(number, |_| true, Arc::clone(file), 1);
     }

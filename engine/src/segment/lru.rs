@@ -86,7 +86,7 @@ impl<V: Clone> Lru<V> {
         self.state.lock().find(segment, matches)
     }
 
-    /// Like [`Lru::find`]. Without a match, returns `value`, and keeps it if there can be room.
+    /// Like [`Lru::find`]. Without a match, returns `value`, and keeps it if there can be capacity.
     pub(super) fn find_or_keep(
         &self,
         segment: u64,

@@ -45,7 +45,7 @@ struct Plan {
     /// The length of the state when it was last saved or restored.
     state_bytes: u64,
     /// The disk was found full, and has not been freed since.
-    needs_room: bool,
+    needs_space: bool,
     /// The last active segment whose successor did not fit onto the disk.
     last_segment_without_successor: Option<u64>,
     /// Why the last checkpoint that no caller waited for has failed.
@@ -74,7 +74,7 @@ impl Checkpoints {
         let plan = Plan {
             schedule: CheckpointSchedule::new(None, every_ms, last_checkpoint_ms),
             state_bytes,
-            needs_room: false,
+            needs_space: false,
             last_segment_without_successor: None,
             failure: None,
         };
@@ -143,7 +143,7 @@ fn interval_bytes(policy: &CheckpointPolicy, interval: Interval, sizes: Sizes) -
 
 /// Whether free disk space is all that a refused append lacks. If the error reports buffered
 /// records that were dropped earlier, it must reach the caller.
-pub(super) fn lacks_only_room(error: &AppendError) -> bool {
+pub(super) fn lacks_only_space(error: &AppendError) -> bool {
     matches!(error, AppendError::Full(_)) && !error.reports_dropped_records()
 }
 
@@ -152,7 +152,7 @@ impl<S> Shared<S> {
     pub(super) fn checkpoint_due_in_ms(&self) -> Option<u64> {
         let now_ms = self.elapsed_ms();
         let plan = self.checkpoints.plan.lock();
-        if plan.needs_room && self.checkpoints.frees_disk_by_itself() {
+        if plan.needs_space && self.checkpoints.frees_disk_by_itself() {
             return Some(plan.schedule.pause_ms(0, now_ms));
         }
         plan.schedule.due_in_ms(self.applied_bytes(), now_ms)
@@ -162,7 +162,7 @@ impl<S> Shared<S> {
         self.log.shared().space.is_full()
     }
 
-    /// Asks for room, once in each segment, if the next one does not fit onto the disk. That is
+    /// Asks for space, once in each segment, if the next one does not fit onto the disk. That is
     /// usually known long before an append needs it.
     fn note_missing_segment(&self) {
         if !self.lacks_next_segment() {
@@ -172,7 +172,7 @@ impl<S> Shared<S> {
         let mut plan = self.checkpoints.plan.lock();
         if plan.last_segment_without_successor != active {
             plan.last_segment_without_successor = active;
-            plan.needs_room = true;
+            plan.needs_space = true;
         }
     }
 }
@@ -191,16 +191,16 @@ impl<S: StateMachine> Shared<S> {
     /// Starts to free the disk if it has refused the records of a ticket.
     pub(super) fn handle_failed_ticket(self: &Arc<Self>, error: &AppendError) {
         if matches!(error, AppendError::Full(_)) {
-            self.checkpoints.plan.lock().needs_room = true;
+            self.checkpoints.plan.lock().needs_space = true;
             self.checkpoint_if_due();
         }
     }
 
     /// Frees the disk in this thread, after it has refused an append. Returns the first LSN of the
     /// log, or `Lsn::NONE` if the policy allows nothing.
-    pub(super) fn make_room(&self) -> Lsn {
+    pub(super) fn make_space(&self) -> Lsn {
         let _in_progress = self.checkpoints.in_progress.lock();
-        self.checkpoints.plan.lock().needs_room = true;
+        self.checkpoints.plan.lock().needs_space = true;
         if !self.checkpoints.frees_disk_by_itself() {
             return Lsn::NONE;
         }
@@ -232,7 +232,7 @@ impl<S: StateMachine> Shared<S> {
         if !self.is_due_by_schedule() && !self.log.shared().checkpoints.keep_segments() {
             // Only the full disk asks for a checkpoint, and none would release a segment. But a
             // consumer may have moved on.
-            self.checkpoints.plan.lock().needs_room = false;
+            self.checkpoints.plan.lock().needs_space = false;
             self.trim();
             return;
         }
@@ -270,9 +270,9 @@ impl<S: StateMachine> Shared<S> {
 
     fn checkpoint_locked(&self) -> Result<Lsn, StateError> {
         let policy = &self.checkpoints.policy;
-        let needs_room = self.checkpoints.plan.lock().needs_room;
+        let needs_space = self.checkpoints.plan.lock().needs_space;
         let bytes = self.applied_bytes();
-        let lsn = if policy.trims && (needs_room || self.lacks_next_segment()) {
+        let lsn = if policy.trims && (needs_space || self.lacks_next_segment()) {
             self.checkpoint_on_full_disk()?
         } else {
             // The checkpoint may be the first write that finds the disk full.
@@ -285,8 +285,8 @@ impl<S: StateMachine> Shared<S> {
         let now_ms = self.elapsed_ms();
         let mut plan = self.checkpoints.plan.lock();
         plan.schedule.note(bytes, now_ms, now_ms, true);
-        if needs_room {
-            plan.needs_room = false;
+        if needs_space {
+            plan.needs_space = false;
         }
         Ok(lsn)
     }

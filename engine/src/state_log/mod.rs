@@ -39,7 +39,7 @@ use std::sync::Arc;
 
 use applied::Shared;
 use checkpointer::Checkpointer;
-use checkpoints::lacks_only_room;
+use checkpoints::lacks_only_space;
 
 use crate::disk::Disk;
 use crate::log::Manager;
@@ -242,7 +242,7 @@ impl<S: StateMachine + 'static> StateLog<S> {
     /// As for [`StateLog::append`].
     pub fn append_batch<R: AsRef<[u8]>>(&self, records: &[R]) -> Result<LsnRange, StateError> {
         self.check_records(records)?;
-        let lsns = self.retry_with_room(|| self.log.append_batch(records))?;
+        let lsns = self.retry_with_space(|| self.log.append_batch(records))?;
         self.shared.catch_up(lsns.end)?;
         self.shared.checkpoint_if_due();
         Ok(lsns)
@@ -268,7 +268,7 @@ impl<S: StateMachine + 'static> StateLog<S> {
         records: &[R],
     ) -> Result<StateTicket<S>, StateError> {
         self.check_records(records)?;
-        let ticket = self.retry_with_room(|| self.log.submit_batch(records))?;
+        let ticket = self.retry_with_space(|| self.log.submit_batch(records))?;
         Ok(StateTicket::new(Arc::clone(&self.shared), ticket))
     }
 
@@ -280,15 +280,15 @@ impl<S: StateMachine + 'static> StateLog<S> {
         let records = [record];
         self.check_records(&records)?;
         let log = self.log.shared();
-        // The same loop as in `retry_with_room`.
+        // The same loop as in `retry_with_space`.
         let mut first_lsn = Lsn::NONE;
         let lsn = loop {
             let refusal = match self.append_once_async(&records).await {
-                Err(StateError::Append(error)) if lacks_only_room(&error) => error,
+                Err(StateError::Append(error)) if lacks_only_space(&error) => error,
                 result => break result?,
             };
             let shared = Arc::clone(&self.shared);
-            let new_first_lsn = log.offload(move || shared.make_room()).finish().await;
+            let new_first_lsn = log.offload(move || shared.make_space()).finish().await;
             if new_first_lsn <= first_lsn {
                 return Err(refusal.into());
             }
@@ -315,17 +315,17 @@ impl<S: StateMachine + 'static> StateLog<S> {
 
     /// Calls `append`. If the disk is full, frees it and calls `append` again. Other writers may
     /// take the space first, so this continues for as long as segments are dropped.
-    fn retry_with_room<T>(
+    fn retry_with_space<T>(
         &self,
         append: impl Fn() -> Result<T, AppendError>,
     ) -> Result<T, AppendError> {
         let mut first_lsn = Lsn::NONE;
         loop {
             let refusal = match append() {
-                Err(error) if lacks_only_room(&error) => error,
+                Err(error) if lacks_only_space(&error) => error,
                 result => return result,
             };
-            let new_first_lsn = self.shared.make_room();
+            let new_first_lsn = self.shared.make_space();
             if new_first_lsn <= first_lsn {
                 return Err(refusal);
             }

@@ -1,10 +1,10 @@
 //! Decides how much of the last segment an append may use when there is no space for another one.
 //!
-//! Each kind of append leaves room for the kinds that do more to free the disk. So a client that
+//! Each kind of append leaves space for the kinds that do more to free the disk. So a client that
 //! repeats one of them never blocks a stronger remedy (FULL-3 in `writer::disk_full`). All leave
-//! room for the start of an epoch; see `writer::election`.
+//! space for the start of an epoch; see `writer::election`.
 //!
-//! The ends of the open transactions have room of their own, in addition to that of the kinds.
+//! The ends of the open transactions have space of their own, in addition to that of the kinds.
 //!
 //! The caller of an append states its kind. The WAL does not look into records.
 
@@ -35,7 +35,7 @@ pub(crate) enum SpaceUse {
     /// Commits of consumer positions. These positions show an operator what may be trimmed. Also
     /// removals that nobody has asked for, and that may free little.
     Positions,
-    /// Commits or aborts a transaction, in the room that is kept for that.
+    /// Commits or aborts a transaction, in the space that is kept for that.
     EndsTransaction,
     /// May shorten retention: the settings and options of a stream, or the limits of logs.
     Configures,
@@ -84,7 +84,7 @@ impl Reserve {
         match space_use {
             SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
             SpaceUse::Positions => SHARES * share_bytes,
-            // The ends take only their own room, even if other appends have used the shares.
+            // The ends take only their own space, even if other appends have used the shares.
             SpaceUse::EndsTransaction if self.holds_all_ends() => self.bytes_after_election(),
             SpaceUse::EndsTransaction => SHARES * share_bytes,
             SpaceUse::Configures => 12 * share_bytes,
@@ -98,12 +98,12 @@ impl Reserve {
     /// If the segment cannot hold all ends, they have to wait for free space. They must then not
     /// block the appends that free it.
     fn bytes_for_transactions(self, space_use: SpaceUse) -> u64 {
-        let leaves_room = match space_use {
+        let leaves_space = match space_use {
             SpaceUse::Takes | SpaceUse::Positions => true,
             SpaceUse::Configures | SpaceUse::Trims | SpaceUse::Deletes => self.holds_all_ends(),
             SpaceUse::EndsTransaction | SpaceUse::Frees | SpaceUse::Compacts => false,
         };
-        if leaves_room { self.transaction_bytes } else { 0 }
+        if leaves_space { self.transaction_bytes } else { 0 }
     }
 
     fn holds_all_ends(self) -> bool {

@@ -9,7 +9,7 @@
 //! a segment (`assign`) and makes it a *ready* write. Open and ready batches are *pending*. A write
 //! is then *in flight* until it and all earlier writes have completed. A follower adds ready writes
 //! directly (`replicated`). `disk_full` handles writes that fail because the disk is full.
-//! `election` keeps room for epoch starts on a full disk. `prewrite` plans the zeros that are
+//! `election` keeps space for epoch starts on a full disk. `prewrite` plans the zeros that are
 //! written ahead of the batches. `next_length` chooses the length of the next segment.
 //!
 //! Invariants
@@ -38,7 +38,7 @@ mod election;
 mod next_length;
 mod open_batch;
 mod prewrite;
-mod quorum_room;
+mod quorum_capacity;
 mod replicated;
 
 pub use next_length::{LeaderPlan, NextSegment};
@@ -54,7 +54,7 @@ use disk_full::DiskFullState;
 use next_length::LengthBounds;
 use open_batch::OpenBatch;
 use prewrite::{Prewriting, load_of};
-use quorum_room::QuorumRoom;
+use quorum_capacity::QuorumCapacity;
 
 use super::commit::Commit;
 use super::replication_buffer::ReplicationBuffer;
@@ -138,7 +138,7 @@ pub(crate) struct Writer {
     poison: Option<AppendError>,
     disk_full: DiskFullState,
     prewriting: Prewriting,
-    quorum_room: QuorumRoom,
+    quorum_capacity: QuorumCapacity,
     length_bounds: LengthBounds,
     leader_plan: LeaderPlan,
     /// See [`Writer::take_refused_remedy`].
@@ -159,7 +159,7 @@ impl Writer {
             config,
             disk_full: DiskFullState::new(&start),
             prewriting: Prewriting::default(),
-            quorum_room: QuorumRoom::UNLIMITED,
+            quorum_capacity: QuorumCapacity::UNLIMITED,
             length_bounds: LengthBounds::default(),
             leader_plan: LeaderPlan::default(),
             has_refused_remedy: false,

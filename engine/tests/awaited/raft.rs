@@ -50,7 +50,7 @@ fn entries_are_read_and_purged_by_other_threads() {
 }
 
 #[test]
-fn an_append_waits_for_room_without_blocking() {
+fn an_append_waits_for_capacity_without_blocking() {
     let disk = SimDisk::new(1);
     let mut log = open(disk.clone());
     disk.hang_nth(OperationKind::Create, 1);

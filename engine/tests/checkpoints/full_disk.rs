@@ -73,7 +73,7 @@ fn full_disk() -> (SimDisk, u64) {
     (disk, records)
 }
 
-/// STATE-5. The longest records leave no room for a second one in their segment.
+/// STATE-5. The longest records leave no space for a second one in their segment.
 #[test]
 fn appends_continue_on_a_small_disk() {
     for record_bytes in [3000, 45_000] {
@@ -136,13 +136,13 @@ fn a_shorter_segment_follows_the_last_one() {
     let options = || StateLogOptions::new().config(config.clone());
     let store = open(&disk, options().trim(false));
     for _ in 0..100 {
-        store.append(&RECORD).expect("there is room");
+        store.append(&RECORD).expect("there is space");
     }
     disk.set_free_bytes(Some(0));
     fill(&store);
     drop(store);
     let store = open(&disk, options());
-    store.checkpoint().expect("the reserve has room");
+    store.checkpoint().expect("the reserve has space");
     assert_eq!((store.log().stats().segments, store.log().stats().segment_bytes), (1, 512 << 10));
     let records = count(&store);
     drop(store);
@@ -168,7 +168,7 @@ fn a_small_disk_gets_checkpoints_before_it_is_full() {
         disk.report_space();
         let store = open(&disk, options());
         for _ in 0..30 {
-            store.append(&[7; 45_000]).expect("there is room");
+            store.append(&[7; 45_000]).expect("there is space");
         }
         assert_eq!(!store.log().checkpoints().is_empty(), has_checkpoint, "{disk_bytes}");
     }
@@ -182,7 +182,7 @@ fn without_automatic_checkpoints_only_a_call_frees_the_disk() {
         let first_lsn = store.log().first_lsn();
         fill(&store);
         assert_eq!(store.log().first_lsn(), first_lsn);
-        store.checkpoint().expect("the reserve has room");
+        store.checkpoint().expect("the reserve has space");
         store.append(&RECORD).expect("the checkpoint has freed the disk");
     }
 }
@@ -192,11 +192,11 @@ fn without_automatic_checkpoints_only_a_call_frees_the_disk() {
 fn a_checkpoint_that_finds_the_disk_full_uses_the_reserve() {
     let disk = SimDisk::new(1);
     let store = open(&disk, options());
-    store.append(&RECORD).expect("there is room");
-    store.checkpoint().expect("there is room");
-    store.append(&RECORD).expect("there is room");
+    store.append(&RECORD).expect("there is space");
+    store.checkpoint().expect("there is space");
+    store.append(&RECORD).expect("there is space");
     disk.set_free_bytes(Some(0));
-    store.checkpoint().expect("the reserve has room");
+    store.checkpoint().expect("the reserve has space");
 }
 
 /// A state whose checkpoint is longer than a segment and the reserve together.
@@ -229,9 +229,9 @@ fn a_full_disk_is_freed_with_space_for_three_checkpoints() {
     };
     fill_disk();
     disk.set_free_bytes(None);
-    store.checkpoint().expect("there is room");
-    store.append(&RECORD).expect("there is room");
-    store.checkpoint().expect("there is room");
+    store.checkpoint().expect("there is space");
+    store.append(&RECORD).expect("there is space");
+    store.checkpoint().expect("there is space");
     let files = disk.files();
     assert_eq!(files.iter().filter(|name| name.ends_with(".horizon")).count(), 1, "{files:?}");
 
@@ -264,9 +264,9 @@ fn a_consumer_releases_the_space_for_a_large_checkpoint() {
         let mut mailer = store.log().consumer("mailer").expect("it is new");
         for _ in 0..2 {
             for _ in 0..80 {
-                store.append(&RECORD).expect("there is room");
+                store.append(&RECORD).expect("there is space");
             }
-            store.checkpoint().expect("there is room");
+            store.checkpoint().expect("there is space");
         }
         disk.set_free_bytes(Some(0));
         assert!((0..1000).any(|_| store.append(&RECORD).is_err()));
@@ -284,7 +284,7 @@ fn a_consumer_releases_the_space_for_a_large_checkpoint() {
 fn freed_disk() -> (SimDisk, u64) {
     let (disk, records) = full_disk();
     let store = open(&disk, options());
-    let lsn = store.checkpoint().expect("the reserve has room");
+    let lsn = store.checkpoint().expect("the reserve has space");
     assert_eq!(store.log().checkpoints(), [lsn]);
     assert!(store.log().first_lsn() > Lsn::FIRST);
     store.close().expect("all records are durable");
@@ -306,8 +306,8 @@ fn the_only_checkpoint_of_a_freed_disk_may_be_damaged() {
 fn a_freed_disk_is_repaired_without_its_superblock() {
     let (disk, records) = freed_disk();
     let store = open(&disk, options());
-    store.append(&RECORD).expect("there is room");
-    store.checkpoint().expect("there is room");
+    store.append(&RECORD).expect("there is space");
+    store.checkpoint().expect("there is space");
     store.close().expect("all records are durable");
 
     disk.remove_file("superblock");

@@ -489,7 +489,7 @@ fn appends_to_a_stopped_state_store_nothing() {
         }
         assert_eq!(store.log().end_lsn(), Lsn::new(5));
 
-        store.log().truncate(Lsn::new(4)).expect("there is room");
+        store.log().truncate(Lsn::new(4)).expect("there is space");
         drop(store);
         let (store, _) = open_state(&disk).expect("all records are valid");
         store.read(|state| assert_eq!(state.sums, expected_sums(3)));
@@ -523,8 +523,8 @@ fn a_truncation_of_applied_records_stops_the_state() {
     let disk = SimDisk::new(1);
     let (store, _) = open_state(&disk).expect("an empty disk opens");
     append_some(&store, 5, &mut 0).expect("nothing fails");
-    store.log().truncate(Lsn::new(3)).expect("there is room");
-    store.log().append_batch(&[[key_of(3)], [key_of(4)], [key_of(5)]]).expect("there is room");
+    store.log().truncate(Lsn::new(3)).expect("there is space");
+    store.log().append_batch(&[[key_of(3)], [key_of(4)], [key_of(5)]]).expect("there is space");
     store.checkpoint().expect_err("the state contains removed records");
     for error in refusals(&store, b"valid") {
         assert!(error.to_string().contains("truncated to LSN 3"), "{error}");
@@ -538,9 +538,9 @@ fn a_truncation_of_applied_records_stops_the_state() {
 fn a_ticket_fails_if_its_record_is_truncated_before_it_is_applied() {
     let (store, _) = open_state(&SimDisk::new(1)).expect("an empty disk opens");
     append_some(&store, 3, &mut 0).expect("nothing fails");
-    let blocking = store.submit(b"removed").expect("there is room");
-    let awaited = store.submit(b"removed").expect("there is room");
-    store.log().truncate(store.applied_lsn()).expect("there is room");
+    let blocking = store.submit(b"removed").expect("there is space");
+    let awaited = store.submit(b"removed").expect("there is space");
+    store.log().truncate(store.applied_lsn()).expect("there is space");
 
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it has no driver");
     for result in [blocking.wait(), runtime.block_on(awaited)] {

@@ -270,17 +270,17 @@ fn each_handle_reports_its_dropped_buffered_records() {
     assert!(matches!(refused, Some(AppendError::NoSegment(_))), "{refused:?}");
     let handles = [log.in_order(), log.in_order()];
     for handle in &handles {
-        handle.append_buffered(&record(0, 0)).expect("in memory there is room");
+        handle.append_buffered(&record(0, 0)).expect("in memory there is space");
     }
     log.sync().expect_err("on the disk there is none");
     (3..9).for_each(|segment| std::fs::remove_dir(in_the_way(segment)).expect("it is there"));
-    log.append(&record(0, 0)).expect("there is room again");
+    log.append(&record(0, 0)).expect("there is space again");
     for handle in &handles {
         handle.sync().expect_err("a record of this handle was dropped");
         handle.append_buffered(&record(0, 0)).expect_err("a record before it was dropped");
     }
     let handle = log.in_order();
-    let buffered = handle.append_buffered(&record(0, 7)).expect("there is room");
+    let buffered = handle.append_buffered(&record(0, 7)).expect("there is space");
     handle.sync().expect("nothing fails");
     let record = log.read(buffered.lsn_if_durable()).expect("it is durable");
     assert_eq!(origin(record.bytes()), (0, 7));

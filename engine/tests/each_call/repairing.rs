@@ -101,7 +101,7 @@ fn on_a_full_disk() {
     sweep_repair("repair full", &damaged);
 }
 
-/// There is room for the new file of 64 KiB and the margin, but not for a copy of the old one.
+/// There is space for the new file of 64 KiB and the margin, but not for a copy of the old one.
 #[test]
 fn a_hard_link_needs_no_space() {
     let damaged = plain_log(Form::Bare);

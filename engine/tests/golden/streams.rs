@@ -339,7 +339,7 @@ fn write_the_fixture_with_streams() {
         };
         for name in disk.files().iter().filter(is_used) {
             let path = fixture(fixture_name).join(name);
-            std::fs::write(path, disk.read_file(name)).expect("there is room");
+            std::fs::write(path, disk.read_file(name)).expect("there is space");
         }
     }
 }

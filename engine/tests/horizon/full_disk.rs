@@ -185,7 +185,7 @@ fn a_short_log_gives_up_the_larger_reserve() {
 
 /// FULL-3.
 #[test]
-fn a_repeated_operation_leaves_room_for_the_stronger_ones() {
+fn a_repeated_operation_leaves_space_for_the_stronger_ones() {
     let (_disk, log) = half_doomed_log();
     let kept = || StreamAppend::to("kept");
     let trim = || kept().command(Command::Trim(1), None);
@@ -205,7 +205,7 @@ fn a_repeated_operation_leaves_room_for_the_stronger_ones() {
 }
 
 #[test]
-fn an_erasure_without_room_for_its_trims_fails() {
+fn an_erasure_without_space_for_its_trims_fails() {
     let (disk, log) = half_doomed_log();
     log.set(DOOMED, StreamSettings::default().retain_seconds(600)).unwrap();
     while log.trim("kept", 0).is_ok() {}

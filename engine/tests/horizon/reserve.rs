@@ -85,7 +85,7 @@ impl Leader {
         }
     }
 
-    /// Commits positions until their room is used up, and returns their number.
+    /// Commits positions until their space is used up, and returns their number.
     fn use_up_commits(&self) -> usize {
         let commit = |next| self.append(StreamAppend::to("bulk").committing("reader", next));
         (1..).take_while(|next| commit(next % 2).is_ok()).count()
@@ -184,7 +184,7 @@ fn after_small_deletions() -> Leader {
 }
 
 #[test]
-fn small_deletions_leave_room_for_a_large_one() {
+fn small_deletions_leave_space_for_a_large_one() {
     let leader = after_small_deletions();
     leader.append(StreamAppend::to("bulk").trimming(1)).unwrap_err();
     leader.append(StreamAppend::to("bulk").trimming(150)).unwrap();
@@ -192,13 +192,13 @@ fn small_deletions_leave_room_for_a_large_one() {
     leader.write("bulk", 16_000).expect("the trim has freed the disk");
 }
 
-/// ELECTION-ROOM-1.
+/// ELECTION-CAPACITY-1.
 #[test]
 fn elections_outlast_the_reserve() {
     let mut leader = after_small_deletions();
     for _ in 0..45 {
         leader = leader.restart();
-        assert!(leader.write("bulk", 1).is_err(), "ELECTION-ROOM-1");
+        assert!(leader.write("bulk", 1).is_err(), "ELECTION-CAPACITY-1");
     }
     assert!(leader.streams.read("bulk", 0).unwrap().all(|record| record.is_ok()));
     leader.append(StreamAppend::to("bulk").deleting()).unwrap();

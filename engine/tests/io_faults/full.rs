@@ -100,13 +100,13 @@ fn ordered_tickets_leave_no_gap_on_a_full_disk() {
     assert!(matches!(behind, Err(AppendError::Full(_))), "{behind:?}");
     assert!(matches!(first.wait(), Err(AppendError::Full(_))));
     let in_order = log.in_order();
-    let again = in_order.submit_batch(&[[1; 8000]]).expect("there is room");
+    let again = in_order.submit_batch(&[[1; 8000]]).expect("there is space");
     assert!(in_order.clone().submit_batch(&[[1; 1 << 16]]).is_err(), "too large");
     assert!(in_order.check().is_ok(), "that was another one's");
     assert!(in_order.submit_batch(&[[1; 1 << 16]]).is_err(), "too large");
     assert!(in_order.check().is_err());
     assert!(in_order.submit_batch(&[[1; 8000]]).is_err(), "behind what is too large");
-    assert_eq!(again.wait().expect("there is room").next(), log.end_lsn());
+    assert_eq!(again.wait().expect("there is space").next(), log.end_lsn());
 }
 
 /// A recycled segment needs no new space, so a trim is enough.
@@ -118,7 +118,7 @@ fn a_trim_frees_space_on_a_full_disk() {
     fill_some(&mut model, &log);
     disk.set_free_bytes(Some(0));
     fill(&mut model, &log);
-    model.trim(&log).expect("a trim takes no room");
+    model.trim(&log).expect("a trim takes no space");
     assert!(log.first_lsn() > Lsn::FIRST, "something was trimmed");
     let count = fill(&mut model, &log);
     assert!(count > 5, "the dropped segment was used again: {count}");
@@ -145,11 +145,11 @@ fn a_log_opens_and_reads_on_a_full_disk() {
     disk.restart_losing_all();
     disk.set_free_bytes(Some(0));
     for _ in 0..2 {
-        let (log, report) = open(&disk).expect("opening takes no room");
+        let (log, report) = open(&disk).expect("opening takes no space");
         model.check_opened(&log, &report);
         fill(&mut model, &log);
         check_while_full(&mut model, &log, &disk);
-        log.close().expect("closing takes no room");
+        log.close().expect("closing takes no space");
     }
     disk.set_free_bytes(None);
     model.check_after(&disk);

@@ -354,9 +354,9 @@ fn a_durable_record_does_not_wait_for_the_next_segment() {
         // Up to the last record that fits into the fourth segment.
         fill(4);
         for _ in 2..in_a_segment {
-            log.append(&record).expect("there is room");
+            log.append(&record).expect("there is space");
         }
-        let last = log.submit(&record).expect("there is room");
+        let last = log.submit(&record).expect("there is space");
         let waits_for_a_segment = log.submit(&record).expect("it is taken");
         let waiting = std::thread::spawn(move || last.wait());
         for _ in 0..POLLS {

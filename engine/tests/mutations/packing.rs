@@ -66,7 +66,7 @@ pub(super) const PACKING: &[Mutation] = &[
         test: "unit::damaged_frames_are_refused",
     },
     Mutation {
-        what: "packing: a new segment takes the room of the reserve",
+        what: "packing: a new segment takes the space of the reserve",
         edits: &[("log/space/mod.rs", "self.make_reserve_before_segment(purpose, bytes)?;", "")],
         test: "all::packing::packing_goes_on_beside_appends",
     },

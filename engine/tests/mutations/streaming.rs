@@ -85,7 +85,7 @@ pub(super) const STREAMING: &[Mutation] = &[
         test: "all::streams::dead_front::retention_does_not_wait_for_a_rollback",
     },
     Mutation {
-        what: "dead front: records take the room of deletions on a full disk",
+        what: "dead front: records take the space of deletions on a full disk",
         edits: &[(
             "wal/space_use.rs",
             "SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,",
@@ -94,7 +94,7 @@ pub(super) const STREAMING: &[Mutation] = &[
         test: "all::streams::dead_front::a_full_disk_takes_deletions",
     },
     Mutation {
-        what: "dead front: positions take the room of a trim on a full disk",
+        what: "dead front: positions take the space of a trim on a full disk",
         edits: &[(
             "wal/space_use.rs",
             "SpaceUse::Positions => SHARES * share_bytes,",

@@ -58,7 +58,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         test: "all::streams::transactions::fencing::the_last_epoch",
     },
     Mutation {
-        what: "transactions: the end has no room on a full disk",
+        what: "transactions: the end has no space on a full disk",
         edits: &[(
             "streams/operation/transaction.rs",
             "| TransactionStep::End(_) => SpaceUse::Positions,",
@@ -67,7 +67,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         test: "all::streams::transactions::storage::a_full_disk",
     },
     Mutation {
-        what: "transactions: plain commits take the room of the end",
+        what: "transactions: plain commits take the space of the end",
         edits: &[(
             "wal/space_use.rs",
             "SpaceUse::Takes | SpaceUse::Positions => true,",
@@ -76,7 +76,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         test: "all::streams::transactions::storage::each_transaction_that",
     },
     Mutation {
-        what: "transactions: an end may not use the room that is kept for it",
+        what: "transactions: an end may not use the space that is kept for it",
         edits: &[(
             "streams/append/space_use.rs",
             "return SpaceUse::EndsTransaction;",
@@ -90,7 +90,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         test: "all::streams::transactions::ending::an_end_that_the_next",
     },
     Mutation {
-        what: "transactions: a marker has no room on a full disk",
+        what: "transactions: a marker has no space on a full disk",
         edits: &[(
             "streams/append/stamping.rs",
             "trim_command_count: 1,",
@@ -304,7 +304,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         test: "all::streams::transactions::retention::the_holes_that",
     },
     Mutation {
-        what: "transactions: an id with an open transaction makes room",
+        what: "transactions: an id with an open transaction makes space",
         edits: &[(
             "streams/table/transactions.rs",
             "self.transactions.idle.first()?",

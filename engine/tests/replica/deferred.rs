@@ -18,7 +18,7 @@ fn check_deferred() {
     replica.lead().expect("it is promised").wait().expect("nothing fails");
     let submit = |record: &[u8]| {
         let submitted = replica.log().in_order().try_submit_batch(&[record]);
-        submitted.expect("the node is the leader").expect("there is room")
+        submitted.expect("the node is the leader").expect("there is space")
     };
     replica.defer_writes(true);
     let before = replica.log().durable_lsn();

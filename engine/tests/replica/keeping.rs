@@ -180,7 +180,7 @@ fn with_dead_records(plain_record_at: Option<usize>) -> (Node, ReplicaStreams) {
         let ticket = loop {
             match streams.submit(epoch, &append, None).expect("nothing fails") {
                 StreamSubmission::New(ticket, _) => break ticket,
-                StreamSubmission::NoRoom => leader.log().wait_for_room().expect("there is room"),
+                StreamSubmission::NoRoom => leader.log().wait_for_room().expect("there is space"),
                 other => panic!("{other:?}"),
             }
         };
@@ -306,7 +306,7 @@ fn replicas_continue_when_the_disk_has_space_again() {
 
 /// D5. The next leader continues in the segment that was to end.
 #[test]
-fn a_leader_without_room_for_a_segment_can_follow() {
+fn a_leader_without_space_for_a_segment_can_follow() {
     let mut random = Random(10);
     let old = Node::new(1, LOG);
     let new = Node::new(2, LOG);

@@ -69,7 +69,7 @@ fn stores_the_rest(follower: &Node, leader: &Node) -> bool {
 }
 
 #[test]
-fn a_file_of_another_length_makes_room_for_that_of_the_leader() {
+fn a_file_of_another_length_makes_space_for_that_of_the_leader() {
     let [leader, follower] = pair_in_segment(3);
     announce(&follower, 4, 256 * KIB);
     assert_eq!(file_kib(&follower), Some(256));
@@ -110,7 +110,7 @@ fn a_follower_offers_a_shorter_file_and_waits_for_the_announcement() {
     assert_eq!(file_kib(&follower), Some(128));
 }
 
-/// QUORUM-ROOM-3.
+/// QUORUM-CAPACITY-3.
 #[test]
 fn a_segment_begins_with_the_length_of_the_quorum() {
     let [leader, _] = pair_in_segment(3);
@@ -127,7 +127,7 @@ fn a_segment_begins_with_the_length_of_the_quorum() {
     }
 }
 
-/// QUORUM-ROOM-3.
+/// QUORUM-CAPACITY-3.
 #[test]
 fn a_large_batch_waits_for_a_longer_segment_of_the_quorum() {
     // The first one would fit into the planned segment, but not leave its reserved end free.
@@ -146,7 +146,7 @@ fn a_large_batch_waits_for_a_longer_segment_of_the_quorum() {
 }
 
 #[test]
-fn a_large_batch_that_no_quorum_can_hold_leaves_room_for_small_ones() {
+fn a_large_batch_that_no_quorum_can_hold_leaves_capacity_for_small_ones() {
     let [leader, _] = pair_in_segment(1);
     leader.replica.set_quorum_room(2, 2, 128 * KIB);
     assert!(!admits(&leader, 300_000));

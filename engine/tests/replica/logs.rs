@@ -27,7 +27,7 @@ fn followers_get_the_level_with_the_first_batch() {
         [&leader, &follower].map(|node| ReplicaStreams::open(&node.replica).expect("a log"));
     let level = |node: &Node| node.disk.read_file("superblock")[4..8].to_vec();
     let mut random = Random(1);
-    ReplicaStreams::switch_on(&leader.replica).expect("there is room");
+    ReplicaStreams::switch_on(&leader.replica).expect("there is space");
     streams.lead(Epoch::new(1)).expect("readable");
     submit(&streams, 1, StreamAppend::to("a").creating(StreamSettings::default()));
     follower.catch_up(&leader, &mut random);
@@ -59,7 +59,7 @@ fn a_log_beside_others_begins_with_a_list() {
     let leader = Node::new(1, LOG);
     leader.lead(1);
     let streams = ReplicaStreams::open(&leader.replica).expect("a log");
-    ReplicaStreams::switch_on(&leader.replica).expect("there is room");
+    ReplicaStreams::switch_on(&leader.replica).expect("there is space");
     streams.expect_logs();
     streams.lead(Epoch::new(1)).expect("readable");
     assert!(!streams.has_newest_logs());

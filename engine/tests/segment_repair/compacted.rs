@@ -63,7 +63,7 @@ fn pair_with_erasure() -> ([Node; 2], Lsn) {
                 Ok(StreamSubmission::New(ticket, _)) => {
                     break ticket.wait().expect("it is written");
                 }
-                Ok(StreamSubmission::NoRoom) => leader.log().wait_for_room().expect("it has room"),
+                Ok(StreamSubmission::NoRoom) => leader.log().wait_for_room().expect("it has space"),
                 Err(StreamError::Unprepared(prerequisite)) => {
                     streams.fulfill(prerequisite).expect("the disk works");
                 }

@@ -67,7 +67,7 @@ const MINUTE_MS: u64 = 60_000;
 fn pass_by(log: &StreamLog, producers: impl Iterator<Item = u64>) {
     let batches: Vec<_> = producers.map(|producer| (producer, 0, 0)).collect();
     for part in batches.chunks(10) {
-        send(log, part).expect("there is room");
+        send(log, part).expect("there is space");
     }
 }
 

@@ -73,7 +73,7 @@ fn a_position_that_only_advances_does_not_go_back() {
     assert!(matches!(of_log(2), Err(StreamError::Behind { next: 2, position: 3, .. })));
 }
 
-/// H7. Only a full table makes room for a new consumer.
+/// H7. Only a full table makes space for a new consumer.
 #[test]
 fn an_idle_consumer_keeps_its_position() {
     const DAY_MS: u64 = 24 * 3600 * 1000;

@@ -261,10 +261,10 @@ fn retention_does_not_wait_for_a_rollback() {
     assert!(log.log().stats().segments <= 2, "{:?}", log.log().stats());
 }
 
-/// FULL-3. What was deleted goes at once, so that there is room again.
+/// FULL-3. What was deleted goes at once, so that there is space again.
 #[test]
 fn a_full_disk_takes_deletions() {
-    // Too little for a segment. Checkpoints find the room of the reserve.
+    // Too little for a segment. Checkpoints find the space of the reserve.
     [200_000, 0].into_iter().for_each(delete_on_a_full_disk);
 }
 
@@ -286,7 +286,7 @@ fn delete_on_a_full_disk(free_bytes: u64) {
         log.set("clock", StreamSettings::default()).expect("it may free space");
     }
     assert!(first_lsn(&log) > Lsn::FIRST, "{:?}", log.log().stats());
-    log.append("other", &["x".repeat(9000)]).expect("there is room again");
+    log.append("other", &["x".repeat(9000)]).expect("there is space again");
 }
 
 /// FULL-3. No segment goes before a consumer has stored many positions.
@@ -310,13 +310,13 @@ fn a_backlog_is_worked_off_on_a_full_disk() {
         next += 1;
     }
     assert!(next > 200 && next < log.info("jobs").unwrap().sequences.end, "{next}");
-    log.trim("jobs", next).expect("positions leave room for it");
+    log.trim("jobs", next).expect("positions leave space for it");
     for _ in 0..4 {
         disk.pass_ms(10_000);
         log.set("clock", StreamSettings::default()).expect("it may free space");
     }
     assert!(first_lsn(&log) > Lsn::FIRST, "{:?}", log.log().stats());
-    log.commit("jobs", "doer", next + 1).expect("there is room again");
+    log.commit("jobs", "doer", next + 1).expect("there is space again");
 }
 
 /// FULL-3. Records from a fork were in their segment before, so no reserve keeps them out.

@@ -32,7 +32,7 @@ fn only_a_reserved_append_reaches_a_reserved_stream() {
 
 #[test]
 #[ignore = "slow"]
-fn a_full_folder_leaves_room_for_other_streams() {
+fn a_full_folder_leaves_capacity_for_other_streams() {
     let log = open(&SimDisk::new(1));
     let names: Vec<String> = (0..100_000).map(|n| format!("__cairnlog/tokens/{n}")).collect();
     for names in names.chunks(100) {

@@ -161,7 +161,7 @@ impl World {
             }
             Operation::FailCalls(calls) => self.fail_calls(calls),
             Operation::Restart { stop, tool, calls } => self.restart_with(stop, tool, calls),
-            Operation::SetRoom { kib } => {
+            Operation::SetSpace { kib } => {
                 let bytes = (kib < u8::MAX).then(|| u64::from(kib) << 10);
                 self.disk.set_free_bytes(bytes);
             }

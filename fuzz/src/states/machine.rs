@@ -102,7 +102,7 @@ impl Subject for Machine {
         };
         changed.map_err(|error| match error {
             StateError::Append(error) => Failed::of_append(&error),
-            StateError::Change(ChangeError::NotTaken(_) | ChangeError::Full(_)) => Failed::NoRoom,
+            StateError::Change(ChangeError::NotTaken(_) | ChangeError::Full(_)) => Failed::NoSpace,
             error => Failed::Storage(error.to_string()),
         })
     }

@@ -208,7 +208,7 @@ impl Subject for Streams {
         };
         changed.map_err(|error| match error {
             StreamError::Append(error) => Failed::of_append(&error),
-            StreamError::Change(ChangeError::NotTaken(_) | ChangeError::Full(_)) => Failed::NoRoom,
+            StreamError::Change(ChangeError::NotTaken(_) | ChangeError::Full(_)) => Failed::NoSpace,
             error if error.is_refusal() => Failed::Refused(error.to_string()),
             error => Failed::Storage(error.to_string()),
         })

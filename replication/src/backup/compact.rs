@@ -46,12 +46,12 @@ use cairnlog_engine::{Config, Lsn};
 use super::edit::{Change, edit_manifest};
 use super::elements::disk_order;
 use super::fetch::{if_usable, read_checkpoint, read_intact, read_outline, retry_if_busy};
+use super::free_space::SpaceMaker;
 use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, ManifestError, Object, Span};
 use super::outline::Outline;
 use super::pages::PageCache;
 use super::parallel::{in_order, readers_of};
 use super::plan::Cut;
-use super::room::Room;
 use super::store::Store;
 use super::{BackupError, Progress};
 use history::LastRound;
@@ -70,7 +70,7 @@ pub(crate) type Observer<'a> = dyn FnMut(Progress) -> Result<(), BackupError> + 
 
 /// A planned round of compaction.
 pub(super) struct Round<'a> {
-    store: &'a Room<'a>,
+    store: &'a SpaceMaker<'a>,
     cut: &'a Cut,
     living: LivingRecords,
     gain: Gain,
@@ -163,7 +163,7 @@ impl<'a> Round<'a> {
     /// The round of a prune. `after_cut` is the manifest without what the prune deletes. `None` if
     /// the checkpoint does not allow compaction.
     pub(super) fn routine(
-        store: &'a Room<'a>,
+        store: &'a SpaceMaker<'a>,
         after_cut: &Outline,
         cut: &'a Cut,
     ) -> Result<Option<Round<'a>>, BackupError> {
@@ -191,7 +191,7 @@ impl<'a> Round<'a> {
 
     /// The round of an erasure: it removes every dead record up to the end of `last_segment`.
     pub(super) fn erasure(
-        store: &'a Room<'a>,
+        store: &'a SpaceMaker<'a>,
         after_cut: &Outline,
         cut: &'a Cut,
         living: LivingRecords,
@@ -285,7 +285,7 @@ impl<'a> Round<'a> {
         }
         self.commit(&mut work, uploaded)?;
         let mut count_before = 0;
-        // The other objects may have made room.
+        // The other objects may have made space.
         while !work.postponed.is_empty() && work.compacted.objects > count_before {
             count_before = work.compacted.objects;
             let objects: Vec<_> = work.postponed.drain(..).map(|one| one.object).collect();
@@ -322,8 +322,8 @@ impl<'a> Round<'a> {
         let mut done_count = 0;
         let width = readers_of(self.store);
         if width > 1 && !self.store.is_short(0, work.compacted.freed_bytes) {
-            // These uploads make no room: the reserve has space for only one of them.
-            let store = self.store.without_making_room();
+            // These uploads make no space: the reserve has space for only one of them.
+            let store = self.store.without_making_space();
             in_order(width, objects, &|old| rewrite(store, old), |results| {
                 for (old, result) in objects.iter().zip(results) {
                     if matches!(&result, Err(BackupError::Store(error)) if error.is_full()) {

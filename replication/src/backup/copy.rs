@@ -48,13 +48,13 @@ pub(crate) use self::slots::UploadSlots;
 use super::BackupError;
 use super::compact::delete_late_uploads;
 use super::elements::disk_order;
+use super::free_space::Uploader;
 use super::manifest::{
     FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST_COPY, Manifest, PageId,
     Span,
 };
 use super::pages::{PageCache, delete_removed};
 use super::parallel::try_each;
-use super::room::Uploader;
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
 use crate::dates_ahead::DatesAhead;

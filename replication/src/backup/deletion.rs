@@ -5,7 +5,7 @@
 //!  BACKUPDELETE-1. Nothing is deleted that the stored manifest lists, as this process has last
 //!      read or written it. A copier reads no page for this, so it checks the entries of the head.
 //!      An object that an abridged page may have counts as listed.
-//!      On a full disk, a prune checks the manifest that it is about to write (BACKUPROOM-1).
+//!      On a full disk, a prune checks the manifest that it is about to write (BACKUPFULL-1).
 //!  BACKUPDELETE-2. A [`Deleter`] takes only from the folders of batches, checkpoints and pages. So
 //!      both manifests stay, and so do the backups of other logs.
 //!

@@ -19,10 +19,10 @@ use cairnlog_engine::internals::{KeyFinder, LivingStreams};
 use super::compact::{Observer, Round};
 use super::edit::{Change, Edited, Unlisted};
 use super::fetch::{read_checkpoint, read_outline};
+use super::free_space::SpaceMaker;
 use super::lacking::each_batch_of;
 use super::manifest::Manifest;
 use super::plan::Cut;
-use super::room::Room;
 use super::source::Source;
 use super::store::Store;
 use super::{BackupError, Copier, Progress};
@@ -167,8 +167,9 @@ fn erase_once(
         let mut planned = Edited::of(store, outline.clone(), &Change::of_cut(&cut))?;
         // No object goes before the cut is stored: a repeated erasure has to replay them all.
         planned.unlisted = Unlisted::default();
-        let room = Room::new(store, &planned);
-        let round = Round::erasure(&room, &planned.outline, &cut, living.records, last_segment)?;
+        let space_maker = SpaceMaker::new(store, &planned);
+        let round =
+            Round::erasure(&space_maker, &planned.outline, &cut, living.records, last_segment)?;
         let compacted = round.check(&outline, observer)?.run(&outline, observer)?;
         return match compacted.obstacle {
             Some(error) => Err(error),

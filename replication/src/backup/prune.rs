@@ -24,13 +24,13 @@ use cairnlog_engine::{Lsn, LsnRange};
 
 use super::compact::{CheckedRound, Compacted, Observer, Round, unreadable_name};
 use super::edit::{Change, Edited, edit_manifest};
+use super::free_space::{SpaceMaker, sweep_if_full};
 use super::lacking::dropped_by_cut;
 use super::logs::logs_in;
 use super::manifest::{FORMAT_COMPACTED, Head, MANIFEST, Manifest};
 use super::outline::Outline;
 use super::pages::{Loaded, PageCache};
 use super::plan::Cut;
-use super::room::{Room, sweep_if_full};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -248,13 +248,13 @@ fn prune_log(
     };
     let change = Change::of_cut(&cut);
     let planned = Edited::of(store, outline.clone(), &change)?;
-    let room = Room::new(store, &planned);
+    let space_maker = SpaceMaker::new(store, &planned);
 
     let mut report = LogPrune::unchanged(planned.outline.clone());
     let mut round = None;
     // Turning compaction on raises the format, so a lower format means that compaction is off.
     if is_old_enough && format >= FORMAT_COMPACTED {
-        match checked_round(&room, &outline, &planned, &cut, observer) {
+        match checked_round(&space_maker, &outline, &planned, &cut, observer) {
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
                 let cuts = cuts_without_check(&planned, &cut, &cause);
@@ -294,7 +294,7 @@ fn prune_log(
         // The deletions are not interrupted, because the manifest has already changed.
         let progress = &mut |current| _ = observer(current);
         let cache = PageCache::knowing(&outline);
-        report.outline = edit_manifest(&room, cache, format, &change, progress)?.outline;
+        report.outline = edit_manifest(&space_maker, cache, format, &change, progress)?.outline;
     }
     Ok(report)
 }
@@ -328,13 +328,13 @@ fn plan_cut(
 
 /// The compaction that goes with a cut. `None` if compaction is off, or nothing would change.
 fn checked_round<'a>(
-    room: &'a Room<'a>,
+    space_maker: &'a SpaceMaker<'a>,
     outline: &Outline,
     planned: &Edited,
     cut: &'a Cut,
     observer: &mut Observer<'_>,
 ) -> Result<Option<CheckedRound<'a>>, BackupError> {
-    let round = Round::routine(room, &planned.outline, cut)?;
+    let round = Round::routine(space_maker, &planned.outline, cut)?;
     let round = round.filter(|round| round.has_objects() || !planned.unlisted.is_empty());
     round.map(|round| round.check(outline, observer)).transpose()
 }

@@ -314,12 +314,12 @@ impl<'a> Round<'a> {
         self.repair(entry, damage).map(|()| Checked::Done)
     }
 
-    fn has_room_for(&self, name: &str) -> bool {
+    fn has_space_for(&self, name: &str) -> bool {
         self.state.damaged.len() < DAMAGED_MAX || self.state.damaged.contains_key(name)
     }
 
     fn add_damage(&mut self, name: &str, damage: Damage) {
-        if !self.has_room_for(name) {
+        if !self.has_space_for(name) {
             self.state.add_unnamed(name, &damage.fault);
             return;
         }

@@ -125,7 +125,7 @@ impl StoreError {
         self.reason == COLD_STORAGE
     }
 
-    /// Whether the store has no room for a write.
+    /// Whether the store has no space for a write.
     pub(crate) fn is_full(&self) -> bool {
         let is_full_disk = matches!(
             self.os_error_kind(),

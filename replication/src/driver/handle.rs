@@ -103,13 +103,13 @@ impl Handle {
     }
 
     /// Whether this leader knows what is committed, but cannot commit its newest records.
-    pub(crate) fn is_ahead_of_room(&self) -> bool {
-        let is_ahead = self.status.lock().is_ahead_of_room;
+    pub(crate) fn is_ahead_of_capacity(&self) -> bool {
+        let is_ahead = self.status.lock().is_ahead_of_capacity;
         is_ahead && self.ack_progress.borrow().has_committed
     }
 
     /// Whether a handover could give this leader's log a disk with free space.
-    pub(crate) fn has_successor_with_room(&self) -> bool {
+    pub(crate) fn has_successor_with_capacity(&self) -> bool {
         let status = self.status.lock();
         status.members.len() > 1 && !status.are_followers_full
     }

@@ -16,6 +16,7 @@
 //! Limits: the node's send window bounds the data in flight to a peer, and the peer's window bounds
 //! the data from that peer. Times are milliseconds since the node started.
 
+mod capacity;
 mod connections;
 mod election;
 mod outputs;
@@ -23,7 +24,6 @@ mod publish;
 mod refusal_pause;
 mod refuse;
 mod repair;
-mod room;
 mod sending;
 #[cfg(test)]
 mod tests;
@@ -38,9 +38,9 @@ use cairnlog_engine::replica::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
+use self::capacity::CapacityReports;
 use self::connections::Connection;
 use self::refusal_pause::RefusalPause;
-use self::room::RoomReports;
 use super::ack_progress::AckProgress;
 use super::clock::Clock;
 use super::event::Event;
@@ -107,7 +107,7 @@ pub(crate) struct NodeLoop {
     is_status_stale: bool,
     watcher: Watcher,
     refusal_pause: RefusalPause,
-    room: RoomReports,
+    capacity: CapacityReports,
     event_sink: Arc<EventSink>,
     /// The nodes in the operator's configuration, including this one.
     configured: BTreeSet<NodeId>,
@@ -165,7 +165,7 @@ impl NodeLoop {
             is_status_stale: false,
             watcher,
             refusal_pause: RefusalPause::default(),
-            room: RoomReports::new(setup.degrade_after_ms),
+            capacity: CapacityReports::new(setup.degrade_after_ms),
             event_sink: setup.event_sink,
             configured: setup.configured,
             retain_for_followers_bytes: setup.retain_for_followers_bytes,
@@ -366,7 +366,7 @@ impl NodeLoop {
     fn handle_message(&mut self, peer: NodeId, message: Message) -> Result<(), StorageError> {
         let now_ms = self.now_ms;
         if let Some(report) = message.room_report() {
-            self.room.peers.handle_report(peer, report);
+            self.capacity.peers.handle_report(peer, report);
             return Ok(());
         }
         if message.is_for_anti_entropy() {

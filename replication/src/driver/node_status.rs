@@ -123,8 +123,8 @@ pub(crate) struct NodeStatus {
     pub(crate) refused: Option<String>,
     /// The followers whose full disks make this leader refuse records.
     pub(crate) full_nodes: Vec<NodeId>,
-    /// Whether this leader holds records that it cannot commit until `full_nodes` have room.
-    pub(crate) is_ahead_of_room: bool,
+    /// Whether this leader holds records that it cannot commit until `full_nodes` have space.
+    pub(crate) is_ahead_of_capacity: bool,
     /// Whether too many followers are full for a successor to commit records without this node.
     pub(crate) are_followers_full: bool,
     /// Whether the disk has stopped responding to writes.

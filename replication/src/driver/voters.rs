@@ -42,7 +42,7 @@ pub(crate) enum VoterState {
     Unmeasured,
     /// It has stored nothing for so long that the level `all` does not wait for it.
     OutOfService,
-    /// Its disk has no room for another segment.
+    /// Its disk has no space for another segment.
     Full,
     /// It is no member yet, or its directory is new or has lost records.
     Learner,

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn less_severe_events_take_no_room() {
+    fn less_severe_events_take_no_capacity() {
         let (sender, receiver) = queue(2, Level::Warn);
         for _ in 0..9 {
             sender.send(event(1));

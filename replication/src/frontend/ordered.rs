@@ -189,7 +189,7 @@ type GroupResult = Result<Vec<PieceReceipt>, ClientError>;
 
 /// Appends to one stream for a client that does not wait for its acknowledgements.
 ///
-/// [`push`](Self::push) pieces while the writer [has room](Self::has_room), and await
+/// [`push`](Self::push) pieces while the writer [has capacity](Self::has_room), and await
 /// [`next_receipts`](Self::next_receipts) meanwhile. The pieces that arrive during one append are
 /// joined into the next one. The writer checks no permissions.
 pub struct OrderedWriter {

@@ -22,7 +22,7 @@ pub(crate) fn json(value: &impl serde::Serialize) -> String {
 impl Log {
     /// The consumers of the whole log.
     pub(crate) async fn log_consumers(self: &Arc<Self>) -> Result<Vec<ConsumerInfo>, Failure> {
-        let consumers = if self.handle.is_ahead_of_room() {
+        let consumers = if self.handle.is_ahead_of_capacity() {
             self.leader_view(ReplicaStreams::committed_log_consumers).await?
         } else {
             self.leader_view(ReplicaStreams::log_consumers).await?

@@ -146,7 +146,7 @@ pub(crate) struct Failover {
     /// both would fail together. A preferred node does not wait, and gives the register away later.
     pub(crate) yields: bool,
     /// Whether the full disks of followers leave no quorum that can store the end of the log.
-    pub(crate) is_ahead_of_room: bool,
+    pub(crate) is_ahead_of_capacity: bool,
     /// The time between two heartbeats.
     interval_ms: u64,
     timeouts: Timeouts,
@@ -276,7 +276,7 @@ impl Failover {
         self.update_timeouts(now_ms, node);
         self.observe_promise(now_ms, node);
         self.observe_leader(now_ms, node);
-        if self.resignation.check(now_ms, self.is_ahead_of_room, node) {
+        if self.resignation.check(now_ms, self.is_ahead_of_capacity, node) {
             self.step = Step::Idle;
             self.tasks.push_back(ElectionTask::StepDown);
             return;

@@ -357,7 +357,7 @@ impl Message {
         matches!(self, Heartbeat { .. } | Heard { .. } | Pause { .. } | Paused { .. })
     }
 
-    /// The report in either message about the room of the sender.
+    /// The report in either message about the capacity of the sender.
     pub(crate) fn room_report(&self) -> Option<RoomReport> {
         match self {
             Message::Room(room) => Some((*room).into()),

@@ -37,13 +37,13 @@ pub(crate) struct Resignation {
 
 impl Resignation {
     /// Updates the state, and returns whether the node has to step down now.
-    pub(super) fn check(&mut self, now_ms: u64, is_ahead_of_room: bool, node: &Node) -> bool {
+    pub(super) fn check(&mut self, now_ms: u64, is_ahead_of_capacity: bool, node: &Node) -> bool {
         let has_successors = || node.can_elect_and_commit(node.connected_voters());
         if self.abstains(now_ms) && (node.leader().is_some() || !has_successors()) {
             self.abstains_until_ms = 0;
         }
 
-        let is_stuck = is_ahead_of_room
+        let is_stuck = is_ahead_of_capacity
             && self.weak_ack_end_lsn.is_none_or(|lsn| lsn <= node.commit_lsn())
             && has_successors();
         if !is_stuck {

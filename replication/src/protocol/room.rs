@@ -1,16 +1,17 @@
-//! Finds how far a quorum can store the log, from the room that each replica reports to its peers.
+//! Finds how far a quorum can store the log, from the capacity that each replica reports to its
+//! peers.
 //!
 //! A deletion takes effect only after all records before it. So a leader must not accept records
 //! that no quorum can store. Safety does not depend on the reports.
 //!
 //! Invariants
 //!
-//! - ROOM-1. Records are refused only because of full disks. For a follower that lags, they wait.
-//!   Test: `only_full_followers_cause_a_refusal`.
-//! - ROOM-2. A node that has not reported sets no limit. Test: `old_reports_do_not_count`.
-//! - ROOM-3. A follower has allocated the leader's next segment only if both files have the same
-//!   length. Test: `a_file_of_another_length_does_not_count`.
-//! - ROOM-4. That segment is shortened only if no quorum can hold it. Test:
+//! - CAPACITY-1. Records are refused only because of full disks. For a follower that lags, they
+//!   wait. Test: `only_full_followers_cause_a_refusal`.
+//! - CAPACITY-2. A node that has not reported sets no limit. Test: `old_reports_do_not_count`.
+//! - CAPACITY-3. A follower has allocated the leader's next segment only if both files have the
+//!   same length. Test: `a_file_of_another_length_does_not_count`.
+//! - CAPACITY-4. That segment is shortened only if no quorum can hold it. Test:
 //!   `a_segment_is_shortened_to_what_a_quorum_can_hold`.
 
 use std::cmp::Reverse;
@@ -26,7 +27,7 @@ layout! {
     pub struct Room {
         /// The last segment whose space no other program can take.
         pub allocated_segment: u64,
-        /// The last segment that it expects to have room for.
+        /// The last segment that it expects to have capacity for.
         pub last_segment: u64,
         /// Whether it has failed to allocate the segment after that one.
         pub is_full: bool,
@@ -34,7 +35,7 @@ layout! {
 }
 
 layout! {
-    /// The room of a replica, with the lengths of the files.
+    /// The capacity of a replica, with the lengths of the files.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct RoomReport {
         /// All that a peer before protocol version 17 reports and understands.
@@ -67,7 +68,7 @@ impl From<Room> for RoomReport {
 }
 
 impl RoomReport {
-    /// The room that this replica has for a leader with this next segment (ROOM-3).
+    /// The capacity that this replica has for a leader with this next segment (CAPACITY-3).
     fn room_for(&self, next: Announcement) -> Room {
         let room = self.room;
         let Some(bytes) = next.bytes else { return room };
@@ -103,14 +104,14 @@ impl Default for Room {
     }
 }
 
-/// What the room of its followers means for a leader.
+/// What the capacity of its followers means for a leader.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RoomLimit {
+pub(crate) struct CapacityLimit {
     /// The last segment that enough followers have allocated.
     pub(crate) allocated_segment: u64,
-    /// The last segment for which enough followers have room.
+    /// The last segment for which enough followers have capacity.
     pub(crate) last_segment: u64,
-    /// The longest file that enough followers may hold for the next segment (ROOM-4).
+    /// The longest file that enough followers may hold for the next segment (CAPACITY-4).
     pub(crate) next_bytes_max: u64,
     /// The nodes whose full disks keep the limit from rising. Empty if it rises by itself.
     pub(crate) full_nodes: Vec<NodeId>,
@@ -118,8 +119,8 @@ pub(crate) struct RoomLimit {
     pub(crate) needs_leader: bool,
 }
 
-impl RoomLimit {
-    pub(crate) const NONE: RoomLimit = RoomLimit {
+impl CapacityLimit {
+    pub(crate) const NONE: CapacityLimit = CapacityLimit {
         allocated_segment: u64::MAX,
         last_segment: u64::MAX,
         next_bytes_max: u64::MAX,
@@ -130,14 +131,14 @@ impl RoomLimit {
 
 /// The newest reports of the peers.
 #[derive(Debug, Default)]
-pub(crate) struct Rooms {
+pub(crate) struct PeerCapacities {
     /// The reports on the current connections.
     current: BTreeMap<NodeId, RoomReport>,
     /// The nodes that were full when their connection ended.
     earlier: BTreeMap<NodeId, RoomReport>,
 }
 
-impl Rooms {
+impl PeerCapacities {
     pub(crate) fn handle_report(&mut self, peer: NodeId, report: RoomReport) {
         self.current.insert(peer, report);
     }
@@ -171,10 +172,10 @@ impl Rooms {
         next: Announcement,
         followers: &[NodeId],
         connected: &BTreeSet<NodeId>,
-    ) -> RoomLimit {
+    ) -> CapacityLimit {
         let needed = commit_quorum(followers.len() + 1) - 1;
         if needed == 0 {
-            return RoomLimit::NONE;
+            return CapacityLimit::NONE;
         }
         let has_quorum = followers.iter().filter(|node| connected.contains(node)).count() >= needed;
         let mut reports = Vec::new();
@@ -190,23 +191,23 @@ impl Rooms {
         reports.sort_by_key(|(_, report)| Reverse(report.bytes_max_for(next)));
         let next_bytes_max = reports[needed - 1].1.bytes_max_for(next);
 
-        let mut rooms: Vec<(NodeId, Room)> =
+        let mut capacities: Vec<(NodeId, Room)> =
             reports.iter().map(|(node, report)| (*node, report.room_for(next))).collect();
-        rooms.sort_by_key(|(_, room)| Reverse(room.allocated_segment));
-        let allocated_segment = rooms[needed - 1].1.allocated_segment;
-        rooms.sort_by_key(|(_, room)| Reverse(room.last_segment));
-        let last_segment = rooms[needed - 1].1.last_segment;
+        capacities.sort_by_key(|(_, room)| Reverse(room.allocated_segment));
+        let allocated_segment = capacities[needed - 1].1.allocated_segment;
+        capacities.sort_by_key(|(_, room)| Reverse(room.last_segment));
+        let last_segment = capacities[needed - 1].1.last_segment;
 
-        let full = rooms.iter().filter(|(_, room)| room.is_full);
+        let full = capacities.iter().filter(|(_, room)| room.is_full);
         let full_count = full.clone().count();
         let at_limit = full.filter(|(_, room)| room.last_segment <= last_segment);
         let mut full_nodes: Vec<NodeId> = at_limit.map(|(node, _)| *node).collect();
-        if rooms.len() - full_nodes.len() >= needed {
+        if capacities.len() - full_nodes.len() >= needed {
             full_nodes.clear();
         }
         full_nodes.sort_unstable();
-        let needs_leader = full_count > 0 && rooms.len() - full_count <= needed;
-        RoomLimit { allocated_segment, last_segment, next_bytes_max, full_nodes, needs_leader }
+        let needs_leader = full_count > 0 && capacities.len() - full_count <= needed;
+        CapacityLimit { allocated_segment, last_segment, next_bytes_max, full_nodes, needs_leader }
     }
 }
 

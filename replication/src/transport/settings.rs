@@ -15,7 +15,7 @@ use super::security::{PEER_PROTOCOL, Security};
 /// Peer connections of one log. Each peer needs two while a new connection replaces an old one.
 pub(super) const NODE_CONNECTIONS_MAX: usize = 64;
 /// Connections beyond the limit for clients. 256 of them are for handshakes, so that refused
-/// clients that keep trying leave room for others.
+/// clients that keep trying leave capacity for others.
 pub(super) const FURTHER_CONNECTIONS_MAX: usize =
     NODE_CONNECTIONS_MAX + NODE_PLACES + OPERATOR_PLACES + 256;
 

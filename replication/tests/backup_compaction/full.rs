@@ -149,7 +149,7 @@ fn a_prune_without_space_can_stop_at_any_step() {
     for is_compaction_on in [false, true] {
         let fixture = with_dropped_front(is_compaction_on);
         for count in 0.. {
-            // The clone has no reserve, so only listed objects can make room for the manifest.
+            // The clone has no reserve, so only listed objects can make space for the manifest.
             let backup = fixture.clone_backup();
             std::fs::remove_file(backup.join("manifest-copy.json")).unwrap();
             let full: Arc<dyn Store> = Arc::new(Limited::with_free_bytes(&backup, 0));

@@ -101,7 +101,7 @@ fn the_reserve_lets_a_full_bucket_be_compacted() {
     fixture.assert_restores(&*bucket);
 }
 
-/// The bucket has room for manifests, but for an object only in the place of the reserve.
+/// The bucket has space for manifests, but for an object only in the place of the reserve.
 #[test]
 fn one_upload_at_a_time_uses_the_reserve() {
     let fixture = Fixture::with_deleted_stream();

@@ -1,4 +1,4 @@
-//! Restores onto a disk that has no room for the objects as they are in the backup.
+//! Restores onto a disk that has no space for the objects as they are in the backup.
 
 use std::path::{Path, PathBuf};
 

@@ -14,12 +14,12 @@ pub(super) const SPACE: &[Mutation] = &[
                 "false",
             ),
             (
-                "driver/node_loop/room.rs",
+                "driver/node_loop/capacity.rs",
                 "bytes: announced.and_then(|announced| announced.bytes),",
                 "bytes: None,",
             ),
             (
-                "driver/node_loop/room.rs",
+                "driver/node_loop/capacity.rs",
                 "needs_this_replica: is_needed,",
                 "needs_this_replica: false,",
             ),
@@ -33,10 +33,10 @@ pub(super) const SPACE: &[Mutation] = &[
         test: SIMULATOR,
     },
     Mutation {
-        what: "fixed disks: a leader ignores the room of its followers",
+        what: "fixed disks: a leader ignores the capacity of its followers",
         edits: &[(
-            "driver/node_loop/room.rs",
-            "if self.room.may_degrade || may_continue_alone {",
+            "driver/node_loop/capacity.rs",
+            "if self.capacity.may_degrade || may_continue_alone {",
             "if true {",
         )],
         test: SIMULATOR,

@@ -297,7 +297,7 @@ impl Checker<'_> {
         if percent >= if compacts { FREE_PERCENT_MIN_COMPACTED } else { FREE_PERCENT_MIN } {
             return;
         }
-        // A large disk that other programs have filled may still have plenty of room for the logs.
+        // A large disk that other programs have filled may still have plenty of space for the logs.
         let replicas = replicas_of(node);
         let sizes = replicas.iter().filter_map(|replica| replica.status.file_bytes());
         if free_bytes >= sizes.fold(0, u64::saturating_add) {

@@ -161,7 +161,7 @@ impl Groups {
         }
         let entered = streams_without_position(&found);
         let _permit = if entered.is_empty() { None } else { self.newcomers.acquire().await.ok() };
-        let is_new_evictable = match self.make_room(client, &topic.name, &entered).await {
+        let is_new_evictable = match self.make_space(client, &topic.name, &entered).await {
             Ok(is_evictable) => is_evictable,
             Err(code) => return vec![code; indices.len()],
         };

@@ -1,7 +1,7 @@
 //! Makes room for new groups in a partition, so that throwaway groups lock nobody out.
 //!
 //! A stream has 1,000 consumers with 256 KiB of metadata. Eviction begins below these limits, which
-//! leaves room for the commits in flight and for native consumers. At the limit, the log itself
+//! leaves capacity for the commits in flight and for native consumers. At the limit, the log itself
 //! would also drop native consumers that have been idle for 30 days.
 //!
 //! Invariants
@@ -26,9 +26,9 @@ pub(super) const NEWCOMERS_MAX: usize = 16;
 /// From this load on, a partition is *crowded*. Earlier groups get no label, because it raises the
 /// format level, and older versions show it to clients.
 const CROWDED: Load = Load { consumers: 400, metadata_bytes: 64 << 10 };
-/// Eviction begins at `FULL`, and ends below `ROOMY`.
+/// Eviction begins at `FULL`, and ends below `EVICTION_TARGET`.
 const FULL: Load = Load { consumers: 980, metadata_bytes: 184 << 10 };
-const ROOMY: Load = Load { consumers: 930, metadata_bytes: 160 << 10 };
+const EVICTION_TARGET: Load = Load { consumers: 930, metadata_bytes: 160 << 10 };
 /// One append evicts, and one warning names, at most this many groups.
 const EVICTED_MAX: usize = 100;
 
@@ -53,7 +53,7 @@ impl Load {
 impl Groups {
     /// Makes room for a new group in these partitions of a topic. Returns whether its new
     /// positions are evictable.
-    pub(super) async fn make_room(
+    pub(super) async fn make_space(
         &self,
         client: &Client,
         topic: &str,
@@ -103,12 +103,12 @@ impl Groups {
         let mut chosen: Vec<ConsumerInfo> = Vec::new();
         let mut turns = Vec::new();
         let choice = self.with_lease(|term, now_ms| {
-            // No group is known to be empty yet, and new ones must not use up the last room.
+            // No group is known to be empty yet, and new ones must not use up the last capacity.
             if term.coordinator.is_adopting(now_ms) {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             for one in candidates {
-                if !load.reaches(ROOMY) || chosen.len() == EVICTED_MAX {
+                if !load.reaches(EVICTION_TARGET) || chosen.len() == EVICTED_MAX {
                     break;
                 }
                 if term.coordinator.check_empty(&one.name, now_ms).is_ok()

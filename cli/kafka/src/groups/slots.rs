@@ -100,7 +100,7 @@ impl Slots {
         }
     }
 
-    /// Replaces the snapshot of a group. Returns false if there is no room: it then has none.
+    /// Replaces the snapshot of a group. Returns false if there is no capacity: it then has none.
     pub(super) fn put(&mut self, group: &str, snapshot: &[u8]) -> bool {
         self.remove(group);
         let Ok(packed) = zstd::bulk::compress(snapshot, COMPRESSION_LEVEL) else { return false };

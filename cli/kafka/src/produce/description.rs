@@ -284,7 +284,7 @@ impl Description {
             part_for(&self.info).configuring(OptionsChange::default().note(note, skew::NOTE_TEXT));
         match broker.streams.append(&[part], Ack::Quorum).await {
             Ok(_) => {}
-            // The stream has no room for another note, which must not cost the batch.
+            // The stream has no capacity for another note, which must not cost the batch.
             Err(error @ ClientError::Stream(StreamError::Setting { .. })) => broker.warn(format!(
                 "a search by time may skip records of the stream {stream:?} whose timestamps are \
                  ahead: {error}"

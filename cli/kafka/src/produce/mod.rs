@@ -49,7 +49,7 @@ use super::wire::messages::{
 /// Earlier versions have message sets instead of record batches.
 const VERSION_MIN: i16 = 3;
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The list of a delivery has room for so many batches before the budget counts them.
+/// The list of a delivery has capacity for so many batches before the budget counts them.
 const USUAL_BATCHES_MAX: usize = 1024;
 /// Short batches share a reservation of this size.
 const RESERVATION_BYTES_MIN: usize = 32 << 10;

@@ -57,7 +57,7 @@ impl Lines {
         }
     }
 
-    /// Leaves room in a batch for this many further bytes with each line.
+    /// Leaves space in a batch for this many further bytes with each line.
     pub(super) fn with_overhead_bytes(self, bytes: usize) -> Lines {
         Lines { overhead_bytes: PREFIX_BYTES + bytes, ..self }
     }

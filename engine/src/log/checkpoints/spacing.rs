@@ -12,7 +12,7 @@ use crate::Lsn;
 /// A checkpoint with at most this much content does not delay the next one.
 const SMALL_CHECKPOINT_BYTES: u64 = 1 << 20;
 /// The log grows by this many times the content of a checkpoint before the next one. Four would
-/// leave no room for checksums and parity.
+/// leave no space for checksums and parity.
 const GROWTH_FACTOR: u64 = 5;
 
 /// The newest checkpoint that was loaded or written.

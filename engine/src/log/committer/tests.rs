@@ -65,7 +65,7 @@ fn a_segment_is_sealed_after_the_next_header_is_durable() {
         log.shared.run_maintenance();
         log.shared.reads.segments().unsealed().iter().map(|segment| segment.number()).collect()
     };
-    let ticket = log.submit(&record).expect("there is room");
+    let ticket = log.submit(&record).expect("there is space");
     log.shared.pool.prepare_segment().expect("nothing fails");
     log.shared.state.lock().writer.close(0).expect("there is a segment");
     assert_eq!(unsealed(), [1], "the header of the next one is in flight");

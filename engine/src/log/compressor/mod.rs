@@ -175,7 +175,7 @@ impl Compressor {
         let packed = self.pack(&segment);
         match &packed {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return false,
-            Err(error) if is_full(error) => self.packing.record_lack_of_room(),
+            Err(error) if is_full(error) => self.packing.record_lack_of_space(),
             // The segment may have damage that parity can repair.
             Err(_) => self.scrubber.scrub_segment(&segment),
             Ok(()) => self.pool.record_packed_segment(),

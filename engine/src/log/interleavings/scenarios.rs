@@ -308,7 +308,7 @@ fn external_poisoning_reaches_all_callers() {
     sample("the log is poisoned beside appends", poison_from_outside);
 }
 
-fn a_disk_without_room() {
+fn a_disk_without_space() {
     let test = TestLog::new(config());
     test.disk.set_free_bytes(Some(0));
     let refused = |result: Result<Lsn, AppendError>, test: &TestLog| match result {
@@ -331,7 +331,7 @@ fn a_disk_without_room() {
 
 #[test]
 fn a_full_disk_reaches_all_callers() {
-    sample("a disk without room", a_disk_without_room);
+    sample("a disk without room", a_disk_without_space);
 }
 
 fn backlog() {

@@ -60,7 +60,7 @@ pub(crate) struct PackingQueue {
     finished_count: AtomicU64,
     is_urgent: AtomicBool,
     /// Packing has found the disk full, and tries again when it has more space than this.
-    retry_room_bytes: Mutex<Option<u64>>,
+    retry_free_bytes: Mutex<Option<u64>>,
 
     disk: Arc<dyn Disk>,
     config: Arc<Config>,
@@ -81,7 +81,7 @@ impl PackingQueue {
             waiting: AtomicU64::new(0),
             finished_count: AtomicU64::new(0),
             is_urgent: AtomicBool::new(false),
-            retry_room_bytes: Mutex::new(None),
+            retry_free_bytes: Mutex::new(None),
             disk: Arc::clone(&parts.disk),
             config: Arc::clone(&parts.config),
             clock: Arc::clone(&parts.clock),
@@ -285,7 +285,7 @@ impl PackingQueue {
         if self.config.packs() {
             self.space.measure();
         }
-        self.forget_lack_of_room_if_outdated();
+        self.forget_lack_of_space_if_outdated();
 
         let is_urgent = self.is_space_short() && self.next_segment().is_some();
         self.is_urgent.store(is_urgent, Ordering::Release);
@@ -303,17 +303,17 @@ impl PackingQueue {
     }
 
     /// Records that a packed file did not fit onto the disk.
-    pub(super) fn record_lack_of_room(&self) {
+    pub(super) fn record_lack_of_space(&self) {
         let growth_bytes = self.config.segment_bytes / RETRY_GROWTH_DIVISOR;
         let wanted_bytes = self.space.bytes_for_rewrite().saturating_add(growth_bytes);
-        *self.retry_room_bytes.lock() = Some(wanted_bytes);
+        *self.retry_free_bytes.lock() = Some(wanted_bytes);
     }
 
     /// Lets packing try again once space was freed. Otherwise new segments would take that space.
-    fn forget_lack_of_room_if_outdated(&self) {
-        let Some(wanted_bytes) = *self.retry_room_bytes.lock() else { return };
+    fn forget_lack_of_space_if_outdated(&self) {
+        let Some(wanted_bytes) = *self.retry_free_bytes.lock() else { return };
         if self.space.bytes_for_rewrite() > wanted_bytes {
-            *self.retry_room_bytes.lock() = None;
+            *self.retry_free_bytes.lock() = None;
             self.errors.lock().retain(|_, (_, error)| !is_full(error));
         }
     }

@@ -15,10 +15,10 @@ use crate::wal::steps::PreparedSegment;
 impl SegmentPool {
     /// Before this replica starts an epoch: prepares an election segment, if the active one is
     /// nearly used up, and this replica or its quorum has no space for an ordinary one.
-    pub(crate) fn make_room_for_election(&self) {
+    pub(crate) fn make_space_for_election(&self) {
         let state = self.state.lock();
         let Some(bytes) = state.writer.election_segment_bytes() else { return };
-        if state.writer.has_room_for_election() {
+        if state.writer.has_space_for_election() {
             return;
         }
         drop(state);
@@ -28,7 +28,7 @@ impl SegmentPool {
         }
     }
 
-    /// Returns whether both this replica and its quorum have room for an ordinary segment.
+    /// Returns whether both this replica and its quorum have space for an ordinary segment.
     fn prepare_ordinary_segment(&self) -> bool {
         let quorum_can_roll = || self.state.lock().writer.quorum_can_roll();
         if !quorum_can_roll() || self.prepare_segment().is_err_and(|failure| failure.is_full()) {

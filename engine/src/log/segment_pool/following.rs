@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //!  LEADER-FILE-1. A file of another length is deleted first. Test:
-//!      `a_file_of_another_length_makes_room_for_that_of_the_leader`.
+//!      `a_file_of_another_length_makes_space_for_that_of_the_leader`.
 //!  LEADER-FILE-2. A segment takes space of the reserve only if the leader cannot commit without
 //!      it. Half of the reserve stays, for the checkpoint and the rewrite that free the disk. Test:
 //!      `a_follower_that_the_leader_needs_uses_half_of_its_reserve`.

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn packing_that_found_no_room_is_retried_when_space_is_freed() {
+    fn packing_that_found_no_space_is_retried_when_space_is_freed() {
         let disk = SimDisk::new(1);
         let log = log_with_backlog(&disk);
         log.shared.disk.remove(RESERVE_FILE_NAME).unwrap();

@@ -87,7 +87,7 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// Whether the next segment needs a new file, for which packing has to make room first.
+    /// Whether the next segment needs a new file, for which packing has to make space first.
     fn awaits_packing(&self, maintenance: &Maintenance) -> bool {
         maintenance.pool.spares.is_empty()
             && maintenance.pool.prepared.is_none()

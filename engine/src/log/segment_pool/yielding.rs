@@ -3,8 +3,8 @@
 //! A prepared segment has no records. On a full disk, it must not keep another log from storing
 //! records that already exist.
 //!
-//! Invariant YIELDING-1. A log gives up its prepared segment only while its active one has room for
-//!     an election and a deletion. Test: `the_last_space_is_kept`.
+//! Invariant YIELDING-1. A log gives up its prepared segment only while its active one has space
+//!     for an election and a deletion. Test: `the_last_space_is_kept`.
 //!
 //! Crash: the file may or may not be removed. Both states are those of an unused segment.
 
@@ -21,7 +21,7 @@ impl SegmentPool {
         }
         let mut state = self.state.lock();
         let writer = &mut state.writer;
-        let can_free_disk = writer.has_room_for_election() && !writer.is_in_election_segment();
+        let can_free_disk = writer.has_space_for_election() && !writer.is_in_election_segment();
         if !can_free_disk || maintenance.pool.awaited_segment(writer).is_some() {
             return;
         }
@@ -108,7 +108,7 @@ mod tests {
     fn the_last_space_is_kept() {
         let disk = SimDisk::new(1);
         let log = open_log(&disk);
-        while log.shared.state.lock().writer.has_room_for_election() {
+        while log.shared.state.lock().writer.has_space_for_election() {
             log.append(b"one block").unwrap();
         }
         let _claim = log.shared.space.claim_for_other_log(SEGMENT_BYTES);

@@ -6,7 +6,7 @@
 //!  RESERVE-3. That larger reserve never keeps a log of less than two segments from getting its
 //!      next one. Test: `a_short_log_gives_up_the_larger_reserve`.
 //!  RESERVE-5. A short log gives up a part of its reserve for the segment that ends a long one, and
-//!      for which that long one has left room. Test: `a_deletion_always_leads_to_free_space`.
+//!      for which that long one has left space. Test: `a_deletion_always_leads_to_free_space`.
 
 use crate::Config;
 use crate::disk::ALIGNMENT;
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_leaves_room_for_its_successor() {
+    fn a_segment_leaves_space_for_its_successor() {
         for (longest_mib, segment_mib, least_kib) in
             [(4, 8, 8192), (8, 1, 5120), (32, 64, 16_384), (64, 1, 10_240)]
         {

@@ -1,4 +1,4 @@
-//! Repairs a segment on a disk that has no room for a plain copy of it; see `space`.
+//! Repairs a segment on a disk that has no space for a plain copy of it; see `space`.
 //!
 //! Invariant LOWSPACE-1. In place, a byte of an intact batch is only ever overwritten with itself,
 //! and what proves a loss is overwritten only after the lost range is durable. So a repair that was

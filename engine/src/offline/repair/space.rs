@@ -1,4 +1,4 @@
-//! Decides whether the disk has room for a repair, before anything is changed.
+//! Decides whether the disk has space for a repair, before anything is changed.
 //!
 //! A repair usually writes a new, plain file for each damaged segment, and keeps the old one.
 //! Without space for that, it is a *low-space* repair: it keeps no old files, changes plain files

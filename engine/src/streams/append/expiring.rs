@@ -132,7 +132,7 @@ impl ReplicaStreams {
         let operation = self.retention.expiry.lock().handle_use(&live.table, stream, kind, reading);
         let Some(operation) = operation else { return Ok(false) };
         let first_lsn = live.table.end_lsn();
-        // Any reader can cause this, so it leaves the room for an operator's changes.
+        // Any reader can cause this, so it leaves the space for an operator's changes.
         let space_use = operation.space_use().min(SpaceUse::Positions);
         let is_appended = admit_operation(live, self.log.shared(), &operation, space_use)?;
         if is_appended {

@@ -100,7 +100,7 @@ pub(super) struct Saved {
 /// The operations that save the producers which the batches of `part` evict from `stream`.
 ///
 /// # Errors
-/// There is no room for such a producer at present.
+/// There is no space for such a producer at present.
 pub(super) fn save_evicted(
     table: &StreamTable,
     stream: &Stream,

@@ -108,7 +108,7 @@ pub(super) enum StreamRef {
 
 impl<'a> Plan<'a> {
     /// An empty plan that seldom has to grow while these parts are added.
-    pub(super) fn with_room_for(parts: &[StreamAppend<'_>]) -> Plan<'a> {
+    pub(super) fn with_space_for(parts: &[StreamAppend<'_>]) -> Plan<'a> {
         let changes: usize = parts.iter().map(|part| part.changes.len()).sum();
         let records: usize = parts.iter().map(|part| part.records.len()).sum();
         Plan {

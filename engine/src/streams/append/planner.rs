@@ -65,7 +65,7 @@ impl<'a> Plan<'a> {
             table,
             now_ms,
             last_time_of,
-            plan: Plan::with_room_for(parts),
+            plan: Plan::with_space_for(parts),
             created_streams: 0,
             has_keyed_stream: false,
             saved_producers: Saved::default(),
@@ -378,7 +378,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
     ) -> Result<Target<'t>, StreamError> {
         if part.is_reserved {
             self.table.check_new_even_if_reserved(name)?;
-            self.table.check_room_in_reserved_folder(name)?;
+            self.table.check_space_in_reserved_folder(name)?;
         } else {
             self.table.check_new(name)?;
         }

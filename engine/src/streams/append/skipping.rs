@@ -14,7 +14,7 @@ use crate::streams::operation::Operation;
 use crate::streams::operation::remove::Remove;
 use crate::streams::table::StreamTable;
 
-/// Leaves room for more records below 2⁵³, up to which numbers are exact in every front end.
+/// Leaves space for more records below 2⁵³, up to which numbers are exact in every front end.
 const SEQUENCE_MAX: u64 = 1 << 52;
 /// Twice what the cleaner allows in a log, so that every copy fits beside its original.
 const HOLE_BYTES_MAX: u64 = 64 << 20;

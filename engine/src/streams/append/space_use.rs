@@ -1,6 +1,6 @@
 //! Decides how far a client's append may use the reserve of a full disk, by what it frees in the
-//! present table. So many small deletions never use up the room for a large one. The end of a
-//! transaction has room of its own.
+//! present table. So many small deletions never use up the space for a large one. The end of a
+//! transaction has space of its own.
 
 use super::plan::Plan;
 use crate::Lsn;

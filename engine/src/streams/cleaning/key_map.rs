@@ -18,7 +18,7 @@ pub(super) struct KeyMap {
     secret: [u8; 32],
     slots: Vec<Slot>,
     /// The number of further keys that fit.
-    room: usize,
+    remaining: usize,
     /// One bit for each slot: whether [`KeyMap::visit`] has seen its record.
     found: Vec<u64>,
 }
@@ -29,7 +29,7 @@ impl KeyMap {
         KeyMap {
             secret: blake3::hash(&random.to_le_bytes()).into(),
             slots: vec![[0; 3]; length],
-            room: keys_max,
+            remaining: keys_max,
             found: vec![0; length.div_ceil(64)],
         }
     }
@@ -39,8 +39,8 @@ impl KeyMap {
         let hash = self.hash(key);
         let index = self.index_of(hash);
         if sequence_in(&self.slots[index]).is_none() {
-            let Some(room) = self.room.checked_sub(1) else { return false };
-            self.room = room;
+            let Some(remaining) = self.remaining.checked_sub(1) else { return false };
+            self.remaining = remaining;
         }
         self.slots[index] = [hash[0], hash[1], sequence + 1];
         true
@@ -85,7 +85,7 @@ fn sequence_in(slot: &Slot) -> Option<u64> {
 
 impl fmt::Debug for KeyMap {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("KeyMap").field("room", &self.room).finish_non_exhaustive()
+        formatter.debug_struct("KeyMap").field("room", &self.remaining).finish_non_exhaustive()
     }
 }
 

@@ -81,7 +81,7 @@ pub struct CleaningLimits {
 impl Default for CleaningLimits {
     fn default() -> CleaningLimits {
         CleaningLimits {
-            // This leaves room for the batches that a server's threads keep in their heaps.
+            // This leaves space for the batches that a server's threads keep in their heaps.
             keys_max: 1 << 20,
             records_per_step: 1024,
             ranges_per_operation: usize::MAX,

@@ -172,12 +172,12 @@ impl Removal {
         self.collected.encoded_bytes()
     }
 
-    /// Ends the reports. Returns whether the holes of the stream grow by at most `room_bytes`.
-    pub(super) fn fits(&mut self, room_bytes: u64) -> bool {
+    /// Ends the reports. Returns whether the holes of the stream grow by at most `available_bytes`.
+    pub(super) fn fits(&mut self, available_bytes: u64) -> bool {
         self.end_collecting();
         let holes = self.stream.holes();
-        self.ranges.encoded_bytes() <= room_bytes
-            || holes.union(&self.ranges).encoded_bytes() <= holes.encoded_bytes() + room_bytes
+        self.ranges.encoded_bytes() <= available_bytes
+            || holes.union(&self.ranges).encoded_bytes() <= holes.encoded_bytes() + available_bytes
     }
 
     /// Checks or proposes one operation.

@@ -7,7 +7,7 @@ use crate::Lsn;
 use crate::log::compaction_control::CompactionJob;
 use crate::log::space::Level;
 
-/// A nearly full disk keeps its undo window if it has room for the appends of this many windows.
+/// A nearly full disk keeps its undo window if it has space for the appends of this many windows.
 const FREE_UNDO_WINDOWS_MIN: u64 = 8;
 
 /// The part of the [`Inputs`](super::Inputs) that comes from the table of streams.

@@ -48,7 +48,7 @@ impl Remove {
     }
 
     /// Takes the ranges of `all` from `sequence` on: at least one, and as many as fit into a record
-    /// of a log with this limit. Leaves room for all other fields.
+    /// of a log with this limit. Leaves space for all other fields.
     pub(crate) fn with_ranges(self, all: &Holes, sequence: u64, record_bytes_max: usize) -> Remove {
         // JSON may escape each byte of a name. Each number is followed by a comma.
         let mut bytes = FIXED_BYTES_MAX + 2 * self.stream.len();

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_by_key_has_room_on_a_full_disk_and_leaves_room_for_trims() {
+    fn a_removal_by_key_has_space_on_a_full_disk_and_leaves_space_for_trims() {
         let used = Operation::Remove(Remove::new("a", Lsn::FIRST)).space_use();
         assert!(SpaceUse::Takes < used && used < SpaceUse::Trims);
     }

@@ -89,8 +89,8 @@ impl LiveTable {
         state.writer.reserve_for_transactions(0);
     }
 
-    /// Makes the writer keep room for the ends of the open transactions, and for `added` (FULL-4).
-    /// Takes the writer's lock only if that room changes.
+    /// Makes the writer keep space for the ends of the open transactions, and for `added` (FULL-4).
+    /// Takes the writer's lock only if that space changes.
     #[inline]
     pub(super) fn reserve_for_ends(&mut self, shared: &LogShared, added: PendingEnds) {
         let block_bytes = shared.config.block_bytes;

@@ -101,7 +101,7 @@ fn carry_out(streams: &ReplicaStreams, step: &CleaningStep) -> Result<(), Stream
             }
             commit(streams)?;
             if !streams.try_submit_due(streams.led(), due)? {
-                // This fails if a full disk has no room left for the operation.
+                // This fails if a full disk has no space left for the operation.
                 streams.log.shared().wait_for_room()?;
             }
             Ok(())

@@ -108,7 +108,7 @@ impl StreamLog {
             let mut has_synced = false;
             while !self.streams.try_submit_due(self.streams.led(), &due)? {
                 if has_synced {
-                    // This fails if a full disk has no room left for the operation.
+                    // This fails if a full disk has no space left for the operation.
                     shared.wait_for_room()?;
                 }
                 shared.sync(Some(refusals))?;

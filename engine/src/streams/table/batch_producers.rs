@@ -2,7 +2,7 @@
 //!
 //! Such a producer has several batches in flight, so the stream remembers where the last
 //! [`BATCHES_KEPT`] were stored. They are kept apart from named producers, because clients take a
-//! new id at each start, and would use up the room of the others.
+//! new id at each start, and would use up the space of the others.
 //!
 //! Invariants
 //!  PRODUCED-1. A batch is stored once, and only directly after its producer's previous one.

@@ -259,7 +259,7 @@ impl Positions {
         Renewal { consumers, time_ms }
     }
 
-    /// The time for a commit that has no room for renewals. Below the limit, it evicts nobody.
+    /// The time for a commit that has no space for renewals. Below the limit, it evicts nobody.
     pub(in crate::streams) fn time_without_renewals(&self, now_ms: u64) -> u64 {
         if self.entries.len() < CONSUMERS_MAX && self.has_idle(now_ms) {
             self.oldest_ms + CONSUMER_IDLE_MS

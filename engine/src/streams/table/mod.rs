@@ -82,7 +82,7 @@ pub(super) use crate::format::holes::Holes;
 /// The maximum number of streams in a log.
 pub(super) const STREAMS_MAX: usize = 1_000_000;
 /// The maximum number of streams in each folder below [`RESERVED_PREFIX`], so that the server's own
-/// state leaves room for the streams of its users.
+/// state leaves space for the streams of its users.
 const RESERVED_FOLDER_STREAMS_MAX: usize = 100_000;
 /// A claim id starts with this many characters of the timeline, which identify the lineage.
 const LINEAGE_CHARS: usize = 8;
@@ -315,7 +315,7 @@ impl StreamTable {
     }
 
     /// Checks that the folder of a new stream below [`RESERVED_PREFIX`] is not full.
-    pub(super) fn check_room_in_reserved_folder(&self, name: &str) -> Result<(), StreamError> {
+    pub(super) fn check_space_in_reserved_folder(&self, name: &str) -> Result<(), StreamError> {
         let below = name.strip_prefix(RESERVED_PREFIX).unwrap_or_default();
         let Some(slash) = below.find('/') else { return Ok(()) };
         let folder = &name[..=RESERVED_PREFIX.len() + slash];

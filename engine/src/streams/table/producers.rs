@@ -112,8 +112,8 @@ impl Producers {
 
     /// Stores the newest request of a producer. A new producer may evict an idle one.
     pub(super) fn insert(&mut self, producer: &str, request: StoredRequest) -> ReplacedRequest {
-        let needs_room = self.is_full() && self.get(producer).is_none();
-        let idle = if needs_room { self.eviction_candidate(request.time_ms) } else { None };
+        let needs_space = self.is_full() && self.get(producer).is_none();
+        let idle = if needs_space { self.eviction_candidate(request.time_ms) } else { None };
         let map = Arc::make_mut(self.0.get_or_insert_default());
         let evicted = idle.and_then(|name| map.remove_entry(&name));
         let before = map.insert(producer.to_owned(), request);

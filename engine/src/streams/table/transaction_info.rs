@@ -56,8 +56,8 @@ impl OpenTransaction {
     }
 
     fn add_waiting<'a>(&mut self, consumers: impl Iterator<Item = &'a str>) {
-        let room = LISTED_MAX - self.waiting.len();
-        self.waiting.extend(consumers.take(room).map(str::to_owned));
+        let remaining = LISTED_MAX - self.waiting.len();
+        self.waiting.extend(consumers.take(remaining).map(str::to_owned));
     }
 }
 

@@ -18,7 +18,7 @@
 //!      for operations that free space. Test: `a_full_disk_takes_deletions`. A second reserve, just
 //!      before the first, is for consumer positions, so that they never use the space that a trim
 //!      needs. Test: `a_backlog_is_worked_off_on_a_full_disk`.
-//!  FULL-4. That segment also keeps room for the end of each open transaction, and takes no
+//!  FULL-4. That segment also keeps space for the end of each open transaction, and takes no
 //!      beginning without it. Test: `each_transaction_that_has_begun_ends`.
 //!
 //! Crash: a write that failed with a full disk is at most partly stored, so recovery finds a torn

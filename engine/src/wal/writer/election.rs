@@ -1,12 +1,12 @@
-//! Keeps room for elections when there is no space for another segment.
+//! Keeps space for elections when there is no space for another segment.
 //!
 //! Each election appends an epoch start, and a log that cannot store one has no leader. If the last
 //! segment is nearly used up, the new leader begins an *election segment*: a short one, for which
 //! every replica gives up a part of its reserve file (`log::segment_pool::election`). A
 //! leader also begins one for a *remedy*, an append that frees most, if a large batch has left no
-//! room for that.
+//! space for that.
 //!
-//! Invariant ELECTION-ROOM-1. Until the next ordinary segment is available, an election segment
+//! Invariant ELECTION-CAPACITY-1. Until the next ordinary segment is available, an election segment
 //! takes only epoch starts and the appends that free most. Test: `elections_outlast_the_reserve`.
 
 use super::Writer;
@@ -34,8 +34,8 @@ impl Writer {
         }
     }
 
-    /// Whether the active segment takes an epoch start, and still has room to free the disk.
-    pub(crate) fn has_room_for_election(&self) -> bool {
+    /// Whether the active segment takes an epoch start, and still has space to free the disk.
+    pub(crate) fn has_space_for_election(&self) -> bool {
         let Some(active) = &self.segment else {
             // A new log has no reserve to take a segment from.
             return self.end.segment == 0;
@@ -44,7 +44,7 @@ impl Writer {
         active.has_space_for(reserve.block_bytes + reserve.bytes_after_election())
     }
 
-    /// Handles an append for which the active segment has no room. Returns whether it is a remedy,
+    /// Handles an append for which the active segment has no space. Returns whether it is a remedy,
     /// and has begun an election segment. The caller must then push it: the header of a segment is
     /// written only with its first batch.
     #[cold]
@@ -59,7 +59,7 @@ impl Writer {
         let may_roll = space_use >= SpaceUse::Frees
             && fits
             && self.buffer.open_bytes() == 0
-            && !self.has_room_for_election()
+            && !self.has_space_for_election()
             && !self.is_ahead_of_quorum();
         if !may_roll {
             return false;

@@ -230,7 +230,7 @@ fn refused_records_do_not_come_back() {
 
 /// D5. The next segment is started again, even if a smaller batch would fit into the one before.
 #[test]
-fn a_header_without_room_is_written_again() {
+fn a_header_without_space_is_written_again() {
     let mut writer = writer();
     let mut durable = Vec::new();
     loop {

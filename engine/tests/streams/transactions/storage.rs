@@ -108,7 +108,7 @@ fn each_transaction_that_has_begun_ends() {
 }
 
 #[test]
-fn no_transaction_begins_or_grows_without_room_for_its_end() {
+fn no_transaction_begins_or_grows_without_space_for_its_end() {
     let leader = leader_with_default_blocks();
     let producers = begin_many(&leader, 300);
     leader.run_many(producers.iter().map(Producer::abort));

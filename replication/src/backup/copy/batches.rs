@@ -27,8 +27,8 @@ use cairnlog_engine::replica::LogPosition;
 use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
 use crate::backup::elements::{committed_prefix, disk_order};
+use crate::backup::free_space::has_space_for_uploads;
 use crate::backup::manifest::{Object, SEGMENTS};
-use crate::backup::room::has_room_for_uploads;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
 use crate::events::now_ms;
@@ -134,7 +134,7 @@ impl Copier {
 
     /// Waits for the oldest uploads until another one may start.
     fn take_upload_slot(&mut self, uploads: &mut VecDeque<Upload<'_>>) -> Result<(), BackupError> {
-        if !uploads.is_empty() && !has_room_for_uploads(&*self.store, uploads.len() + 1) {
+        if !uploads.is_empty() && !has_space_for_uploads(&*self.store, uploads.len() + 1) {
             self.finish_uploads(uploads, 0)?;
         }
         while !self.upload_limit.try_start() {

@@ -49,14 +49,14 @@ fn salvage(job: &Job<'_>, object: &Object) -> Result<Vec<Piece>, BackupError> {
         let start = position_before(&batch, at);
         let Ok(end) = end_position(&content[place.clone()], start) else { continue };
         // The mark of a loss takes the place of a batch, after the header of the segment.
-        let has_room_for_mark =
+        let has_space_for_mark =
             disk_order(start) > disk_order(at) && start.offset > u64::from(job.config.block_bytes);
         let is_inside = disk_order(end) < disk_order(object.end) || end.link == object.end.link;
         if !is_inside || batch.horizon_lsn() > object.horizon_lsn() {
             continue;
         }
         if start != at {
-            if !has_room_for_mark {
+            if !has_space_for_mark {
                 continue;
             }
             pieces.push(Piece { start: at, end: start, content: None });

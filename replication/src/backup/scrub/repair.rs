@@ -30,7 +30,7 @@ impl Round<'_> {
     pub(super) fn repair(&mut self, entry: &Entry<'_>, damage: Damage) -> Result<(), BackupError> {
         let name = &entry.stored.name;
         let content = entry.read_from_log(self.host);
-        if content.is_none() && !self.has_room_for(name) {
+        if content.is_none() && !self.has_space_for(name) {
             self.state.add_unnamed(name, &damage.fault);
             return Ok(());
         }

@@ -48,7 +48,7 @@ pub(crate) struct ScrubState {
     pub(super) unreadable: Option<Unreadable>,
     /// What could not be repaired, by name.
     pub(super) damaged: BTreeMap<String, Damage>,
-    /// Whether `damaged` had no room for an object.
+    /// Whether `damaged` had no space for an object.
     pub(super) has_more_damage: bool,
     /// Describes those objects. `None` also if an older version has saved the state.
     pub(super) unnamed: Option<Unnamed>,
@@ -71,7 +71,7 @@ pub(super) struct Damage {
     pub(super) version: Option<String>,
 }
 
-/// The damaged objects for which the list of names has no room.
+/// The damaged objects for which the list of names has no space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unnamed {
     /// None of them is in this segment or a later one.
@@ -174,7 +174,7 @@ impl ScrubState {
         self.has_more_damage || self.damaged.contains_key(name)
     }
 
-    /// Records damage for which `damaged` has no room.
+    /// Records damage for which `damaged` has no space.
     pub(super) fn add_unnamed(&mut self, name: &str, fault: &str) {
         let old = self.unnamed_damage();
         let new = Unnamed::of(name, fault);
@@ -194,7 +194,7 @@ impl ScrubState {
         }
     }
 
-    /// Whether a listing finds all damage again that `damaged` has no room for.
+    /// Whether a listing finds all damage again that `damaged` has no space for.
     pub(super) fn listing_finds_unnamed(&self) -> bool {
         self.cold_pages == 0 && !self.unnamed_damage().needs_reading
     }

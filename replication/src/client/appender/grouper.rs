@@ -69,7 +69,7 @@ pub(super) struct Grouper {
     may_combine: bool,
     /// What the servers accept as one group. `None` until they have responded.
     group_bytes_max: Option<usize>,
-    /// Whether an append has ever been left out of a group for lack of room.
+    /// Whether an append has ever been left out of a group for lack of capacity.
     has_filled_group: bool,
     /// The appends that are in no group yet, oldest first.
     waiting: VecDeque<Submission>,
@@ -124,7 +124,7 @@ impl Grouper {
     /// Sizes later groups by the longest record that the servers accept, if they have reported it.
     /// An append may be at least that long.
     pub(super) fn handle_record_limit(&mut self, record_bytes_max: Option<usize>) {
-        // A quarter leaves room for what the leader adds to short records, such as timestamps.
+        // A quarter leaves capacity for what the leader adds to short records, such as timestamps.
         let bytes = record_bytes_max.unwrap_or(0) / 4;
         self.group_bytes_max = Some(bytes.clamp(SMALL_GROUP_BYTES, GROUP_BYTES_MAX));
     }

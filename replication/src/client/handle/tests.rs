@@ -62,7 +62,7 @@ async fn a_burst_of_appends_is_not_interrupted() {
     let mut appender = client.appender(AppendOptions::default()).await.expect("up");
     let record = [[b'x'; 1024]];
     for _ in 0..128 {
-        appender.submit(&record).await.expect("there is room");
+        appender.submit(&record).await.expect("there is capacity");
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
 
@@ -70,12 +70,12 @@ async fn a_burst_of_appends_is_not_interrupted() {
     for lsn in 1..=128 {
         let appended = appender.next().await.expect("in flight").expect("it is led");
         assert_eq!(appended.lsns.start, Lsn::new(lsn));
-        appender.submit(&record).await.expect("there is room");
+        appender.submit(&record).await.expect("there is capacity");
     }
     assert!(!other_task.is_finished(), "the burst has yielded");
 
     for _ in 0..512 {
-        appender.submit(&["x"]).await.expect("there is room");
+        appender.submit(&["x"]).await.expect("there is capacity");
     }
     assert!(other_task.is_finished(), "a long burst starves other tasks");
 }
@@ -89,7 +89,7 @@ async fn a_new_leader_is_followed_at_once() {
     for (epoch, leader) in (2..).zip(["c", "a", "b"]) {
         // Both kinds of appends wait for an answer that never comes.
         fake.with(|world| world.faults = [Fault::Silence, Fault::Silence].into());
-        appender.submit(&records(&["many"])).await.expect("there is room");
+        appender.submit(&records(&["many"])).await.expect("there is capacity");
         let one = records(&["one"]);
         let began = tokio::time::Instant::now();
         let appended = client.append(&one, AppendOptions::default());
@@ -117,7 +117,7 @@ async fn refusals_after_an_announcement(fake: &Fake) -> [ClientError; 2] {
     let options = AppendOptions { expected_lsn: Some(Lsn::new(9)), ..AppendOptions::default() };
     let record = records(&["x"]);
     let mut appender = client.appender(options).await.expect("nodes are up");
-    appender.submit(&record).await.expect("there is room");
+    appender.submit(&record).await.expect("there is capacity");
     let announcement = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         fake.with(|world| {
@@ -186,7 +186,7 @@ async fn old_news_interrupt_nobody() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     fake.with(|world| world.asked.clear());
     let mut appender = client.appender(AppendOptions::default()).await.expect("up");
-    appender.submit(&records(&["2"])).await.expect("there is room");
+    appender.submit(&records(&["2"])).await.expect("there is capacity");
     appender.next().await.expect("in flight").expect("it is led");
     let options = AppendOptions { expected_lsn: Some(Lsn::new(9)), ..AppendOptions::default() };
     let error = client.append(&records(&["x"]), options).await.expect_err("it is not the next");
@@ -244,7 +244,7 @@ async fn every_node_behind_a_name_has_its_turn() {
     assert_eq!(fake.with(|world| world.connected.clone()), ["a", "b", "c"]);
     let mut appender = client.appender(AppendOptions::default()).await.expect("they are up");
     fake.with(|world| world.leader = Some("b".to_owned()));
-    appender.submit(&records(&["2"])).await.expect("there is room");
+    appender.submit(&records(&["2"])).await.expect("there is capacity");
     appender.next().await.expect("in flight").expect("one of them leads");
 }
 
@@ -373,7 +373,7 @@ async fn whoever_is_cut_off_is_left() {
 async fn an_appender_that_is_quiet_follows_the_leader() {
     let fake = Fake::new();
     let mut appender = client(&fake).await.appender(AppendOptions::default()).await.expect("up");
-    appender.submit(&records(&["1"])).await.expect("there is room");
+    appender.submit(&records(&["1"])).await.expect("there is capacity");
     appender.next().await.expect("in flight").expect("it is led");
     fake.with(|world| {
         world.forget();
@@ -382,7 +382,7 @@ async fn an_appender_that_is_quiet_follows_the_leader() {
         world.cut_off = Some("b".to_owned());
     });
     tokio::time::sleep(Duration::from_secs(1)).await;
-    appender.submit(&records(&["2"])).await.expect("there is room");
+    appender.submit(&records(&["2"])).await.expect("there is capacity");
     appender.next().await.expect("in flight").expect("nothing was in doubt");
     assert_eq!(fake.texts(), ["1", "2"]);
 }
@@ -394,7 +394,7 @@ async fn an_appender_that_was_forgotten_goes_on() {
     let mut appender = client(&fake).await.appender(AppendOptions::default()).await.expect("up");
     for texts in [["1", "2", "3"], ["4", "5", "6"], ["7", "8", "9"]] {
         for text in texts {
-            appender.submit(&records(&[text])).await.expect("there is room");
+            appender.submit(&records(&[text])).await.expect("there is capacity");
         }
         while let Some(answer) = appender.next().await {
             answer.expect("nothing was in doubt");
@@ -408,10 +408,10 @@ async fn an_appender_that_was_forgotten_goes_on() {
 async fn an_appender_that_was_forgotten_in_doubt_says_so() {
     let fake = Fake::new();
     let mut appender = client(&fake).await.appender(AppendOptions::default()).await.expect("up");
-    appender.submit(&records(&["1"])).await.expect("there is room");
+    appender.submit(&records(&["1"])).await.expect("there is capacity");
     appender.next().await.expect("in flight").expect("it is led");
     fake.with(|world| world.faults.push_back(Fault::Silence));
-    appender.submit(&records(&["2"])).await.expect("there is room");
+    appender.submit(&records(&["2"])).await.expect("there is capacity");
     tokio::time::sleep(Duration::from_secs(1)).await;
     fake.with(|world| {
         world.forget();
@@ -432,10 +432,10 @@ async fn an_appender_that_may_not_change_its_name_says_so() {
     for options in [sequence(), local] {
         let fake = Fake::new();
         let mut appender = client(&fake).await.appender(options).await.expect("up");
-        appender.submit(&records(&["1"])).await.expect("there is room");
+        appender.submit(&records(&["1"])).await.expect("there is capacity");
         appender.next().await.expect("in flight").expect("it is led");
         fake.with(|world| world.forget());
-        appender.submit(&records(&["2"])).await.expect("there is room");
+        appender.submit(&records(&["2"])).await.expect("there is capacity");
         let error = appender.next().await.expect("in flight").expect_err("the producer is unknown");
         assert_eq!(error.outcome(), Outcome::Final);
         assert_eq!(error.reason(), Some(&Reason::UnknownProducer));
@@ -450,12 +450,12 @@ async fn an_appender_hears_of_lost_records() {
     let client = client(&fake).await;
     let mut appender = client.appender(AppendOptions::default()).await.expect("up");
     for text in ["1", "2"] {
-        appender.submit(&records(&[text])).await.expect("there is room");
+        appender.submit(&records(&[text])).await.expect("there is capacity");
         appender.next().await.expect("in flight").expect("it is led");
     }
     client.append(&records(&["3"]), AppendOptions::default()).await.expect("it is led");
     fake.with(|world| world.lose());
-    appender.submit(&records(&["4"])).await.expect("there is room");
+    appender.submit(&records(&["4"])).await.expect("there is capacity");
     let error = appender.next().await.expect("in flight").expect_err("one is missing");
     assert_eq!((error.outcome(), error.reason()), (Outcome::Final, Some(&Reason::Gap(1))));
     client.append(&records(&["5"]), AppendOptions::default()).await.expect("it is led");
@@ -470,7 +470,7 @@ async fn no_more_are_in_flight_than_a_leader_remembers() {
     for (options, all) in [(AppendOptions::default(), false), (without_numbers(), true)] {
         let mut appender = client.appender(options).await.expect("up");
         for _ in 0..APPENDS_IN_FLIGHT_MAX {
-            appender.submit(&records(&["x"])).await.expect("there is room");
+            appender.submit(&records(&["x"])).await.expect("there is capacity");
         }
         let more = records(&["x"]);
         let more = appender.submit(&more);
@@ -526,7 +526,7 @@ async fn an_appender_keeps_the_order() {
     let fake = Fake::new();
     let mut appender = client(&fake).await.appender(AppendOptions::default()).await.expect("up");
     for number in 0..100_u64 {
-        appender.submit(&[number.to_string().into_bytes()]).await.expect("there is room");
+        appender.submit(&[number.to_string().into_bytes()]).await.expect("there is capacity");
     }
     assert_eq!(appender.in_flight(), 100);
     for number in 1..=100 {
@@ -544,7 +544,7 @@ async fn an_appender_without_a_sequence_ends_at_a_break() {
     fake.with(|world| world.faults = [Fault::None, Fault::None, Fault::BreakAfter].into());
     let mut appender = client(&fake).await.appender(without_numbers()).await.expect("up");
     for text in ["1", "2", "3", "4", "5"] {
-        appender.submit(&records(&[text])).await.expect("there is room");
+        appender.submit(&records(&[text])).await.expect("there is capacity");
     }
     let mut outcomes = Vec::new();
     while let Some(answer) = appender.next().await {
@@ -570,7 +570,7 @@ async fn an_appender_with_a_sequence_goes_on() {
     let (mut submitter, mut answers) = appender.split();
     let submitted = tokio::spawn(async move {
         for text in ["1", "2", "3", "4", "5", "6"] {
-            submitter.submit(&records(&[text])).await.expect("there is room");
+            submitter.submit(&records(&[text])).await.expect("there is capacity");
         }
     });
     for number in 1..=6 {
@@ -593,7 +593,7 @@ async fn an_appender_is_bounded_in_bytes_and_time() {
     let client =
         Client::connect_with_dialer(config, Box::new(fake.clone())).await.expect("it is up");
     let mut appender = client.appender(AppendOptions::default()).await.expect("it is up");
-    appender.submit(&[vec![0; 1000]]).await.expect("one may be longer than the room");
+    appender.submit(&[vec![0; 1000]]).await.expect("one may be longer than the capacity");
     let more = records(&["x"]);
     let soon = tokio::time::timeout(Duration::from_secs(1), appender.submit(&more));
     assert!(soon.await.is_err(), "there is no room");
@@ -616,7 +616,7 @@ async fn an_append_that_times_out_names_the_refusal_before() {
 
     fake.with(|world| world.faults.extend([refusal(), Fault::Silence]));
     let mut appender = client.appender(AppendOptions::default()).await.expect("it is up");
-    appender.submit(&records(&["y"])).await.expect("there is room");
+    appender.submit(&records(&["y"])).await.expect("there is capacity");
     let error = appender.next().await.expect("in flight").expect_err("no server answers");
     assert_eq!((error.outcome(), error.reason()), (Outcome::Unknown, Some(&Reason::TimedOut)));
     assert!(error.to_string().contains("the fake says no; then the append"), "{error}");
@@ -632,7 +632,7 @@ async fn an_appender_takes_its_time_while_something_goes_on() {
         Client::connect_with_dialer(config, Box::new(fake.clone())).await.expect("it is up");
     let mut appender = client.appender(AppendOptions::default()).await.expect("it is up");
     for bytes in [1, 1, 1, 1000, 1000] {
-        appender.submit(&[vec![0; bytes]]).await.expect("there is room in the end");
+        appender.submit(&[vec![0; bytes]]).await.expect("there is capacity in the end");
     }
     while let Some(answer) = appender.next().await {
         answer.expect("something went on");
@@ -644,17 +644,17 @@ async fn an_appender_takes_its_time_while_something_goes_on() {
 async fn a_new_appender_finds_the_new_leader() {
     let fake = Fake::new();
     let mut appender = client(&fake).await.appender(AppendOptions::default()).await.expect("up");
-    appender.submit(&records(&["1"])).await.expect("there is room");
+    appender.submit(&records(&["1"])).await.expect("there is capacity");
     appender.next().await.expect("in flight").expect("it is led");
     fake.with(|world| {
         world.up.remove("b");
         world.leader = Some("a".to_owned());
     });
     // The fake server notices its end at the next answer, so the lane breaks with an append on it.
-    appender.submit(&records(&["2"])).await.expect("there is room");
+    appender.submit(&records(&["2"])).await.expect("there is capacity");
     let _ = appender.next().await.expect("in flight");
     let mut other = client(&fake).await.appender(AppendOptions::default()).await.expect("up");
-    other.submit(&records(&["3"])).await.expect("there is room");
+    other.submit(&records(&["3"])).await.expect("there is capacity");
     other.next().await.expect("in flight").expect("a leads");
 }
 
@@ -697,7 +697,7 @@ async fn a_suspension_counts_for_no_deadline() {
         world.faults = [Fault::BreakAfter, Fault::BreakAfter].into();
     });
     let mut appender = client.appender(AppendOptions::default()).await.expect("up");
-    appender.submit(&records(&["many"])).await.expect("there is room");
+    appender.submit(&records(&["many"])).await.expect("there is capacity");
     let one = records(&["one"]);
     let sleeps = async {
         tokio::time::sleep(Duration::from_millis(29_900)).await;
@@ -731,7 +731,7 @@ async fn a_program_can_wait_longer_than_the_limit() {
         world.takes = Duration::from_millis(600);
         world.faults = [Fault::BreakAfter, Fault::BreakAfter].into();
     });
-    appender.submit(&records(&["many"])).await.expect("there is room");
+    appender.submit(&records(&["many"])).await.expect("there is capacity");
     let outage = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         fake.with(|world| world.up.clear());
@@ -749,7 +749,7 @@ async fn a_program_can_wait_longer_than_the_limit() {
         std::mem::take(&mut world.up)
     });
     for number in 0..5 {
-        appender.submit(&records(&[&number.to_string()])).await.expect("there is room");
+        appender.submit(&records(&[&number.to_string()])).await.expect("there is capacity");
     }
     tokio::time::sleep(Duration::from_secs(60)).await;
     waits.store(false, Ordering::Relaxed);
@@ -788,7 +788,7 @@ async fn a_first_append_in_doubt_is_not_stored_twice() {
     let client = client(&fake).await;
     fake.with(|world| world.faults = [Fault::Silence, Fault::Silence].into());
     let mut appender = client.appender(AppendOptions::default()).await.expect("up");
-    appender.submit(&records(&["many"])).await.expect("there is room");
+    appender.submit(&records(&["many"])).await.expect("there is capacity");
     let one = records(&["one"]);
     let changes = async {
         tokio::time::sleep(Duration::from_millis(500)).await;

@@ -92,7 +92,7 @@ impl Exchange {
     #[must_use]
     pub fn new(send: impl Fn(NodeId, Message) -> bool + Send + Sync + 'static) -> Exchange {
         // Start at a random number, so that a response to a request from before a restart matches
-        // no new request. The shift leaves room to count up without overflow.
+        // no new request. The shift leaves space to count up without overflow.
         let initial_number = getrandom::u64().expect("the system has random numbers") >> 1;
         let waiting = OpenRequests { last_number: initial_number, ..OpenRequests::default() };
         Exchange { send: Box::new(send), waiting: Mutex::new(waiting), started: Instant::now() }

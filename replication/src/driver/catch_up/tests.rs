@@ -86,7 +86,7 @@ fn an_idle_thread_closes_its_segments() {
 
 /// D5. If each write needs free space, a full disk refuses changes of the superblock.
 #[test]
-fn the_cluster_state_is_saved_when_there_is_room() {
+fn the_cluster_state_is_saved_when_there_is_space() {
     let disk = SimDisk::new(1);
     let Thread { storage: _storage, requests, mut events } = start_thread(&disk);
     disk.set_copy_on_write(true);
@@ -97,7 +97,7 @@ fn the_cluster_state_is_saved_when_there_is_room() {
     assert!(matches!(events.blocking_recv(), Some(Event::OperationEnded(Ok(_)))));
 }
 
-/// The disk has room again before the first state is repeated.
+/// The disk has space again before the first state is repeated.
 #[test]
 fn an_older_cluster_state_replaces_no_newer_one() {
     let disk = SimDisk::new(1);

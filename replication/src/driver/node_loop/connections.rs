@@ -21,18 +21,18 @@ impl NodeLoop {
         self.summary = self.storage.summary();
         if let Some(replaced) = self.links.insert(peer, connection) {
             replaced.link.close();
-            self.room.peers.handle_disconnected(peer);
+            self.capacity.peers.handle_disconnected(peer);
             self.node.handle_disconnected(peer, &self.summary);
             self.anti_entropy.handle_disconnected(self.now_ms, peer);
         }
-        self.introduce_room(peer);
+        self.introduce_capacity(peer);
         self.node.handle_connected(peer, &self.summary);
     }
 
     pub(super) fn handle_disconnected(&mut self, peer: NodeId) {
         self.update_follower_progress();
         self.links.remove(&peer);
-        self.room.peers.handle_disconnected(peer);
+        self.capacity.peers.handle_disconnected(peer);
         self.summary = self.storage.summary();
         self.node.handle_disconnected(peer, &self.summary);
         self.anti_entropy.handle_disconnected(self.now_ms, peer);

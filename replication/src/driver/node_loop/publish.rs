@@ -127,8 +127,8 @@ impl NodeLoop {
         let mut status = self.status_source.status(&self.node, now_ms, end);
         status.mismatches = self.anti_entropy.mismatches();
         self.agree_on_next_segment(now_ms);
-        self.report_room();
-        self.apply_room_limit(end.segment, &mut status);
+        self.report_capacity();
+        self.apply_capacity_limit(end.segment, &mut status);
         if let Some(register) = &self.outputs.register {
             let (state, activation_ms) = register.state();
             status.register = state;
@@ -138,7 +138,7 @@ impl NodeLoop {
         }
         let backoff_ms = self.failover.backoff_ms();
         status.voters =
-            self.status_source.voters(&self.node, &status, &self.room.peers, backoff_ms);
+            self.status_source.voters(&self.node, &status, &self.capacity.peers, backoff_ms);
         let start = self.storage.replica().front_place();
         status.second_copy = self.status_source.second_copy(&self.node, start, end, now_ms);
         status.election_failure = self.watcher.election_failure().map(str::to_owned);

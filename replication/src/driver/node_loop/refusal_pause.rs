@@ -8,7 +8,7 @@
 //! Invariants
 //!
 //! - PAUSE-1. The first refusal is never delayed: the leader then learns which records this node
-//!   has stored. Test: `a_refusal_waits_for_room`.
+//!   has stored. Test: `a_refusal_waits_for_space`.
 //! - PAUSE-2. Later refusals wait until there is free space. If the log refuses records although
 //!   there seems to be free space, they also wait for a time that doubles up to [`PAUSE_MS_MAX`].
 //!   Test: `the_pause_grows`.
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_waits_for_room() {
+    fn a_refusal_waits_for_space() {
         let mut pause = RefusalPause::default();
         assert_eq!(pause.poll(0, FreeSpace::Available), None);
         pause.handle_refusal(1000, end(5), refusal(1));

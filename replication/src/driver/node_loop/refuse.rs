@@ -43,7 +43,7 @@ impl NodeLoop {
     /// That can be premature: records before the refused ones may become durable after the refusal.
     /// While this node delays its rejection of the flow, the leader sends nothing new, so no
     /// further refusal would bring the reason back. In that case this function restores the reason.
-    /// It also does so on a leader whose disk is still full, and has only room for deletions.
+    /// It also does so on a leader whose disk is still full, and has only space for deletions.
     pub(super) fn watch_log(&mut self, end: LogPosition, now_ms: u64) {
         let is_delaying_leader = self.refusal_pause.waiting().is_some_and(|refusal| {
             self.node.leader() == Some(refusal.peer)

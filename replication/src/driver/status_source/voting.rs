@@ -11,7 +11,7 @@ use crate::driver::node_status::NodeStatus;
 use crate::driver::voters::{SecondCopy, Voter, VoterState, Voters};
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
-use crate::protocol::room::Rooms;
+use crate::protocol::room::PeerCapacities;
 use crate::protocol::view::RoleKind;
 
 /// A follower is silent after it has ignored the heartbeats of this many leases. The connection to
@@ -73,7 +73,7 @@ impl StatusSource {
         &self,
         node: &Node,
         status: &NodeStatus,
-        rooms: &Rooms,
+        capacities: &PeerCapacities,
         backoff_ms: u64,
     ) -> Option<Voters> {
         if !node.leads() {
@@ -83,7 +83,7 @@ impl StatusSource {
         for peer in node.intended_voters().into_iter().filter(|peer| *peer != node.own()) {
             let waited_ms = self.lags.get(&peer).map_or(0, Lag::waited_ms);
             let voter = Voter {
-                state: self.state_of(peer, node, status, rooms),
+                state: self.state_of(peer, node, status, capacities),
                 round_trip_ms: node.round_trip_ms(peer),
                 late_ms: waited_ms.max(node.silent_ms(peer)),
             };
@@ -108,7 +108,7 @@ impl StatusSource {
         peer: NodeId,
         node: &Node,
         status: &NodeStatus,
-        rooms: &Rooms,
+        capacities: &PeerCapacities,
     ) -> VoterState {
         if !status.connected.contains(&peer) || status.foreign.contains(&peer) {
             return VoterState::Disconnected;
@@ -123,7 +123,7 @@ impl StatusSource {
         if !follower.in_service {
             return VoterState::OutOfService;
         }
-        if rooms.is_full(peer) {
+        if capacities.is_full(peer) {
             return VoterState::Full;
         }
         let others = self.lags.iter().filter(|(other, _)| **other != peer).map(|(_, lag)| lag);

@@ -247,9 +247,9 @@ fn refusals_are_reported_until_a_record_is_stored() {
     assert_eq!(after(&mut watcher, &is, 10), ["storage_takes"]);
 }
 
-/// A node that is not ready may get no records that could show that there is room.
+/// A node that is not ready may get no records that could show that there is space.
 #[test]
-fn a_refusal_is_forgotten_when_there_is_room() {
+fn a_refusal_is_forgotten_when_there_is_space() {
     let mut watcher = watcher();
     watcher.handle_refused("the disk is full".to_owned(), 1000);
     watcher.handle_free_space(999 + REFUSAL_EXPIRY_MS);

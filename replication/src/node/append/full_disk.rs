@@ -1,4 +1,4 @@
-//! Makes room for a change that is meant to free a full disk, or else names the way out.
+//! Makes space for a change that is meant to free a full disk, or else names the way out.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,9 +13,9 @@ const WAY_OUT: &str = "the disk is full, and the room that is reserved for this 
                        restart the leader, or free other space on the disk";
 
 impl Log {
-    /// Handles the refusal of an append that has found no room. Returns `Ok` if it frees much, and
-    /// has room now.
-    pub(super) async fn make_room_or_fail(
+    /// Handles the refusal of an append that has found no space. Returns `Ok` if it frees much, and
+    /// has space now.
+    pub(super) async fn make_space_or_fail(
         self: &Arc<Self>,
         refusal: Failure,
         append: &Append<'_>,
@@ -38,8 +38,10 @@ impl Log {
     /// Makes the refusal final, unless another leader could accept the change. A client would
     /// otherwise repeat it until its timeout.
     fn with_way_out(&self, refusal: Failure) -> Failure {
-        let has_no_successor = !self.handle.has_successor_with_room();
-        if has_no_successor && self.replica().has_only_reserve() && !self.handle.is_ahead_of_room()
+        let has_no_successor = !self.handle.has_successor_with_capacity();
+        if has_no_successor
+            && self.replica().has_only_reserve()
+            && !self.handle.is_ahead_of_capacity()
         {
             return failure(Outcome::Final, Reason::Storage, WAY_OUT);
         }

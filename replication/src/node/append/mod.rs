@@ -54,8 +54,8 @@ use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
-/// The pause between two attempts of an append that waits for followers to report more room.
-const ROOM_PAUSE: Duration = Duration::from_millis(5);
+/// The pause between two attempts of an append that waits for followers to report more capacity.
+const CAPACITY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The state that all appends to one log share.
 pub(super) struct Appends {
@@ -323,16 +323,16 @@ impl Log {
                 Admission::WaitForCapacity if self.replica().is_quorum_room_used_up() => {
                     let awaits_followers = matches!(append.ack, Ack::Quorum | Ack::All);
                     if awaits_followers || !self.replica().extend_quorum_room() {
-                        let waited = Box::pin(self.wait_for_quorum_room(deadline)).await;
+                        let waited = Box::pin(self.wait_for_quorum_capacity(deadline)).await;
                         if let Err(refusal) = waited {
-                            Box::pin(self.make_room_or_fail(refusal, &append, deadline)).await?;
+                            Box::pin(self.make_space_or_fail(refusal, &append, deadline)).await?;
                         }
                     }
                 }
                 Admission::WaitForCapacity => {
                     if let Err(error) = self.storage.wait_for_room().await {
                         let refusal = self.failure_of(&error.into());
-                        Box::pin(self.make_room_or_fail(refusal, &append, deadline)).await?;
+                        Box::pin(self.make_space_or_fail(refusal, &append, deadline)).await?;
                     } else {
                         // Time spent waiting for capacity does not count toward the timeout.
                         deadline = Instant::now() + WAIT_MAX;
@@ -342,8 +342,8 @@ impl Log {
         }
     }
 
-    /// Pauses an append for which no quorum has reported room. Fails if their disks are full.
-    pub(super) async fn wait_for_quorum_room(&self, deadline: Instant) -> Result<(), Failure> {
+    /// Pauses an append for which no quorum has reported capacity. Fails if their disks are full.
+    pub(super) async fn wait_for_quorum_capacity(&self, deadline: Instant) -> Result<(), Failure> {
         if let Some(reason) = self.handle.quorum_refusal() {
             return Err(failure(Outcome::Retryable, Reason::Storage, reason));
         }
@@ -353,7 +353,7 @@ impl Log {
         }
         // The loop announces the next segment, and counts the followers that hold it.
         self.handle.notify_appended();
-        sleep(ROOM_PAUSE).await;
+        sleep(CAPACITY_PAUSE).await;
         Ok(())
     }
 

@@ -39,7 +39,7 @@ impl Log {
             }
             self.append_operation(StreamAppend::to_log().compacting(), Ack::Quorum).await?;
         }
-        // A full disk may have no room for all trims. Retention appends the rest later.
+        // A full disk may have no space for all trims. Retention appends the rest later.
         let _ = self.enforce_all_limits().await;
         Ok(CompactionStart::Started { end_lsn: self.wait_until_all_committed().await? })
     }

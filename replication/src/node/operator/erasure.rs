@@ -163,9 +163,9 @@ impl Log {
             if pending.len() < count_before {
                 deadline = Instant::now() + WAIT_MAX;
             } else if self.replica().is_quorum_room_used_up() {
-                self.wait_for_quorum_room(deadline).await?;
+                self.wait_for_quorum_capacity(deadline).await?;
             } else {
-                // This fails if a full disk has no room left for the operations.
+                // This fails if a full disk has no space left for the operations.
                 let waited = self.storage.wait_for_room().await;
                 waited.map_err(|error| self.stream_failure(&error.into()))?;
             }
@@ -199,7 +199,7 @@ impl Log {
         self.confirm_leadership().await?;
         let awaits_segment =
             self.knows_erasure(end_lsn) && self.replica().newest_segment_lsn() < end_lsn;
-        // On a full disk, each attempt would only use up the room for deletions.
+        // On a full disk, each attempt would only use up the space for deletions.
         if awaits_segment && self.replica().can_end_segment() {
             // The operation could not end the segment, because no next one was prepared. If this
             // attempt fails too, the nodes report that they wait for the segment.

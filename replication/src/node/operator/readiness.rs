@@ -105,7 +105,7 @@ impl Site {
 /// The cause and the remedy, if the disks of its followers make this leader refuse records.
 fn explain_full_followers(status: &NodeStatus) -> Option<String> {
     let reason = status.quorum_refusal()?;
-    let remedy = if status.is_ahead_of_room {
+    let remedy = if status.is_ahead_of_capacity {
         "Free space there, or bring back any node that is down, for the records that any deletion \
          has to wait for"
     } else {

@@ -27,7 +27,7 @@ impl Log {
         after: Option<String>,
         max: usize,
     ) -> Result<StreamPage, Failure> {
-        let is_ahead = self.handle.is_ahead_of_room();
+        let is_ahead = self.handle.is_ahead_of_capacity();
         let max = max.min(LISTED_MAX);
         let listed_prefix = prefix.clone();
         let listed_after = after.clone();

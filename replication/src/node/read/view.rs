@@ -71,7 +71,7 @@ impl Log {
                 self.record_stream_uses(&[(stream.to_owned(), kind)]).await?;
             }
             let name = stream.to_owned();
-            let is_ahead = self.handle.is_ahead_of_room();
+            let is_ahead = self.handle.is_ahead_of_capacity();
             let described = self.leader_view(move |streams| {
                 let (info, lsn) = if is_ahead {
                     streams.committed_info(&name, &consumers)
@@ -211,7 +211,7 @@ impl Log {
 
     /// On the leader: the LSN up to which a read that begins now must include the records.
     pub(crate) async fn read_lsn(self: &Arc<Self>) -> Result<Lsn, Failure> {
-        if self.handle.is_ahead_of_room() {
+        if self.handle.is_ahead_of_capacity() {
             return Ok(self.confirmed_commit(&[]).await?.lsn);
         }
         self.wait_until_all_committed().await
@@ -222,7 +222,7 @@ impl Log {
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> T + Send + 'static,
     ) -> Result<Option<T>, Failure> {
-        let is_ahead = self.handle.is_ahead_of_room();
+        let is_ahead = self.handle.is_ahead_of_capacity();
         let viewed = self.leader_view(move |streams| {
             let result = view(streams);
             (result, if is_ahead { streams.metadata_end_lsn() } else { streams.table_lsn() })
@@ -235,7 +235,7 @@ impl Log {
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<Option<T>, RequestError> {
-        if !self.handle.is_ahead_of_room() && !self.lacks_quorum() {
+        if !self.handle.is_ahead_of_capacity() && !self.lacks_quorum() {
             return self.committed_view(view).await;
         }
         let viewed = self.leader_view(|streams| (view(streams), streams.removals_end_lsn()));
@@ -248,7 +248,7 @@ impl Log {
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams, Lsn) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<Option<T>, RequestError> {
-        if !self.handle.is_ahead_of_room() && !self.lacks_quorum() {
+        if !self.handle.is_ahead_of_capacity() && !self.lacks_quorum() {
             return self.committed_view(|streams| view(streams, Lsn::MAX)).await;
         }
         let viewed = self.leader_view(|streams| {
@@ -268,7 +268,7 @@ impl Log {
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<Option<T>, RequestError> {
-        if self.handle.is_ahead_of_room() {
+        if self.handle.is_ahead_of_capacity() {
             return Ok(None);
         }
         let result = if self.leads() {

@@ -254,7 +254,8 @@ impl Log {
             }
             if Instant::now() >= deadline || self.site.is_shutting_down() {
                 // Full followers keep records uncommitted that nobody has an acknowledgement for.
-                if table_lsn <= seen_lsn || has_awaited_commit || self.handle.is_ahead_of_room() {
+                if table_lsn <= seen_lsn || has_awaited_commit || self.handle.is_ahead_of_capacity()
+                {
                     return Ok(None);
                 }
                 self.wait_for_commit_before(table_lsn).await?;

@@ -64,7 +64,7 @@ pub(super) struct CheckpointFetch {
     last_number: u64,
     retry_ms: u64,
     /// Whether the transfer is that of a full follower, and repairs nothing.
-    is_for_room: bool,
+    is_to_free_space: bool,
 }
 
 #[derive(Debug)]
@@ -106,7 +106,7 @@ impl AntiEntropy {
     pub(crate) fn handle_wanted_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
         let is_busy = self.fetch.is_running() || self.segment_in_repair().is_some();
         if !is_busy && now_ms >= self.fetch.retry_ms {
-            self.fetch.is_for_room = false;
+            self.fetch.is_to_free_space = false;
             let peers = self.peers.keys().copied().collect();
             self.start_transfer(now_ms, wanted, peers);
         }
@@ -115,7 +115,7 @@ impl AntiEntropy {
     /// The log is full, and wants a checkpoint that is ahead of it. The log paces these requests.
     pub(crate) fn handle_wanted_later_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
         if !self.fetch.is_running() && self.segment_in_repair().is_none() {
-            self.fetch.is_for_room = true;
+            self.fetch.is_to_free_space = true;
             let peers = self.peers.keys().copied().collect();
             self.start_transfer(now_ms, wanted, peers);
         }
@@ -194,7 +194,7 @@ impl AntiEntropy {
         transfer.deadline_ms = None;
         transfer.silence = Silence::default();
         self.fetch.current = Some(transfer);
-        let job = if self.fetch.is_for_room {
+        let job = if self.fetch.is_to_free_space {
             Job::CollectLaterCheckpoint { offset, part }
         } else {
             Job::WriteCheckpoint { offset, part }

@@ -52,7 +52,7 @@ impl Failover {
             && let Some(wanted) = self.wanted_directories(node)
         {
             assert!(
-                node.led_epoch() == Some(self.active_epoch) || self.is_ahead_of_room,
+                node.led_epoch() == Some(self.active_epoch) || self.is_ahead_of_capacity,
                 "FAILOVER-5: the members change only in an active epoch"
             );
             self.next_change_ms = now_ms + MEMBER_CHANGE_PAUSE_MS;
@@ -80,7 +80,7 @@ impl Failover {
     fn wanted_directories(&self, node: &Node) -> Option<BTreeMap<NodeId, u128>> {
         if node.led_epoch() == Some(self.active_epoch) {
             node.wanted_directories()
-        } else if self.is_ahead_of_room {
+        } else if self.is_ahead_of_capacity {
             node.directories_for_first_commit()
         } else {
             None

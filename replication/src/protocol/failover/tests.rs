@@ -476,7 +476,7 @@ fn a_replaced_directory_takes_the_place_of_a_full_one() {
     let begun = LogPosition { segment: 1, offset: 1024, ..end(1, 1) };
     let mine = Summary { promised: promise(1), end: begun, ..Summary::empty(LEADERS) };
     node.handle_durable(begun, &mine);
-    failover.is_ahead_of_room = true;
+    failover.is_ahead_of_capacity = true;
     node.handle_disconnected(node_id(3), &mine);
     node.handle_connected(node_id(3), &mine);
     let summary = Summary { promised: promise(1), ..Summary::empty(23) };

@@ -57,7 +57,7 @@ fn a_full_leader_asks_a_complete_replica() {
 }
 
 #[test]
-fn a_full_leader_stays_if_no_quorum_has_room() {
+fn a_full_leader_stays_if_no_quorum_has_capacity() {
     let node = leader_with_all(7);
     let mut handover = Handover { are_followers_full: true, ..Handover::default() };
     handover.record_refusal(2000, &node);

@@ -13,84 +13,91 @@ fn full(last_segment: u64) -> RoomReport {
     Room { allocated_segment: last_segment, last_segment, is_full: true }.into()
 }
 
-fn limit(rooms: &Rooms, connected: &[u64]) -> RoomLimit {
-    rooms.limit(WITHOUT_FILE, &[node(2), node(3)], &connected.iter().copied().map(node).collect())
+fn limit(capacities: &PeerCapacities, connected: &[u64]) -> CapacityLimit {
+    capacities.limit(
+        WITHOUT_FILE,
+        &[node(2), node(3)],
+        &connected.iter().copied().map(node).collect(),
+    )
 }
 
 #[test]
 fn only_full_followers_cause_a_refusal() {
-    let mut rooms = Rooms::default();
-    rooms.handle_report(
+    let mut capacities = PeerCapacities::default();
+    capacities.handle_report(
         node(2),
         Room { allocated_segment: 3, last_segment: 4, is_full: false }.into(),
     );
-    rooms.handle_report(
+    capacities.handle_report(
         node(3),
         Room { allocated_segment: 2, last_segment: 7, is_full: false }.into(),
     );
     assert_eq!(
-        limit(&rooms, &[2, 3]),
-        RoomLimit { allocated_segment: 3, last_segment: 7, ..RoomLimit::NONE }
+        limit(&capacities, &[2, 3]),
+        CapacityLimit { allocated_segment: 3, last_segment: 7, ..CapacityLimit::NONE }
     );
 
-    rooms.handle_report(node(3), full(7));
-    let waiting = RoomLimit {
+    capacities.handle_report(node(3), full(7));
+    let waiting = CapacityLimit {
         allocated_segment: 7,
         last_segment: 7,
         next_bytes_max: u64::MAX,
         full_nodes: Vec::new(),
         needs_leader: true,
     };
-    assert_eq!(limit(&rooms, &[2, 3]), waiting, "node 2 may get further");
-    assert_eq!(limit(&rooms, &[3]).full_nodes, [node(3)], "node 2 is down");
+    assert_eq!(limit(&capacities, &[2, 3]), waiting, "node 2 may get further");
+    assert_eq!(limit(&capacities, &[3]).full_nodes, [node(3)], "node 2 is down");
 
-    rooms.handle_report(node(2), full(5));
-    let refusing = RoomLimit { full_nodes: vec![node(2), node(3)], ..waiting };
-    assert_eq!(limit(&rooms, &[2, 3]), refusing);
-    let alone = rooms.limit(WITHOUT_FILE, &[], &BTreeSet::new());
-    assert_eq!(alone, RoomLimit::NONE, "learners do not count");
+    capacities.handle_report(node(2), full(5));
+    let refusing = CapacityLimit { full_nodes: vec![node(2), node(3)], ..waiting };
+    assert_eq!(limit(&capacities, &[2, 3]), refusing);
+    let alone = capacities.limit(WITHOUT_FILE, &[], &BTreeSet::new());
+    assert_eq!(alone, CapacityLimit::NONE, "learners do not count");
 }
 
 #[test]
 fn followers_that_are_down_set_no_limit_unless_they_were_full() {
-    let mut rooms = Rooms::default();
+    let mut capacities = PeerCapacities::default();
     for peer in [node(2), node(3)] {
-        rooms.handle_report(
+        capacities.handle_report(
             peer,
             Room { allocated_segment: 3, last_segment: 4, is_full: false }.into(),
         );
-        rooms.handle_disconnected(peer);
+        capacities.handle_disconnected(peer);
     }
-    assert_eq!(limit(&rooms, &[]), RoomLimit::NONE);
+    assert_eq!(limit(&capacities, &[]), CapacityLimit::NONE);
 }
 
 #[test]
 fn a_follower_without_a_report_makes_up_for_a_full_one() {
-    let mut rooms = Rooms::default();
-    rooms.handle_report(node(2), full(5));
-    assert_eq!(limit(&rooms, &[2, 3]), RoomLimit { needs_leader: true, ..RoomLimit::NONE });
+    let mut capacities = PeerCapacities::default();
+    capacities.handle_report(node(2), full(5));
+    assert_eq!(
+        limit(&capacities, &[2, 3]),
+        CapacityLimit { needs_leader: true, ..CapacityLimit::NONE }
+    );
 }
 
 #[test]
 fn old_reports_do_not_count() {
-    let mut rooms = Rooms::default();
-    assert_eq!(limit(&rooms, &[2, 3]), RoomLimit::NONE);
+    let mut capacities = PeerCapacities::default();
+    assert_eq!(limit(&capacities, &[2, 3]), CapacityLimit::NONE);
     for peer in [node(2), node(3)] {
-        rooms.handle_report(peer, full(5));
-        rooms.handle_disconnected(peer);
+        capacities.handle_report(peer, full(5));
+        capacities.handle_disconnected(peer);
     }
-    assert_eq!(limit(&rooms, &[]).last_segment, 5, "a restart frees no space");
-    assert_eq!(limit(&rooms, &[2]), RoomLimit::NONE, "it runs an older version now");
+    assert_eq!(limit(&capacities, &[]).last_segment, 5, "a restart frees no space");
+    assert_eq!(limit(&capacities, &[2]), CapacityLimit::NONE, "it runs an older version now");
 }
 
 /// The limit for a leader whose segment 4 has this length.
-fn limit_for(bytes: u64, reports: [RoomReport; 2]) -> RoomLimit {
+fn limit_for(bytes: u64, reports: [RoomReport; 2]) -> CapacityLimit {
     let followers = [node(2), node(3)];
-    let mut rooms = Rooms::default();
+    let mut capacities = PeerCapacities::default();
     for (follower, report) in followers.into_iter().zip(reports) {
-        rooms.handle_report(follower, report);
+        capacities.handle_report(follower, report);
     }
-    rooms.limit(Announcement { segment: 4, bytes: Some(bytes) }, &followers, &followers.into())
+    capacities.limit(Announcement { segment: 4, bytes: Some(bytes) }, &followers, &followers.into())
 }
 
 /// A follower whose file of segment 4 has this length.
@@ -113,8 +120,11 @@ fn a_file_of_another_length_does_not_count() {
         // An older peer reports no length.
         ([Some(4), None], 4),
     ] {
-        let expected =
-            RoomLimit { allocated_segment: segment, last_segment: segment, ..RoomLimit::NONE };
+        let expected = CapacityLimit {
+            allocated_segment: segment,
+            last_segment: segment,
+            ..CapacityLimit::NONE
+        };
         assert_eq!(limit_for(8, lengths.map(holding)), expected, "{lengths:?}");
     }
 }

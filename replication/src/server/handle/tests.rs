@@ -63,12 +63,12 @@ async fn append_all(server: String, producer: u64, stop: Arc<AtomicBool>) -> Vec
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        appender.submit(&[record(producer, number)]).await.expect("the log has room");
+        appender.submit(&[record(producer, number)]).await.expect("the log has space");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let mut lsns = Vec::new();
     while let Some(answer) = appender.next().await {
-        lsns.push(answer.expect("the client retries until the log has room").lsns.start.get());
+        lsns.push(answer.expect("the client retries until the log has space").lsns.start.get());
     }
     lsns
 }

@@ -44,7 +44,7 @@ pub(super) struct NodeView<'a> {
     pub(super) replica: &'a Replica,
     pub(super) streams: Option<&'a ReplicaStreams>,
     pub(super) progress: &'a AckProgress,
-    /// Whether an append that finds no room fails, as in a server. Otherwise it waits until the
+    /// Whether an append that finds no space fails, as in a server. Otherwise it waits until the
     /// disk grows.
     pub(super) is_disk_fixed: bool,
     /// Whether the event loop has found that full followers leave no quorum.
@@ -276,7 +276,7 @@ impl Appends {
                 if needs.write || !node.is_disk_fixed {
                     return None;
                 }
-                let rejection = refusal_for_lack_of_room(node, needs)?;
+                let rejection = refusal_for_lack_of_space(node, needs)?;
                 if node.replica.make_room_for_remedy() {
                     return self.decide(request, lane, epoch, node, needs);
                 }
@@ -312,7 +312,7 @@ impl Appends {
 }
 
 /// Why an append that has found no capacity in an idle log fails. `None` if it has to wait.
-fn refusal_for_lack_of_room(node: &NodeView<'_>, needs: &mut Needs) -> Option<Rejection> {
+fn refusal_for_lack_of_space(node: &NodeView<'_>, needs: &mut Needs) -> Option<Rejection> {
     if node.replica.is_quorum_room_used_up() {
         // Any failure will do that stores nothing, and that the client retries.
         return node.is_quorum_full.then_some(Rejection::NotLeading);

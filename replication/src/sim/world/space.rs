@@ -42,7 +42,7 @@ const STEP_MS_MAX: u64 = 30_000;
 /// The disks count as full when no append was stored for this time, in which a full leader can hand
 /// over.
 const REFUSED_MS: u64 = 3000;
-/// After the end of the faults, all nodes are connected and have reported their room in this time.
+/// After the end of the faults, all nodes are connected and have reported their space in this time.
 const SETTLE_MS: u64 = 4000;
 /// The faults of a step last for one of these times.
 const FAULT_DURATIONS_MS: [u64; 4] = [0, 0, 3000, 8000];
@@ -52,7 +52,7 @@ const FAULTS_PER_MILLE: [u64; 2] = [20, 60];
 const NEGLECT_DURATIONS_MS: [u64; 4] = [0, 0, 4000, 24_000];
 /// The share of fillings in which a node is down from the deletion until appends resume.
 const ABSENCE_PER_MILLE: u64 = 200;
-/// Appends have resumed when this much is stored. A full segment has less room left.
+/// Appends have resumed when this much is stored. A full segment has less space left.
 const RESUMED_BYTES: u64 = 96 << 10;
 /// The length of the segment that an election begins on a full disk.
 const ELECTION_SEGMENT_BYTES: usize = 132 << 10;
@@ -156,7 +156,7 @@ impl World {
         self.begin_faults();
         let mut stored_ms = self.now_ms;
         let mut last_lsn = self.last_lsn_of_largest();
-        while self.now_ms < stored_ms + REFUSED_MS || !self.is_leader_out_of_room() {
+        while self.now_ms < stored_ms + REFUSED_MS || !self.is_leader_out_of_space() {
             self.check_deadline(stored_ms, "SIM-SPACE-1: no disk is full, but appends wait")?;
             self.append_to_fill()?;
             self.take_turn()?;
@@ -316,7 +316,7 @@ impl World {
         }
     }
 
-    /// Stops a node, unless a follower lags: a deletion needs a quorum that has room for the log.
+    /// Stops a node, unless a follower lags: a deletion needs a quorum that has space for the log.
     fn stop_one_node(&mut self) {
         if self.machines.len() < 3 || self.lagging_nodes() > 0 {
             return;
@@ -344,7 +344,7 @@ impl World {
         epochs.max().map(|(_, id)| id)
     }
 
-    fn is_leader_out_of_room(&self) -> bool {
+    fn is_leader_out_of_space(&self) -> bool {
         let Some(leader) = self.newest_leader() else { return false };
         let process = self.running(leader);
         let are_followers_full = !process.node_loop.status.lock().full_nodes.is_empty();

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_socket_reports_room() {
+    async fn a_full_socket_reports_capacity() {
         let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
         let socket = Arc::new(socket);
         let mut poller = socket.clone().create_io_poller();

@@ -209,7 +209,7 @@ fn state_without_clients(claims: usize, knows_members: bool) -> String {
 
 /// The members, with at most [`ROWS_MAX`] assigned streams together.
 pub(super) fn members_of(client: &Client, group: &GroupDescription) -> Vec<GroupMember> {
-    let mut room = ROWS_MAX;
+    let mut remaining = ROWS_MAX;
     let mut members = Vec::new();
     for member in &group.members {
         let mut streams = Vec::new();
@@ -218,9 +218,9 @@ pub(super) fn members_of(client: &Client, group: &GroupDescription) -> Vec<Group
             streams.extend(indices.filter_map(|index| stream_of(&assigned.topic, *index).ok()));
         }
         streams.retain(|stream: &String| client.may(Permission::Read, stream));
-        streams.truncate(room);
+        streams.truncate(remaining);
         streams.shrink_to_fit();
-        room -= streams.len();
+        remaining -= streams.len();
         members.push(GroupMember {
             id: member.member_id.clone(),
             instance_id: member.instance_id.clone(),

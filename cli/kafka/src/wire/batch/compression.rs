@@ -129,8 +129,8 @@ fn read_all(
     bytes_max: usize,
 ) -> Result<Vec<u8>, BatchError> {
     let mut unpacked = Vec::new();
-    while let Some(room) = bytes_max.checked_sub(unpacked.len()) {
-        let step = unpacked.len().max(expected_bytes).min(room.saturating_add(1));
+    while let Some(remaining) = bytes_max.checked_sub(unpacked.len()) {
+        let step = unpacked.len().max(expected_bytes).min(remaining.saturating_add(1));
         unpacked.reserve_exact(step);
         let read = decoder.by_ref().take(step as u64).read_to_end(&mut unpacked);
         if read.map_err(|_| BatchError::Compression)? < step {
@@ -173,12 +173,12 @@ fn append_snappy_block(
         return Err(BatchError::Compression);
     }
     let start = unpacked.len();
-    let room = bytes_max - start;
-    if length > room {
+    let remaining = bytes_max - start;
+    if length > remaining {
         return Err(BatchError::TooLarge { bytes_max });
     }
     if length > unpacked.capacity() - start {
-        unpacked.reserve_exact(length.max(start).min(room));
+        unpacked.reserve_exact(length.max(start).min(remaining));
     }
     unpacked.resize(start + length, 0);
     let written = snap::raw::Decoder::new().decompress(block, &mut unpacked[start..]);

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_have_room_for_lines() {
+    fn segments_have_space_for_lines() {
         assert_eq!(Config::with_segment_bytes(SEGMENT_BYTES).record_bytes_max, RECORD_BYTES_MAX);
         assert!(Config::with_segment_bytes(SEGMENT_BYTES_MIN).batch_bytes_max >= BATCH_BYTES_MAX);
     }

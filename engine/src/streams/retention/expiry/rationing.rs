@@ -4,7 +4,7 @@
 //! are collected, and appended together in a *release* when they free enough.
 //!
 //! Invariants, with tests in tests/horizon/reserve.rs
-//!  RATIONING-1. Only a release that frees a segment's worth uses the room of an operator's
+//!  RATIONING-1. Only a release that frees a segment's worth uses the space of an operator's
 //!     changes. Test: `trims_that_free_nothing_wait`.
 //!  RATIONING-2. The number of releases in one segment grows only with the logarithm of time and
 //!     size, even if none frees space. Test: `futile_releases_become_rare`.
@@ -95,7 +95,7 @@ impl Rationing {
         }
     }
 
-    /// Takes all decisions. The largest come first, because the room may not suffice for all.
+    /// Takes all decisions. The largest come first, because the space may not suffice for all.
     fn take(&mut self) -> Vec<DueOperation> {
         let mut waiting: Vec<(Lsn, Waiting)> = self.waiting.drain().collect();
         waiting.sort_unstable_by_key(|(id, one)| (Reverse(one.freed.bytes), *id));
@@ -142,9 +142,9 @@ impl StreamRetention {
                         rationing.add(due, stream);
                     }
                 }
-                // The trims by age need it. If it has no room, it must not hold up the next scan.
+                // The trims by age need it. If it has no space, it must not hold up the next scan.
                 Decision::EnableExpiry => released.extend(bundle(vec![due], SpaceUse::Trims)),
-                // It has found no room. The next scan finds its operations again.
+                // It has found no space. The next scan finds its operations again.
                 Decision::Bundle { .. } | Decision::Proposed(_) => {}
                 Decision::Abort { .. } => released.push(due),
             }

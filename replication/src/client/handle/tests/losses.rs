@@ -14,7 +14,7 @@ async fn a_writer_learns_which_appends_are_lost() {
     let mut appender = client.appender(local()).await.expect("up");
     let mut appends = Vec::new();
     for text in ["1", "2"] {
-        appender.submit(&[text]).await.expect("there is room");
+        appender.submit(&[text]).await.expect("there is capacity");
         appends.push(appender.next().await.expect("in flight").expect("it is led"));
         appends.push(client.append(&[text], local()).await.expect("it is led"));
     }

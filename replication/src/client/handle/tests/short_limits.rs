@@ -28,7 +28,7 @@ async fn append_without_a_leader(
     fake.with(|world| (world.leader, world.takes) = (None, round_trip));
 
     let record = records(&["x"]);
-    appender.submit(&record).await.expect("there is room");
+    appender.submit(&record).await.expect("there is capacity");
     let (single, pipelined) =
         tokio::join!(client.append(&record, AppendOptions::default()), appender.next());
     [single, pipelined.expect("it is in flight")]
@@ -95,7 +95,7 @@ async fn an_append_does_not_fail_with_an_error_from_before_it() {
         client.record_leader(leader_change(Epoch::new(2), "d".to_owned()));
         sleep(LIMIT).await;
 
-        appender.submit(&records(&["x"])).await.expect("there is room");
+        appender.submit(&records(&["x"])).await.expect("there is capacity");
         let error = appender.next().await.expect("it is in flight").expect_err("d is silent");
         assert_eq!(error.outcome(), Outcome::Retryable, "{error:?}");
     }

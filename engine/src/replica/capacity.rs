@@ -44,7 +44,7 @@ impl Replica {
         shared.space.set_missing_segment_bytes(segment.map_or(0, |segment| segment.bytes));
     }
 
-    /// Whether this replica and a quorum have room for the next segment.
+    /// Whether this replica and a quorum have capacity for the next segment.
     #[doc(hidden)]
     #[must_use]
     pub fn can_end_segment(&self) -> bool {
@@ -59,7 +59,7 @@ impl Replica {
     }
 
     /// Whether only appends that free space are accepted, because this replica or its quorum has no
-    /// room for another segment.
+    /// capacity for another segment.
     #[doc(hidden)]
     #[must_use]
     pub fn has_only_reserve(&self) -> bool {
@@ -77,12 +77,12 @@ impl Replica {
             return false;
         }
         let _guard = shared.health.poison_on_panic();
-        shared.pool.make_room_for_election();
+        shared.pool.make_space_for_election();
         shared.state.lock().writer.has_election_segment()
     }
 
     /// From the last segment that this replica has allocated, to the last one that it expects to
-    /// have room for. Both are `u64::MAX` if it knows of no limit. Does not wait for the disk.
+    /// have capacity for. Both are `u64::MAX` if it knows of no limit. Does not wait for the disk.
     #[doc(hidden)]
     #[must_use]
     pub fn segments_with_room(&self) -> RangeInclusive<u64> {

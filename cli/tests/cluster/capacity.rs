@@ -170,7 +170,7 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
     let cluster = cluster_on(&disks);
     let appended_at = Instant::now();
     fill_followers(&cluster, &scratches[0]);
-    // The first record becomes due when the room for trims is used up.
+    // The first record becomes due when the space for trims is used up.
     let seconds = appended_at.elapsed().as_secs() + 5;
     answer(cluster.client("stream set", &[1]).args(["big", "--keep-for", &seconds.to_string()]));
     let config =
@@ -234,7 +234,7 @@ fn last_segment_file(directory: &Path) -> u64 {
 /// Row D24 of FAULTS.md.
 #[test]
 #[ignore = "needs root"]
-fn a_replaced_node_has_room_for_the_records_of_all_logs() {
+fn a_replaced_node_has_space_for_the_records_of_all_logs() {
     const SEGMENT_BYTES: u64 = 1 << 20;
     let slowly = ["--catch-up-bytes-per-second", "2MiB"];
     let scratch = Scratch::new();
@@ -327,8 +327,8 @@ struct SmallDisks {
 }
 
 impl SmallDisks {
-    /// Node 1 leads. After the first deletion, it has room for a longer segment than its followers.
-    /// The nodes `older` run the last release.
+    /// Node 1 leads. After the first deletion, it has space for a longer segment than its
+    /// followers. The nodes `older` run the last release.
     fn new(older: &[usize]) -> SmallDisks {
         let disk_mib = [24, 19, 19];
         let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];

@@ -1,5 +1,6 @@
-//! Reports the room of this replica to its peers, and limits its log to the room of a quorum.
-//! Also passes the length of the next segment between the leader's log and those of its followers.
+//! Reports the capacity of this replica to its peers, and limits its log to the capacity of a
+//! quorum. Also passes the length of the next segment between the leader's log and those of its
+//! followers.
 //!
 //! Followers keep the limit up to date too, so that it holds from the start of their epoch.
 
@@ -9,15 +10,15 @@ use super::NodeLoop;
 use crate::driver::node_status::NodeStatus;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
-use crate::protocol::room::{Announcement, Room, RoomLimit, RoomReport, Rooms};
+use crate::protocol::room::{Announcement, CapacityLimit, PeerCapacities, Room, RoomReport};
 
 /// A full follower is needed for a quorum if the leader commits nothing without it for this long.
 const NEEDED_AFTER_MS: u64 = 1000;
 
-/// What this node and its peers have told each other about their room.
+/// What this node and its peers have told each other about their capacity.
 #[derive(Debug)]
-pub(super) struct RoomReports {
-    pub(super) peers: Rooms,
+pub(super) struct CapacityReports {
+    pub(super) peers: PeerCapacities,
     /// The last report of this node.
     own: RoomReport,
     /// Whether the operator lets a leader acknowledge records that no quorum stores.
@@ -26,10 +27,10 @@ pub(super) struct RoomReports {
     refuses_commit_since_ms: Option<u64>,
 }
 
-impl RoomReports {
-    pub(super) fn new(degrade_after_ms: Option<u64>) -> RoomReports {
-        RoomReports {
-            peers: Rooms::default(),
+impl CapacityReports {
+    pub(super) fn new(degrade_after_ms: Option<u64>) -> CapacityReports {
+        CapacityReports {
+            peers: PeerCapacities::default(),
             own: RoomReport::default(),
             may_degrade: degrade_after_ms.is_some(),
             refuses_commit_since_ms: None,
@@ -39,16 +40,17 @@ impl RoomReports {
 
 impl NodeLoop {
     /// Repeats the last report on a new connection.
-    pub(super) fn introduce_room(&self, peer: NodeId) {
-        if self.room.own != RoomReport::default() && self.node.lineage_conflict().is_none() {
-            self.send(peer, Message::RoomReport(self.room.own));
+    pub(super) fn introduce_capacity(&self, peer: NodeId) {
+        if self.capacity.own != RoomReport::default() && self.node.lineage_conflict().is_none() {
+            self.send(peer, Message::RoomReport(self.capacity.own));
         }
     }
 
     /// A follower adopts the length that its leader has announced. A leader shortens its next
     /// segment if no quorum can hold it.
     pub(super) fn agree_on_next_segment(&mut self, now_ms: u64) {
-        let announced = self.node.leader().and_then(|node| self.room.peers.announcement_of(node));
+        let announced =
+            self.node.leader().and_then(|node| self.capacity.peers.announcement_of(node));
         let is_needed = self.is_needed_for_commit(announced, now_ms);
         let replica = self.storage.replica();
         replica.follow_next_segment(LeaderPlan {
@@ -57,9 +59,9 @@ impl NodeLoop {
             needs_this_replica: is_needed,
         });
 
-        if self.node.leads() && self.room.peers.has_limit() {
+        if self.node.leads() && self.capacity.peers.has_limit() {
             let next = self.own_next_segment();
-            let bytes_max = self.room_limit(next).next_bytes_max;
+            let bytes_max = self.capacity_limit(next).next_bytes_max;
             if next.bytes.is_some_and(|bytes| bytes > bytes_max) {
                 replica.shorten_next_segment(next.segment, bytes_max);
             }
@@ -73,10 +75,10 @@ impl NodeLoop {
             && self.node.leader().is_some()
             && self.node.leader_commit_lsn.is_some_and(|lsn| lsn <= self.durable.lsn);
         if !refuses_commit {
-            self.room.refuses_commit_since_ms = None;
+            self.capacity.refuses_commit_since_ms = None;
             return false;
         }
-        let since_ms = *self.room.refuses_commit_since_ms.get_or_insert(now_ms);
+        let since_ms = *self.capacity.refuses_commit_since_ms.get_or_insert(now_ms);
         let lacks_more = announced.is_some_and(|next| next.segment > self.durable.segment + 2);
         now_ms >= since_ms + NEEDED_AFTER_MS && !lacks_more
     }
@@ -87,18 +89,18 @@ impl NodeLoop {
         Announcement { segment: next.number, bytes: next.chosen_bytes }
     }
 
-    /// Reports the room of this replica if it has changed.
-    pub(super) fn report_room(&mut self) {
-        let report = self.measure_room();
-        if report != self.room.own && self.node.lineage_conflict().is_none() {
-            self.room.own = report;
+    /// Reports the capacity of this replica if it has changed.
+    pub(super) fn report_capacity(&mut self) {
+        let report = self.measure_capacity();
+        if report != self.capacity.own && self.node.lineage_conflict().is_none() {
+            self.capacity.own = report;
             for connection in self.links.values() {
                 connection.link.send(Message::RoomReport(report));
             }
         }
     }
 
-    fn measure_room(&self) -> RoomReport {
+    fn measure_capacity(&self) -> RoomReport {
         let replica = self.storage.replica();
         let is_full = replica.is_in_last_segment();
         let (allocated_segment, last_segment) = replica.segments_with_room().into_inner();
@@ -109,39 +111,39 @@ impl NodeLoop {
             report.allocated_bytes = Some(file_bytes.unwrap_or(0));
             report.next_bytes_max = if is_full { next.offered_bytes } else { 0 };
         }
-        if self.node.leads() && self.room.peers.has_limit() {
+        if self.node.leads() && self.capacity.peers.has_limit() {
             report.announcement = Some(self.own_next_segment());
         }
         report
     }
 
-    /// Passes the room of the quorum to the log, the failover logic and the status.
-    pub(super) fn apply_room_limit(&mut self, end_segment: u64, status: &mut NodeStatus) {
+    /// Passes the capacity of the quorum to the log, the failover logic and the status.
+    pub(super) fn apply_capacity_limit(&mut self, end_segment: u64, status: &mut NodeStatus) {
         let next = self.own_next_segment();
-        let limit = self.room_limit(next);
+        let limit = self.capacity_limit(next);
         let replica = self.storage.replica();
         let next_bytes = next.bytes.unwrap_or(0);
         replica.set_quorum_room(limit.allocated_segment, limit.last_segment, next_bytes);
         self.failover.handover.are_followers_full = limit.needs_leader;
         status.are_followers_full = limit.needs_leader;
         if self.node.leads() && !limit.full_nodes.is_empty() {
-            status.is_ahead_of_room = end_segment > limit.last_segment;
-            if status.is_ahead_of_room || replica.is_quorum_room_used_up() {
+            status.is_ahead_of_capacity = end_segment > limit.last_segment;
+            if status.is_ahead_of_capacity || replica.is_quorum_room_used_up() {
                 status.full_nodes = limit.full_nodes;
             }
         }
-        self.failover.is_ahead_of_room = status.is_ahead_of_room;
+        self.failover.is_ahead_of_capacity = status.is_ahead_of_capacity;
         self.failover.resignation.weak_ack_end_lsn = self.storage.weak_acks.end_lsn();
     }
 
-    fn room_limit(&self, next: Announcement) -> RoomLimit {
+    fn capacity_limit(&self, next: Announcement) -> CapacityLimit {
         let own = self.node.own();
         let followers: Vec<NodeId> = self.node.members().filter(|node| *node != own).collect();
         let may_continue_alone = self.node.settings.partner.is_some() && followers.len() == 1;
-        if self.room.may_degrade || may_continue_alone {
+        if self.capacity.may_degrade || may_continue_alone {
             // Such a leader goes on without full followers, once they have failed to store records.
-            return RoomLimit::NONE;
+            return CapacityLimit::NONE;
         }
-        self.room.peers.limit(next, &followers, &self.node.voters().connected)
+        self.capacity.peers.limit(next, &followers, &self.node.voters().connected)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Both have to write before they free anything: a manifest, and the compacted form of an object.
 //! So a copier keeps a reserve beside its objects ([`Uploader`]). If a write finds no space, a
-//! [`Room`] deletes what can go without a write, in this order:
+//! [`SpaceMaker`] deletes what can go without a write, in this order:
 //!
 //! 1. the reserve;
 //! 2. what failed uploads have left, and replaced objects that wait for their deletion;
@@ -14,9 +14,9 @@
 //! manifest, which could not be written again until then.
 //!
 //! Invariants, with their tests in tests/backup_compaction/full.rs
-//!  BACKUPROOM-1. No object is deleted that a manifest lists and that the cut keeps.
+//!  BACKUPFULL-1. No object is deleted that a manifest lists and that the cut keeps.
 //!      Test: `a_prune_without_space_can_stop_at_any_step`.
-//!  BACKUPROOM-2. A copier writes an object only if it fits beside the reserve, so it takes no
+//!  BACKUPFULL-2. A copier writes an object only if it fits beside the reserve, so it takes no
 //!      space from a prune. Test: `a_copier_leaves_the_reserve_to_a_prune`.
 //!
 //! Crash: up to step 3, the backup stays whole. After step 4, the manifest lists missing objects
@@ -41,7 +41,7 @@ use super::store::{Replaced, Store, StoreError, Version};
 
 /// The reserve grows in such steps, and exceeds the largest object by one of them.
 const RESERVE_STEP_BYTES: usize = 64 << 10;
-/// A smaller object needs no reserve: the files that a prune deletes first make room for it.
+/// A smaller object needs no reserve: the files that a prune deletes first make space for it.
 const RESERVED_OBJECT_BYTES_MIN: usize = 32 << 10;
 /// An object leaves space for two manifests, and this much for their growth and for whole blocks.
 const SLACK_BYTES: u64 = 16 << 10;
@@ -49,12 +49,12 @@ const SLACK_BYTES: u64 = 16 << 10;
 const AMPLE_BYTES: u64 = 8 * OBJECT_BYTES as u64;
 /// A copier looks this often whether a bucket still has its reserve, because requests cost money.
 const RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Follows the error of a bucket that is full although a [`Room`] has deleted what it can.
+/// Follows the error of a bucket that is full although a [`SpaceMaker`] has deleted what it can.
 const STILL_FULL: &str = "What can go without a write is deleted. If the store counts its usage \
                           late, try again in a few minutes. If it keeps versions, delete the \
                           noncurrent ones. Otherwise raise the quota";
 
-/// Writes the objects of a copier, and keeps the reserve beside them (BACKUPROOM-2).
+/// Writes the objects of a copier, and keeps the reserve beside them (BACKUPFULL-2).
 #[derive(Debug, Default)]
 pub(super) struct Uploader {
     bucket_reserve: Mutex<BucketReserve>,
@@ -158,7 +158,7 @@ fn check_fits(
 }
 
 /// Whether uploads may run side by side. Each one checks the free space only for itself.
-pub(super) fn has_room_for_uploads(store: &dyn Store, count: usize) -> bool {
+pub(super) fn has_space_for_uploads(store: &dyn Store, count: usize) -> bool {
     // Each may write a reserve too.
     let needed_bytes = AMPLE_BYTES + (2 * count * OBJECT_BYTES) as u64;
     store.free_bytes().is_none_or(|free_bytes| free_bytes >= needed_bytes)
@@ -172,9 +172,9 @@ pub(super) fn sweep_if_full(store: &dyn Store) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// A store whose writes make room for themselves. Write to it only when the cut is certain.
+/// A store whose writes make space for themselves. Write to it only when the cut is certain.
 #[derive(Debug)]
-pub(super) struct Room<'a> {
+pub(super) struct SpaceMaker<'a> {
     store: &'a dyn Store,
     /// The result of the cut, which may not be stored yet.
     planned: &'a Edited,
@@ -192,13 +192,13 @@ struct State {
     expired_count: usize,
 }
 
-impl<'a> Room<'a> {
-    pub(super) fn new(store: &'a dyn Store, planned: &'a Edited) -> Room<'a> {
-        Room { store, planned, state: Mutex::default() }
+impl<'a> SpaceMaker<'a> {
+    pub(super) fn new(store: &'a dyn Store, planned: &'a Edited) -> SpaceMaker<'a> {
+        SpaceMaker { store, planned, state: Mutex::default() }
     }
 
     /// The store itself, in which a write without space just fails.
-    pub(super) fn without_making_room(&self) -> &'a dyn Store {
+    pub(super) fn without_making_space(&self) -> &'a dyn Store {
         self.store
     }
 
@@ -222,7 +222,8 @@ impl<'a> Room<'a> {
             match write() {
                 // If a deletion fails too, the lack of space is the error to report.
                 Err(error)
-                    if error.is_full() && self.make_room(name, &error, steps).unwrap_or(false) => {}
+                    if error.is_full() && self.make_space(name, &error, steps).unwrap_or(false) => {
+                }
                 Err(error) if error.is_full_bucket() => {
                     let reason = format!("{}. {STILL_FULL}", error.reason.trim_end_matches('.'));
                     return Err(StoreError { reason, ..error });
@@ -233,7 +234,7 @@ impl<'a> Room<'a> {
     }
 
     /// Returns whether to repeat a write that began after this many `steps`.
-    fn make_room(&self, name: &str, error: &StoreError, steps: u64) -> Result<bool, BackupError> {
+    fn make_space(&self, name: &str, error: &StoreError, steps: u64) -> Result<bool, BackupError> {
         let mut state = self.state.lock();
         state.was_full = true;
         // Writes that fail together take one step.
@@ -308,7 +309,7 @@ impl<'a> Room<'a> {
     }
 }
 
-impl Store for Room<'_> {
+impl Store for SpaceMaker<'_> {
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
         self.store.get(name)
     }
@@ -436,12 +437,12 @@ mod tests {
         let store = LocalStore::new(&folder.path().join("missing"));
         let outline = Outline::new(manifest(&[]), Pages::new(), MANIFEST);
         let planned = Edited { outline, unlisted: Unlisted::default() };
-        let room = Room::new(&store, &planned);
-        assert!(!room.is_short(AMPLE_BYTES, 0));
+        let space_maker = SpaceMaker::new(&store, &planned);
+        assert!(!space_maker.is_short(AMPLE_BYTES, 0));
 
-        room.state.lock().was_full = true;
-        assert!(room.is_short(1, 0));
-        assert!(!room.is_short(AMPLE_BYTES, 3 * AMPLE_BYTES));
-        assert!(room.is_short(3 * AMPLE_BYTES, 3 * AMPLE_BYTES));
+        space_maker.state.lock().was_full = true;
+        assert!(space_maker.is_short(1, 0));
+        assert!(!space_maker.is_short(AMPLE_BYTES, 3 * AMPLE_BYTES));
+        assert!(space_maker.is_short(3 * AMPLE_BYTES, 3 * AMPLE_BYTES));
     }
 }

@@ -1,15 +1,15 @@
 //! Keeps a leader from writing further than a quorum of replicas can follow.
 //!
-//! Replicas store the same bytes in the same segments, and preallocate each segment. So their room
-//! is the number of a segment, and all bytes in flight count by their position. The length of the
-//! next segment is chosen in `next_length`.
+//! Replicas store the same bytes in the same segments, and preallocate each segment. So their
+//! capacity is the number of a segment, and all bytes in flight count by their position. The length
+//! of the next segment is chosen in `next_length`.
 //!
 //! Invariants
-//!  QUORUM-ROOM-1. The last segment of the quorum has the same reserves as the last one of a full
-//!      disk (FULL-3). Test: `a_leader_stays_within_the_room_of_its_quorum`.
-//!  QUORUM-ROOM-2. Free space counts only on request, because another program can take it at any
-//!      time. Test: `free_space_of_the_quorum_counts_only_on_request`.
-//!  QUORUM-ROOM-3. The last segment of the quorum begins only with the length that the quorum
+//!  QUORUM-CAPACITY-1. The last segment of the quorum has the same reserves as the last one of a
+//!      full disk (FULL-3). Test: `a_leader_stays_within_the_capacity_of_its_quorum`.
+//!  QUORUM-CAPACITY-2. Free space counts only on request, because another program can take it at
+//!      any time. Test: `free_space_of_the_quorum_counts_only_on_request`.
+//!  QUORUM-CAPACITY-3. The last segment of the quorum begins only with the length that the quorum
 //!      holds. Tests: `a_segment_begins_with_the_length_of_the_quorum`,
 //!      `a_large_batch_waits_for_a_longer_segment_of_the_quorum`.
 
@@ -19,7 +19,7 @@ use crate::wal::space_use::SpaceUse;
 
 /// How far a quorum of replicas can store the log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct QuorumRoom {
+pub(super) struct QuorumCapacity {
     /// The limit in force: what a quorum has allocated, or an extension.
     last_segment: u64,
     /// The last segment for which a quorum has free space.
@@ -32,8 +32,8 @@ pub(super) struct QuorumRoom {
     is_used_up: bool,
 }
 
-impl QuorumRoom {
-    pub(super) const UNLIMITED: QuorumRoom = QuorumRoom {
+impl QuorumCapacity {
+    pub(super) const UNLIMITED: QuorumCapacity = QuorumCapacity {
         last_segment: u64::MAX,
         expected_segment: u64::MAX,
         extended_segment: 0,
@@ -56,64 +56,69 @@ impl Writer {
         expected_segment: u64,
         next_bytes: u64,
     ) {
-        let room = &mut self.quorum_room;
-        room.is_used_up &= room.next_bytes == next_bytes;
-        room.next_bytes = next_bytes;
-        room.expected_segment = expected_segment;
-        room.set_limit(room.extended_segment.min(expected_segment).max(allocated_segment));
+        let capacity = &mut self.quorum_capacity;
+        capacity.is_used_up &= capacity.next_bytes == next_bytes;
+        capacity.next_bytes = next_bytes;
+        capacity.expected_segment = expected_segment;
+        capacity.set_limit(capacity.extended_segment.min(expected_segment).max(allocated_segment));
     }
 
     /// Counts on one more segment that a quorum has not allocated. Returns false if it has no free
     /// space for that.
     pub(crate) fn extend_quorum_room(&mut self) -> bool {
-        let room = &mut self.quorum_room;
-        if room.last_segment >= room.expected_segment {
+        let capacity = &mut self.quorum_capacity;
+        if capacity.last_segment >= capacity.expected_segment {
             return false;
         }
-        room.extended_segment = room.last_segment + 1;
-        room.set_limit(room.extended_segment);
+        capacity.extended_segment = capacity.last_segment + 1;
+        capacity.set_limit(capacity.extended_segment);
         true
     }
 
-    /// Whether a quorum has room for the segment after the active one.
+    /// Whether a quorum has capacity for the segment after the active one.
     pub(crate) fn quorum_can_roll(&self) -> bool {
-        let counted_bytes = self.quorum_room.next_bytes;
+        let counted_bytes = self.quorum_capacity.next_bytes;
         let has_other_length =
             self.next_segment.as_ref().is_some_and(|next| next.bytes != counted_bytes);
-        self.end.segment < self.quorum_room.last_segment
+        self.end.segment < self.quorum_capacity.last_segment
             && !(has_other_length && self.relies_on_files_of_quorum())
     }
 
-    /// Whether no quorum has room for the active segment.
+    /// Whether no quorum has capacity for the active segment.
     pub(super) fn is_ahead_of_quorum(&self) -> bool {
-        self.end.segment > self.quorum_room.last_segment
+        self.end.segment > self.quorum_capacity.last_segment
     }
 
-    /// Whether records have to pass [`Writer::check_quorum_room`].
+    /// Whether records have to pass [`Writer::check_quorum_capacity`].
     #[inline]
     pub(crate) fn is_near_quorum_limit(&self) -> bool {
-        self.next_segment_number() >= self.quorum_room.last_segment
+        self.next_segment_number() >= self.quorum_capacity.last_segment
     }
 
-    /// Whether the quorum has room for the next segment only in the files that it has allocated.
+    /// Whether the quorum has capacity for the next segment only in the files that it has
+    /// allocated.
     fn relies_on_files_of_quorum(&self) -> bool {
-        let room = &self.quorum_room;
+        let capacity = &self.quorum_capacity;
         let number = self.next_segment_number();
-        number == room.last_segment && room.extended_segment < number
+        number == capacity.last_segment && capacity.extended_segment < number
     }
 
-    /// Whether records were turned away, and the room of the quorum has not changed since.
+    /// Whether records were turned away, and the capacity of the quorum has not changed since.
     pub(crate) fn is_quorum_room_used_up(&self) -> bool {
-        self.quorum_room.is_used_up
+        self.quorum_capacity.is_used_up
     }
 
-    /// Whether the quorum takes these records. If it lacks room, that is remembered. Otherwise they
-    /// wait for a longer file of this replica, or for the open batch to close.
-    pub(crate) fn check_quorum_room(&mut self, payload_bytes: usize, space_use: SpaceUse) -> bool {
+    /// Whether the quorum takes these records. If it lacks capacity, that is remembered. Otherwise
+    /// they wait for a longer file of this replica, or for the open batch to close.
+    pub(crate) fn check_quorum_capacity(
+        &mut self,
+        payload_bytes: usize,
+        space_use: SpaceUse,
+    ) -> bool {
         let Some(active) = &self.segment else { return true };
         let bytes = to_u64(self.buffer.open_bytes() + payload_bytes);
         // Beyond the last segment, even a deletion would wait for ever for its commit.
-        if active.number <= self.quorum_room.last_segment
+        if active.number <= self.quorum_capacity.last_segment
             && active.has_space_for(bytes + self.reserve_of(active).denied_bytes(space_use))
         {
             return true;
@@ -121,14 +126,14 @@ impl Writer {
 
         let needed_bytes = self.segment_bytes_holding(to_u64(payload_bytes), space_use);
         if !self.quorum_can_roll() {
-            self.quorum_room.is_used_up = true;
+            self.quorum_capacity.is_used_up = true;
             // A quorum that lacks this file has no use for the announcement of a longer one.
             if needed_bytes <= self.next_segment_bytes() {
                 self.need_next_segment_bytes(needed_bytes);
             }
             return false;
         }
-        self.quorum_room.is_used_up = false;
+        self.quorum_capacity.is_used_up = false;
         if !self.relies_on_files_of_quorum() {
             return true;
         }

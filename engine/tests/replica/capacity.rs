@@ -1,4 +1,4 @@
-//! A leader whose followers have little room.
+//! A leader whose followers have little capacity.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::internals::{ConsumerFilter, ReplicaStreams, StreamSubmission};
@@ -53,9 +53,9 @@ impl Leader {
     }
 }
 
-/// QUORUM-ROOM-1.
+/// QUORUM-CAPACITY-1.
 #[test]
-fn a_leader_stays_within_the_room_of_its_quorum() {
+fn a_leader_stays_within_the_capacity_of_its_quorum() {
     let leader = Leader::new();
     let replica = &leader.node.replica;
     leader.set_quorum_room(2, 2);
@@ -76,7 +76,7 @@ fn a_leader_stays_within_the_room_of_its_quorum() {
     assert!(leader.accepts(StreamAppend::to("a").deleting()));
 }
 
-/// QUORUM-ROOM-2.
+/// QUORUM-CAPACITY-2.
 #[test]
 fn free_space_of_the_quorum_counts_only_on_request() {
     let leader = Leader::new();
