@@ -36,7 +36,7 @@ struct Arguments {
 const TARGETS: [&str; 2] = ["packing", "compaction"];
 const STREAMS: usize = 1000;
 /// One in this many streams stays.
-const LIVING_INTERVAL: usize = 100;
+const LIVE_INTERVAL: usize = 100;
 /// Short enough that a turn covers all phases of the work on several segments.
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Long enough that the work lasts for the whole turn.
@@ -97,7 +97,7 @@ fn fill(dir: &Path) -> Result<()> {
         });
         log.append_all(&parts.collect::<Vec<_>>())?;
     }
-    let dead = names.iter().enumerate().filter(|(index, _)| index % LIVING_INTERVAL != 0);
+    let dead = names.iter().enumerate().filter(|(index, _)| index % LIVE_INTERVAL != 0);
     log.append_all(&dead.map(|(_, name)| StreamAppend::to(name).deleting()).collect::<Vec<_>>())?;
     log.log().scrub()?;
     Ok(log.close()?)

@@ -13,7 +13,7 @@ use clap::Parser;
 
 /// Append records that die at once, and measure the directory. Exits with 1 unless it levels off.
 ///
-/// Each segment also gets living records, so only compaction can free it. The undo window is 2 s,
+/// Each segment also gets live records, so only compaction can free it. The undo window is 2 s,
 /// and all other settings have their defaults.
 #[derive(Parser)]
 #[command(name = "levelling")]

@@ -7,7 +7,7 @@
 //!  B3. Records lie inside the payload, one after the other, as many as the header says. Otherwise
 //!      decoding returns an error.
 //!  B4. Only an epoch start contains a writer's identity.
-//!  B5. Compacting a batch keeps its living records and its end, and does not make it longer.
+//!  B5. Compacting a batch keeps its live records and its end, and does not make it longer.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
@@ -72,8 +72,8 @@ fn check_batch(bytes: &[u8]) {
 fn check_compaction(header: &BatchHeader, bytes: &[u8]) {
     let end_lsn = header.end_lsn().get().to_le_bytes();
     let table = [&b"CLstrm\0\x01"[..], &end_lsn, &2_u32.to_le_bytes(), b"{}", &[0; 8]].concat();
-    let Ok(Some(living)) = LivingStreams::read(&mut &table[..]) else { return };
-    let mut compactor = BatchCompactor::new(&living.records, u32_of(SECTOR_BYTES));
+    let Ok(Some(live)) = LivingStreams::read(&mut &table[..]) else { return };
+    let mut compactor = BatchCompactor::new(&live.records, u32_of(SECTOR_BYTES));
     if compactor.add(header, bytes).is_err() {
         return;
     }
@@ -83,7 +83,7 @@ fn check_compaction(header: &BatchHeader, bytes: &[u8]) {
     let end_of = |header: &BatchHeader| (header.end_lsn(), header.end_offset(), header.link());
     assert_eq!(end_of(&new.header), end_of(header), "B5");
     let digest_of = |header, bytes| {
-        let mut digest = LivingDigest::new(&living.records);
+        let mut digest = LivingDigest::new(&live.records);
         digest.add(header, bytes).map(|()| digest.finish())
     };
     assert_eq!(digest_of(&new.header, &new.bytes), digest_of(header, bytes), "B5");

@@ -185,7 +185,7 @@ fn run_compacting(seed: u64) -> Result<CompactionReport, Broken> {
 /// The same faults and promises, while clients delete streams, and nodes compact and erase.
 #[test]
 #[ignore = "slow"]
-fn compaction_loses_no_living_record() {
+fn compaction_loses_no_live_record() {
     if let Some(seed) = variable("CAIRNLOG_SEED") {
         println!("{:?}", run_compacting(seed).unwrap());
         return;

@@ -82,7 +82,7 @@ fn compact_directory(args: &CompactArgs, directory: &Path) -> Result<(), Failure
              longer open or back up the log",
         );
     }
-    // Segments without a living record are deleted instead of rewritten.
+    // Segments without a live record are deleted instead of rewritten.
     let freed_bytes = first_bytes.saturating_sub(last_bytes).max(status.freed_bytes);
     print_result(args, &status, freed_bytes)?;
     cleaned?;

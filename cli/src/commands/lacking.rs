@@ -1,4 +1,4 @@
-//! Reports the living records that a backup lacks, or that a prune or a rollback does without.
+//! Reports the live records that a backup lacks, or that a prune or a rollback does without.
 
 use std::cmp::Reverse;
 
@@ -15,7 +15,7 @@ use crate::shortfall::Shortfalls;
 /// A message names at most this many streams.
 const NAMED_STREAMS_MAX: usize = 10;
 
-/// Warns of the living records that a restore of one log to `end_lsn`, or else to the end of the
+/// Warns of the live records that a restore of one log to `end_lsn`, or else to the end of the
 /// backup, lacks in the wanted streams. `store` has the whole backup.
 pub(super) fn warn_of_lacking_records(
     store: &dyn Store,

@@ -50,12 +50,12 @@ fn append_to(mut append: Command, stream: &str, lines: &str) {
     text(feed(append.args(["--stream", stream, "--create"]), lines.as_bytes()));
 }
 
-/// Appends the records of a customer between those of the stream `living`, and returns the latter.
-fn interleave(append: impl Fn() -> Command, customer: &str, living: &str) -> String {
+/// Appends the records of a customer between those of the stream `live`, and returns the latter.
+fn interleave(append: impl Fn() -> Command, customer: &str, live: &str) -> String {
     let mut kept = String::new();
     for round in 0..3 {
-        let lines = records(&format!("{living} {round}"), 200);
-        append_to(append(), living, &lines);
+        let lines = records(&format!("{live} {round}"), 200);
+        append_to(append(), live, &lines);
         kept += &lines;
         append_to(append(), customer, &records(MARKER, 300));
     }

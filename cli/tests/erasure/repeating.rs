@@ -65,7 +65,7 @@ fn the_next_command_confirms_an_erasure_in_a_busy_log() {
     }
 }
 
-/// Writes the customer's stream with the branch `copy`, and a living stream with another branch.
+/// Writes the customer's stream with the branch `copy`, and a live stream with another branch.
 fn write_branches(scratch: &Scratch) {
     let log = StreamLog::open(scratch.log(), Config::with_segment_bytes(64 << 10)).unwrap();
     for (source, record, branch) in [(CUSTOMER, MARKER, "copy"), ("orders", "one", "draft")] {

@@ -56,7 +56,7 @@ layout! {
         2 => EpochStart,
         /// Replaces damaged batches, whose records a repair marked as lost. It has no records.
         3 => LostRange,
-        /// The living records of a batch. It also covers the dead batches after that one.
+        /// The live records of a batch. It also covers the dead batches after that one.
         4 => Compacted,
     }
 }

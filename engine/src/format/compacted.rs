@@ -2,10 +2,10 @@
 //! "Compaction".
 //!
 //! A compacted batch has the position, epoch and time of one original batch. It also covers the gap
-//! after it: the batches that have no living record.
+//! after it: the batches that have no live record.
 //!
 //! Invariants
-//!  COMPACTED-1. Living records keep their LSN, epoch, time, sequence number and bytes.
+//!  COMPACTED-1. Live records keep their LSN, epoch, time, sequence number and bytes.
 //!  COMPACTED-2. The output ends at the same position as the input, and no batch grows.
 //!  COMPACTED-3. A gap covers no epoch start, no lost range, and no record from the horizon on.
 //!
@@ -33,10 +33,10 @@ pub struct OwnedBatch {
     pub bytes: Vec<u8>,
 }
 
-/// Turns consecutive batches of one segment into batches that have only the living records.
+/// Turns consecutive batches of one segment into batches that have only the live records.
 #[derive(Debug)]
 pub struct BatchCompactor<'a> {
-    living: &'a LivingRecords,
+    live: &'a LivingRecords,
     block_bytes: usize,
     /// The newest batch of the output. It is held back, because it may cover the next ones.
     open: Option<OpenBatch>,
@@ -74,9 +74,9 @@ struct Judged {
 impl<'a> BatchCompactor<'a> {
     /// Starts at any batch of a log with this block size.
     #[must_use]
-    pub fn new(living: &'a LivingRecords, block_bytes: u32) -> BatchCompactor<'a> {
+    pub fn new(live: &'a LivingRecords, block_bytes: u32) -> BatchCompactor<'a> {
         let block_bytes = to_usize(block_bytes.into());
-        BatchCompactor { living, block_bytes, open: None, removed_records: 0 }
+        BatchCompactor { live, block_bytes, open: None, removed_records: 0 }
     }
 
     /// The number of records that were removed so far, without those that the input lacked too.
@@ -90,18 +90,18 @@ impl<'a> BatchCompactor<'a> {
     /// # Errors
     /// The lengths of the records do not add up.
     pub fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<Option<OwnedBatch>, Fault> {
-        if !may_compact(header, self.living) {
+        if !may_compact(header, self.live) {
             return Ok(self.replace_open(OpenBatch::unchanged(header, batch)));
         }
-        let records = judge(header, batch, self.living)?;
+        let records = judge(header, batch, self.live)?;
         let dying = records.iter().filter(|record| !record.is_alive && !record.place.is_removed());
         let dying_count = to_u64(dying.count());
         self.removed_records += dying_count;
 
-        let horizon_lsn = self.living.horizon_lsn();
+        let horizon_lsn = self.live.horizon_lsn();
         if !records.iter().any(|record| record.is_alive)
             && let Some(open) = &mut self.open
-            && may_compact(&open.batch.header, self.living)
+            && may_compact(&open.batch.header, self.live)
             && open.batch.header.epoch == header.epoch
         {
             open.cover(header, horizon_lsn);
@@ -139,15 +139,15 @@ impl OpenBatch {
         records: &[Judged],
         block_bytes: usize,
     ) -> OpenBatch {
-        let has_living = records.iter().any(|record| record.is_alive);
-        let records = if has_living { records } else { &[] };
+        let has_live = records.iter().any(|record| record.is_alive);
+        let records = if has_live { records } else { &[] };
         let mut bytes = vec![0; HEADER_BYTES];
         for record in records {
             let place = if record.is_alive { record.place } else { RecordPlace::REMOVED };
             bytes.extend_from_slice(&place.prefix());
             bytes.extend_from_slice(&batch[place.stored()]);
         }
-        let kept_runs = if has_living { needed_runs(header, batch, records) } else { Vec::new() };
+        let kept_runs = if has_live { needed_runs(header, batch, records) } else { Vec::new() };
         for run in &kept_runs {
             bytes.extend_from_slice(&run.encode());
         }
@@ -184,13 +184,12 @@ impl OpenBatch {
 }
 
 /// Whether records may be removed from a batch (COMPACTED-3).
-fn may_compact(header: &BatchHeader, living: &LivingRecords) -> bool {
-    matches!(header.kind, Kind::Records | Kind::Compacted)
-        && header.end_lsn() <= living.horizon_lsn()
+fn may_compact(header: &BatchHeader, live: &LivingRecords) -> bool {
+    matches!(header.kind, Kind::Records | Kind::Compacted) && header.end_lsn() <= live.horizon_lsn()
 }
 
 /// Decides for each record of a batch whether it stays.
-fn judge(header: &BatchHeader, batch: &[u8], living: &LivingRecords) -> Result<Vec<Judged>, Fault> {
+fn judge(header: &BatchHeader, batch: &[u8], live: &LivingRecords) -> Result<Vec<Judged>, Fault> {
     let mut records: Vec<Judged> = record_places(header, batch)?
         .into_iter()
         .map(|place| Judged { place, role: Role::Plain, is_alive: true })
@@ -212,8 +211,8 @@ fn judge(header: &BatchHeader, batch: &[u8], living: &LivingRecords) -> Result<V
             Role::Plain => true,
             // The table has the effect of all operations. The one that created a stream also
             // dates it.
-            Role::Operation => living.has_stream(header.base_lsn.plus(index)),
-            Role::OfStream { stream_id, sequence } => living.has_record(stream_id, sequence),
+            Role::Operation => live.has_stream(header.base_lsn.plus(index)),
+            Role::OfStream { stream_id, sequence } => live.has_record(stream_id, sequence),
         };
         record.is_alive = is_needed && !record.place.is_removed();
     }
@@ -221,16 +220,16 @@ fn judge(header: &BatchHeader, batch: &[u8], living: &LivingRecords) -> Result<V
 }
 
 /// Gives `sampler` the records of an intact batch that are alive, and can die.
-pub(crate) fn sample_living(
+pub(crate) fn sample_live(
     header: &BatchHeader,
     batch: &[u8],
-    living: &LivingRecords,
+    live: &LivingRecords,
     sampler: &mut RecordSampler,
 ) -> Result<(), Fault> {
-    if !may_compact(header, living) {
+    if !may_compact(header, live) {
         return Ok(());
     }
-    let records = judge(header, batch, living)?;
+    let records = judge(header, batch, live)?;
     // Each record also counts with its share of the header, the lengths and the runs.
     let stored_bytes: usize = records.iter().map(|record| record.place.stored().len()).sum();
     let used_bytes = HEADER_BYTES + to_usize(header.payload_bytes.into());
@@ -248,7 +247,7 @@ pub(crate) fn sample_living(
     Ok(())
 }
 
-/// The runs that have a living record, or that describe an append which has lost only operations.
+/// The runs that have a live record, or that describe an append which has lost only operations.
 /// A leader reads such an append to respond to its retry.
 fn needed_runs(header: &BatchHeader, batch: &[u8], records: &[Judged]) -> Vec<ProducerRun> {
     let mut is_described: Vec<bool> = records.iter().map(|record| record.is_alive).collect();
@@ -269,19 +268,19 @@ fn indices_of(run: &ProducerRun) -> std::ops::Range<usize> {
     start..start + to_usize(run.record_count.into())
 }
 
-/// A hash over the living records of a sequence of batches. It is the same before and after a
+/// A hash over the live records of a sequence of batches. It is the same before and after a
 /// compaction (COMPACTED-1), and so detects a record that changed in memory.
 #[derive(Debug)]
 pub struct LivingDigest<'a> {
-    living: &'a LivingRecords,
+    live: &'a LivingRecords,
     hasher: blake3::Hasher,
 }
 
 impl<'a> LivingDigest<'a> {
     /// Starts with no record.
     #[must_use]
-    pub fn new(living: &'a LivingRecords) -> LivingDigest<'a> {
-        LivingDigest { living, hasher: blake3::Hasher::new() }
+    pub fn new(live: &'a LivingRecords) -> LivingDigest<'a> {
+        LivingDigest { live, hasher: blake3::Hasher::new() }
     }
 
     /// Adds the next batch, which must be intact.
@@ -289,12 +288,12 @@ impl<'a> LivingDigest<'a> {
     /// # Errors
     /// The lengths of the records do not add up.
     pub fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), Fault> {
-        if !may_compact(header, self.living) {
+        if !may_compact(header, self.live) {
             self.hasher.update(batch);
             return Ok(());
         }
         let mut bytes = Vec::new();
-        for (index, record) in (0..).zip(judge(header, batch, self.living)?) {
+        for (index, record) in (0..).zip(judge(header, batch, self.live)?) {
             if !record.is_alive {
                 continue;
             }

@@ -12,7 +12,7 @@ use crate::Lsn;
 
 /// Consecutive records that were appended to one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LivingRange {
+pub(crate) struct LiveRange {
     pub(crate) stream_id: Lsn,
     pub(crate) first_sequence: u64,
     pub(crate) end_sequence: u64,
@@ -46,7 +46,7 @@ pub struct LivingRecords {
     /// In ascending order.
     stream_ids: Vec<Lsn>,
     /// In ascending order. No two overlap.
-    ranges: Vec<LivingRange>,
+    ranges: Vec<LiveRange>,
     /// In the order of their streams. They overlap `ranges` where a branch inherits records.
     sparse_ranges: Vec<SparseRange>,
 }
@@ -56,7 +56,7 @@ impl LivingRecords {
     pub(crate) fn new(
         horizon_lsn: Lsn,
         mut stream_ids: Vec<Lsn>,
-        mut ranges: Vec<LivingRange>,
+        mut ranges: Vec<LiveRange>,
     ) -> LivingRecords {
         stream_ids.sort_unstable();
         ranges.retain(|range| range.first_sequence < range.end_sequence);
@@ -101,7 +101,7 @@ impl LivingRecords {
     }
 
     /// Whether all of these records are alive.
-    pub(crate) fn has_all(&self, records: LivingRange) -> bool {
+    pub(crate) fn has_all(&self, records: LiveRange) -> bool {
         let sparse = self.sparse_range(records.stream_id);
         let mut sequence = records.first_sequence;
         while sequence < records.end_sequence {
@@ -122,7 +122,7 @@ impl LivingRecords {
     }
 
     /// The first range of a stream that ends after `sequence`.
-    fn range_from(&self, stream_id: Lsn, sequence: u64) -> Option<&LivingRange> {
+    fn range_from(&self, stream_id: Lsn, sequence: u64) -> Option<&LiveRange> {
         let index = self.ranges.partition_point(|range| {
             (range.stream_id, range.end_sequence) <= (stream_id, sequence)
         });
@@ -144,36 +144,36 @@ mod tests {
     fn a_record_in_a_hole_is_alive_only_through_a_branch() {
         let stream_id = Lsn::FIRST;
         let range =
-            |first_sequence, end_sequence| LivingRange { stream_id, first_sequence, end_sequence };
+            |first_sequence, end_sequence| LiveRange { stream_id, first_sequence, end_sequence };
         let holes = Holes::from_iter([4..7, 9..10, 12..14]);
-        let living = LivingRecords::new(Lsn::MAX, Vec::new(), vec![range(1, 5), range(9, 10)])
+        let live = LivingRecords::new(Lsn::MAX, Vec::new(), vec![range(1, 5), range(9, 10)])
             .with_sparse(vec![SparseRange { stream_id, first_sequence: 3, holes }]);
         let is_alive = |sequence: u64| ![0, 5, 6, 12, 13].contains(&sequence);
         for end in 0..16 {
             for start in 0..end {
-                assert_eq!(living.has_any(stream_id, start..end), (start..end).any(is_alive));
-                assert_eq!(living.has_all(range(start, end)), (start..end).all(is_alive));
+                assert_eq!(live.has_any(stream_id, start..end), (start..end).any(is_alive));
+                assert_eq!(live.has_all(range(start, end)), (start..end).all(is_alive));
             }
         }
     }
 
     #[test]
     fn ranges_are_joined_within_a_stream_only() {
-        let range = |id, first_sequence, end_sequence| LivingRange {
+        let range = |id, first_sequence, end_sequence| LiveRange {
             stream_id: Lsn::new(id),
             first_sequence,
             end_sequence,
         };
         let ranges =
             vec![range(2, 0, 1), range(1, 7, 9), range(1, 2, 5), range(1, 3, 4), range(1, 6, 6)];
-        let living = LivingRecords::new(Lsn::new(50), vec![Lsn::new(2)], ranges);
+        let live = LivingRecords::new(Lsn::new(50), vec![Lsn::new(2)], ranges);
         let alive = |id| -> Vec<u64> {
-            (0..12).filter(|sequence| living.has_record(Lsn::new(id), *sequence)).collect()
+            (0..12).filter(|sequence| live.has_record(Lsn::new(id), *sequence)).collect()
         };
         assert_eq!(alive(1), [2, 3, 4, 7, 8]);
         assert_eq!(alive(2), [0]);
         assert_eq!(alive(3), [0_u64; 0]);
-        assert!(living.has_any(Lsn::new(1), 5..8) && !living.has_any(Lsn::new(1), 5..7));
-        assert!(living.has_stream(Lsn::new(2)) && !living.has_stream(Lsn::new(1)));
+        assert!(live.has_any(Lsn::new(1), 5..8) && !live.has_any(Lsn::new(1), 5..7));
+        assert!(live.has_stream(Lsn::new(2)) && !live.has_stream(Lsn::new(1)));
     }
 }

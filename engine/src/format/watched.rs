@@ -1,4 +1,4 @@
-//! Chooses living records of a segment, by which compaction later notices deaths without reading
+//! Chooses live records of a segment, by which compaction later notices deaths without reading
 //! the segment. Layout: FORMAT.md, "Surveyed segments". Performs no I/O.
 //!
 //! The records form *ranges*: consecutive records of one stream, or the creation of a stream. If a
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use super::bytes::{put_varint, take_varint};
 use super::layout::{Decoder, Layout, Malformed, Sink, put};
-use super::living::{LivingRange, LivingRecords};
+use super::living::{LiveRange, LivingRecords};
 use crate::Lsn;
 
 /// A sample of this size misses the death of a tenth of the bytes about once in 850 times.
@@ -33,17 +33,14 @@ pub(crate) struct WatchedRecords {
 
 impl WatchedRecords {
     /// Whether no watched record has died. False if the ranges cannot be decoded.
-    pub(crate) fn are_alive(&self, living: &LivingRecords) -> bool {
+    pub(crate) fn are_alive(&self, live: &LivingRecords) -> bool {
         let mut decoder = Decoder::new(&self.encoded);
         let mut previous_id = Lsn::NONE;
         while decoder.left() > 0 {
             let Some(range) = take_range(&mut decoder, previous_id) else { return false };
             let is_creation = range.first_sequence == range.end_sequence;
-            let is_alive = if is_creation {
-                living.has_stream(range.stream_id)
-            } else {
-                living.has_all(range)
-            };
+            let is_alive =
+                if is_creation { live.has_stream(range.stream_id) } else { live.has_all(range) };
             if !is_alive {
                 return false;
             }
@@ -68,7 +65,7 @@ impl Layout for WatchedRecords {
     }
 }
 
-/// Collects the living records of a segment, in the order of the log.
+/// Collects the live records of a segment, in the order of the log.
 #[derive(Debug, Default)]
 pub(crate) struct RecordSampler {
     ended: Vec<Candidate>,
@@ -79,13 +76,13 @@ pub(crate) struct RecordSampler {
 #[derive(Debug)]
 struct Candidate {
     /// An empty range stands for the creation of the stream.
-    range: LivingRange,
+    range: LiveRange,
     bytes: u64,
 }
 
 impl RecordSampler {
     pub(super) fn add_creation(&mut self, stream_id: Lsn, bytes: u64) {
-        let range = LivingRange { stream_id, first_sequence: 0, end_sequence: 0 };
+        let range = LiveRange { stream_id, first_sequence: 0, end_sequence: 0 };
         self.ended.push(Candidate { range, bytes });
     }
 
@@ -98,7 +95,7 @@ impl RecordSampler {
             candidate.bytes += bytes;
             return;
         }
-        let range = LivingRange { stream_id, first_sequence: sequence, end_sequence };
+        let range = LiveRange { stream_id, first_sequence: sequence, end_sequence };
         self.ended.extend(self.newest.insert(stream_id, Candidate { range, bytes }));
         if self.ended.len() >= ENDED_RANGES_MAX {
             reduce_to_sample(&mut self.ended);
@@ -142,19 +139,19 @@ fn reduce_to_sample(candidates: &mut Vec<Candidate>) {
     candidates.truncate(SAMPLE_RANGES_MAX);
 }
 
-fn take_range(decoder: &mut Decoder<'_>, previous_id: Lsn) -> Option<LivingRange> {
+fn take_range(decoder: &mut Decoder<'_>, previous_id: Lsn) -> Option<LiveRange> {
     let stream_id = Lsn::new(previous_id.get().checked_add(take_varint(decoder)?)?);
     let first_sequence = take_varint(decoder)?;
     let end_sequence = first_sequence.checked_add(take_varint(decoder)?)?;
-    Some(LivingRange { stream_id, first_sequence, end_sequence })
+    Some(LiveRange { stream_id, first_sequence, end_sequence })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn range(id: u64, first_sequence: u64, end_sequence: u64) -> LivingRange {
-        LivingRange { stream_id: Lsn::new(id), first_sequence, end_sequence }
+    fn range(id: u64, first_sequence: u64, end_sequence: u64) -> LiveRange {
+        LiveRange { stream_id: Lsn::new(id), first_sequence, end_sequence }
     }
 
     #[test]
@@ -177,7 +174,7 @@ mod tests {
             sampler.add_record(Lsn::new(3), sequence, 10);
         }
         let watched = sampler.finish();
-        let are_alive = |created_id: u64, ranges: &[LivingRange]| {
+        let are_alive = |created_id: u64, ranges: &[LiveRange]| {
             let stream_ids = vec![Lsn::new(created_id)];
             watched.are_alive(&LivingRecords::new(Lsn::MAX, stream_ids, ranges.to_vec()))
         };

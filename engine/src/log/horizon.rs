@@ -31,7 +31,7 @@ use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, IoFailure, Lsn};
 
 /// Reads which records are alive in the checkpoint at the horizon.
-type ReadLiving = fn(&LogShared) -> io::Result<LivingRecords>;
+type ReadLive = fn(&LogShared) -> io::Result<LivingRecords>;
 
 /// A damaged segment, and the horizon that its repair with compacted batches needs.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub(crate) struct Horizon {
     pinned_lsn: AtomicU64,
     repair_request: Mutex<Option<RepairRequest>>,
     /// `None` until the streams of the log are opened: only they can decode a checkpoint.
-    read_living: Mutex<Option<ReadLiving>>,
+    read_live: Mutex<Option<ReadLive>>,
 }
 
 impl Horizon {
@@ -69,7 +69,7 @@ impl Horizon {
             rollback_limit_lsn: AtomicU64::new(0),
             pinned_lsn: AtomicU64::new(0),
             repair_request: Mutex::new(None),
-            read_living: Mutex::new(None),
+            read_live: Mutex::new(None),
         };
         horizon.refresh(store);
         horizon
@@ -129,22 +129,18 @@ impl Horizon {
         log.damage.fault_of(segment).map(|_| lsn)
     }
 
-    /// Sets the function with which [`Horizon::living_records`] decodes the checkpoint.
-    pub(crate) fn set_living_reader(&self, read_living: ReadLiving) {
-        *self.read_living.lock() = Some(read_living);
+    /// Sets the function with which [`Horizon::live_records`] decodes the checkpoint.
+    pub(crate) fn set_live_reader(&self, read_live: ReadLive) {
+        *self.read_live.lock() = Some(read_live);
     }
 
     /// The records that are alive in the checkpoint at the horizon, for the repair of a segment. If
     /// that checkpoint is unusable, another one is requested.
-    pub(crate) fn living_records(
-        &self,
-        log: &LogShared,
-        segment: u64,
-    ) -> io::Result<LivingRecords> {
-        let read_living = *self.read_living.lock();
-        let read_living =
-            read_living.ok_or_else(|| io::Error::other("the streams of the log are not open"))?;
-        read_living(log).inspect_err(|_| self.request(segment, self.lsn()))
+    pub(crate) fn live_records(&self, log: &LogShared, segment: u64) -> io::Result<LivingRecords> {
+        let read_live = *self.read_live.lock();
+        let read_live =
+            read_live.ok_or_else(|| io::Error::other("the streams of the log are not open"))?;
+        read_live(log).inspect_err(|_| self.request(segment, self.lsn()))
     }
 
     /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.

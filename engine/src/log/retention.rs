@@ -409,7 +409,7 @@ fn counted_log_bytes(log: &LogShared, level: u8) -> u64 {
 
 /// The size of a segment for retention. A packed segment counts at its original size. But the space
 /// that compaction has freed, or that an erasure has left unused by ending a segment early, must
-/// not push living records out.
+/// not push live records out.
 fn counted_bytes(level: u8, segment: &Segment) -> u64 {
     let bytes = segment.header.segment_bytes;
     if counts_unused_space(level) { bytes } else { bytes - segment.unused_bytes() }

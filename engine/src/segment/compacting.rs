@@ -2,7 +2,7 @@
 //! that file would be. `format::compacted` decides what stays.
 //!
 //! Invariants
-//!  SEGMENT-COMPACTING-1. The old file has its known digest, and the living records that are read
+//!  SEGMENT-COMPACTING-1. The old file has its known digest, and the live records that are read
 //!      back from the new file equal those of the old one. Otherwise a flipped bit would get a
 //!      fresh checksum, which no other replica could contradict.
 //!
@@ -18,7 +18,7 @@ use crate::Fault;
 use crate::directory::files::Target;
 use crate::disk::DiskFile;
 use crate::format::batch::HEADER_BYTES;
-use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch, sample_living};
+use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch, sample_live};
 use crate::format::living::LivingRecords;
 use crate::format::watched::{RecordSampler, WatchedRecords};
 use crate::format::{BatchHeader, Cut, Digest, DigestWriter, to_u64};
@@ -39,7 +39,7 @@ pub(crate) struct Estimate {
     pub(crate) file_bytes: u64,
     /// The expected length of the new file.
     pub(crate) new_file_bytes: u64,
-    /// Living records whose death outdates the estimate.
+    /// Live records whose death outdates the estimate.
     pub(crate) watched: WatchedRecords,
     /// The digest of the records that were read, if the segment had none.
     pub(crate) digest: Option<Digest>,
@@ -49,10 +49,10 @@ pub(crate) struct Estimate {
 pub(crate) fn estimate(
     segment: &Segment,
     source: Arc<dyn DiskFile>,
-    living: &LivingRecords,
+    live: &LivingRecords,
     progress: Progress<'_>,
 ) -> io::Result<Estimate> {
-    let mut compactor = BatchCompactor::new(living, segment.header.block_bytes);
+    let mut compactor = BatchCompactor::new(live, segment.header.block_bytes);
     let mut sampler = RecordSampler::default();
     let mut digest = segment.digest().is_none().then(DigestWriter::new);
     let mut old_bytes = 0;
@@ -64,13 +64,13 @@ pub(crate) fn estimate(
         }
         old_bytes += used_bytes(header);
         new_bytes += length_of(compactor.add(header, batch)?);
-        sample_living(header, batch, living, &mut sampler)?;
+        sample_live(header, batch, live, &mut sampler)?;
         Ok(())
     })?;
     new_bytes += length_of(compactor.finish());
 
     if let Some(packed_bytes) = segment.packed_bytes() {
-        // The living records will compress about as well as all records did.
+        // The live records will compress about as well as all records did.
         let frame_bytes = u128::from(packed_bytes.saturating_sub(EMPTY_FILE_BYTES));
         let share = frame_bytes * u128::from(new_bytes) / u128::from(old_bytes.max(1));
         new_bytes = u64::try_from(share).unwrap_or(new_bytes);
@@ -89,7 +89,7 @@ fn used_bytes(header: &BatchHeader) -> u64 {
     to_u64(HEADER_BYTES) + u64::from(header.payload_bytes)
 }
 
-/// Copies the living records of a segment to a new file. Returns it with its digest.
+/// Copies the live records of a segment to a new file. Returns it with its digest.
 ///
 /// # Errors
 /// [`Fault::Digest`] if the records in `source` do not have `known_digest`.
@@ -98,16 +98,16 @@ pub(crate) fn write_compacted<'a>(
     segment: &Segment,
     source: Arc<dyn DiskFile>,
     known_digest: Digest,
-    living: &LivingRecords,
+    live: &LivingRecords,
     progress: Progress<'_>,
 ) -> io::Result<(Rewritten<'a>, Digest)> {
     let (file, mut rewriter) = begin_rewrite(target, &segment.header, Storage::Packed, None)?;
-    let mut compactor = BatchCompactor::new(living, segment.header.block_bytes);
+    let mut compactor = BatchCompactor::new(live, segment.header.block_bytes);
     let mut put = |batch: Option<OwnedBatch>| match batch {
         Some(batch) => rewriter.put(&batch.header, &batch.bytes),
         None => Ok(()),
     };
-    let mut old = Digests::new(living);
+    let mut old = Digests::new(live);
     for_each_batch(segment, source, progress, |header, batch| {
         old.add(header, batch)?;
         put(compactor.add(header, batch)?)
@@ -120,28 +120,28 @@ pub(crate) fn write_compacted<'a>(
 
     let unreadable = || io::Error::other("the compacted file does not have the living records");
     let packed = PackedFile::open(Arc::clone(&rewritten.file)).ok_or_else(unreadable)?;
-    let mut new = Digests::new(living);
+    let mut new = Digests::new(live);
     for_each_batch(segment, Arc::new(packed), progress, |header, batch| new.add(header, batch))?;
-    if new.living.finish() != old.living.finish() {
+    if new.live.finish() != old.live.finish() {
         return Err(unreadable());
     }
     Ok((rewritten, new.all.finish()))
 }
 
-/// The digests over all records of a file, and over its living ones.
+/// The digests over all records of a file, and over its live ones.
 struct Digests<'a> {
     all: DigestWriter,
-    living: LivingDigest<'a>,
+    live: LivingDigest<'a>,
 }
 
 impl<'a> Digests<'a> {
-    fn new(living: &'a LivingRecords) -> Digests<'a> {
-        Digests { all: DigestWriter::new(), living: LivingDigest::new(living) }
+    fn new(live: &'a LivingRecords) -> Digests<'a> {
+        Digests { all: DigestWriter::new(), live: LivingDigest::new(live) }
     }
 
     fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> io::Result<()> {
         self.all.add(header, batch)?;
-        Ok(self.living.add(header, batch)?)
+        Ok(self.live.add(header, batch)?)
     }
 }
 

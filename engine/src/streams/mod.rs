@@ -106,8 +106,8 @@ pub(crate) mod server {
     pub use super::checkpoint::saving::{SavedStreams, skip_streams};
     pub use super::cleaning::{Cleaner, CleaningLimits, CleaningStep};
     pub use super::compaction::lacking::{LackingSearch, LackingStream};
-    pub use super::compaction::living::LivingStreams;
-    pub use super::compaction::living_check::{LivingCheck, MissingRecords};
+    pub use super::compaction::live::LivingStreams;
+    pub use super::compaction::live_check::{LivingCheck, MissingRecords};
     pub use super::compaction::replayed_table::ReplayedTable;
     pub use super::error::{Prerequisite, TransactionFault};
     pub use super::key_erasure::{KeyFinder, KeyRemoval, KeySearch, KeyStep};

@@ -46,7 +46,7 @@ fn a_flipped_bit_in_any_block_of_both_files_costs_nothing() {
                 report.kept.iter().for_each(|name| disk.remove_file(name));
             } else {
                 let log = open(disk);
-                assert!(content_of(&log).unwrap() == fixture.living);
+                assert!(content_of(&log).unwrap() == fixture.live);
                 log.log().scrub().unwrap();
                 log.close().unwrap();
             }
@@ -94,7 +94,7 @@ fn each_file_of_the_horizon_replaces_the_other() {
         assert!(StreamReader::open_on(sim(disk)).unwrap().info("kept/a").is_ok());
 
         let log = open(disk);
-        assert!(content_of(&log).unwrap() == fixture.living);
+        assert!(content_of(&log).unwrap() == fixture.live);
         log.log().scrub().unwrap();
         assert!(files.iter().all(|name| disk.read_file(name) == original), "{name}");
         log.close().unwrap();

@@ -97,11 +97,11 @@ impl Removal {
             assert!(content == fixture.content, "the streams differ before the deletion");
             return;
         }
-        assert!(content == fixture.living, "the living streams differ");
+        assert!(content == fixture.live, "the living streams differ");
 
         // Whatever was interrupted, an erasure can finish it.
         erase(&log);
-        assert!(content_of(&log).unwrap() == fixture.living, "the next erasure lost records");
+        assert!(content_of(&log).unwrap() == fixture.live, "the next erasure lost records");
         assert_eq!(log.log().damage(), []);
         let later = disk.after(PowerCut::LosingAll);
         assert_unmarked(&later);

@@ -1,4 +1,4 @@
-//! The erasure of one key of a living stream.
+//! The erasure of one key of a live stream.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};

@@ -33,7 +33,7 @@ fn reused_files_are_cleared() {
     erase(&log);
     assert_unmarked(&disk.after(PowerCut::LosingAll));
     assert_eq!(files_ending(disk, ".spare"), Vec::<String>::new());
-    assert!(content_of(&log).unwrap() == fixture.living);
+    assert!(content_of(&log).unwrap() == fixture.live);
 }
 
 /// The erasure ends no segment here, as on a follower.
@@ -103,7 +103,7 @@ fn the_gaps_of_a_plain_segment_are_cleared() {
 
     erase(&open(disk));
     assert_unmarked(&disk.after(PowerCut::LosingAll));
-    fixture.assert_living();
+    fixture.assert_live();
 }
 
 #[test]
@@ -228,5 +228,5 @@ fn erase_beside_appends(seed: u64) {
     assert_intact(disk);
     let mut content = content_of(&open(disk)).unwrap();
     assert_eq!(content.remove("busy").unwrap().len(), appended);
-    assert!(content == fixture.living);
+    assert!(content == fixture.live);
 }

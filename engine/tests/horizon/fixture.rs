@@ -1,4 +1,4 @@
-//! A small log with living and doomed streams, whose files were used before.
+//! A small log with live and doomed streams, whose files were used before.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -38,7 +38,7 @@ pub(super) fn open(disk: &SimDisk) -> StreamLog {
 pub(super) struct Fixture {
     pub(super) disk: SimDisk,
     /// All streams but [`DOOMED`].
-    pub(super) living: Content,
+    pub(super) live: Content,
     /// All streams.
     pub(super) content: Content,
 }
@@ -64,10 +64,10 @@ impl Fixture {
         log.trim("kept/trimmed", 4).unwrap();
 
         let content = content_of(&log).unwrap();
-        let mut living = content.clone();
-        living.remove(DOOMED);
+        let mut live = content.clone();
+        live.remove(DOOMED);
         log.close().unwrap();
-        Fixture { disk, living, content }
+        Fixture { disk, live, content }
     }
 
     /// Like [`Fixture::new`], after [`DOOMED`] was deleted and erased.
@@ -80,9 +80,9 @@ impl Fixture {
         fixture
     }
 
-    /// Checks that the log opens, and has exactly the living streams.
-    pub(super) fn assert_living(&self) {
-        assert!(content_of(&open(&self.disk)).unwrap() == self.living, "the streams differ");
+    /// Checks that the log opens, and has exactly the live streams.
+    pub(super) fn assert_live(&self) {
+        assert!(content_of(&open(&self.disk)).unwrap() == self.live, "the streams differ");
     }
 }
 
@@ -98,7 +98,7 @@ pub(super) fn drop_marked_segments(log: &StreamLog, segments: u64) {
     log.drop_unused().unwrap();
 }
 
-/// Appends a batch with living and doomed records, and a long doomed record.
+/// Appends a batch with live and doomed records, and a long doomed record.
 fn append_mix(log: &StreamLog, random: &mut Random) {
     let text = format!("living {:016x}", random.next());
     let name = ["kept/a", "kept/b"][usize::from(random.below(2) == 0)];
@@ -179,7 +179,7 @@ pub(super) fn files_ending(disk: &SimDisk, suffix: &str) -> Vec<String> {
     disk.files().into_iter().filter(|name| name.ends_with(suffix)).collect()
 }
 
-/// The file of the second segment, which is sealed, and has living and doomed records.
+/// The file of the second segment, which is sealed, and has live and doomed records.
 pub(super) fn mixed_segment(disk: &SimDisk) -> String {
     let first = cairnlog_engine::format::segment::parse_file_name(&files_ending(disk, ".seg")[0]);
     file_name(first.unwrap() + 1)

@@ -1,4 +1,4 @@
-//! A full disk can still be compacted, although a living record keeps every segment.
+//! A full disk can still be compacted, although a live record keeps every segment.
 
 use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
@@ -18,7 +18,7 @@ fn config() -> Config {
     config
 }
 
-/// Appends to a doomed stream, and now and then to a living one, until the disk is full.
+/// Appends to a doomed stream, and now and then to a live one, until the disk is full.
 fn fill(
     disk: &SimDisk,
     free_bytes: u64,
@@ -146,7 +146,7 @@ fn half_doomed_log() -> (SimDisk, StreamLog) {
 
 /// RESERVE-2.
 #[test]
-fn half_living_segments_are_compacted_on_a_full_disk() {
+fn half_live_segments_are_compacted_on_a_full_disk() {
     let (disk, log) = half_doomed_log();
     log.delete(DOOMED).unwrap();
     let content = content_of(&log).unwrap();

@@ -75,7 +75,7 @@ fn verify_reports_a_batch_with_a_later_horizon_than_its_log() {
 }
 
 #[test]
-fn verify_reports_an_intact_segment_that_lacks_living_records() {
+fn verify_reports_an_intact_segment_that_lacks_live_records() {
     let [disk, twin] = ["kept/b", "kept/a"].map(|name| {
         let disk = Fixture::erased(1, 3).disk;
         let log = open(&disk);
@@ -105,7 +105,7 @@ fn a_rebuilt_superblock_has_the_horizon() {
         assert_eq!(repair_on(disk, true).unwrap().steps, [RepairStep::RebuildSuperblock]);
         assert_eq!(verify(disk).horizon_lsn, horizon_lsn);
         assert_intact(disk);
-        fixture.assert_living();
+        fixture.assert_live();
         let (log, _) = Log::open_on(sim(disk), config()).unwrap();
         log.truncate(Lsn::new(horizon_lsn.get() - 1)).expect_err("it is before the horizon");
     }
@@ -123,7 +123,7 @@ fn a_repair_rebuilds_a_compacted_segment_from_parity() {
         "{steps:?}"
     );
     assert_intact(disk);
-    fixture.assert_living();
+    fixture.assert_live();
     open(disk).log().scrub().unwrap();
     assert_intact(disk);
     assert_unmarked(disk);
@@ -172,7 +172,7 @@ fn a_repair_discards_the_checkpoints_that_compaction_refuses() {
     let mut fixture = Fixture::erased(1, 3);
     let disk = &fixture.disk;
     open(disk).delete("kept/a").unwrap();
-    fixture.living.remove("kept/a");
+    fixture.live.remove("kept/a");
     falsify_newest_checkpoint(disk);
     let log = open(disk);
     let waits_for = log.erase().unwrap().status.waits_for;
@@ -184,7 +184,7 @@ fn a_repair_discards_the_checkpoints_that_compaction_refuses() {
     let steps: Vec<_> =
         later.into_iter().map(|name| RepairStep::DiscardCheckpoint { name }).collect();
     assert_eq!((steps.len(), repair_on(disk, true).unwrap().steps), (2, steps));
-    fixture.assert_living();
+    fixture.assert_live();
     let log = open(disk);
     assert!(log.delete_copies(&log.erase().unwrap()).unwrap().is_complete());
 }

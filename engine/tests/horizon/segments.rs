@@ -17,8 +17,8 @@ use crate::common::sim;
 /// The generator of CRC-32. Adding it to any five bytes keeps their checksum.
 const GENERATOR: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];
 
-/// Changes a living record in a plain segment, so that only the digest can tell.
-fn forge_living_record(disk: &SimDisk, name: &str) {
+/// Changes a live record in a plain segment, so that only the digest can tell.
+fn forge_live_record(disk: &SimDisk, name: &str) {
     let mut bytes = disk.read_file(name);
     let start = positions(&bytes, b"living ").next().unwrap();
     bytes[start..].iter_mut().zip(GENERATOR).for_each(|(byte, change)| *byte ^= change);
@@ -31,27 +31,27 @@ fn a_changed_record_gets_no_fresh_checksum() {
     let disk = &fixture.disk;
     let log = open(disk);
     log.log().scrub().unwrap();
-    forge_living_record(disk, &mixed_segment(disk));
+    forge_live_record(disk, &mixed_segment(disk));
     log.delete(DOOMED).unwrap();
     // The first attempt to compact the segment fails, and repairs it from its parity.
     log.erase().unwrap();
     erase(&log);
     log.close().unwrap();
-    fixture.assert_living();
+    fixture.assert_live();
 }
 
-/// A new file must have the living digest of the old one.
+/// A new file must have the live digest of the old one.
 #[test]
-fn the_living_digest_changes_only_with_a_living_record() {
+fn the_live_digest_changes_only_with_a_live_record() {
     let fixture = Fixture::new(1, 2);
     let log = open(&fixture.disk);
     log.delete(DOOMED).unwrap();
     log.checkpoint().unwrap();
     let log = log.log();
     let mut checkpoint = log.newest_checkpoint().unwrap().unwrap();
-    let living = LivingStreams::read(&mut checkpoint).unwrap().unwrap().records;
+    let live = LivingStreams::read(&mut checkpoint).unwrap().unwrap().records;
     let digest_with_flip_in = |text: &str| {
-        let mut digest = LivingDigest::new(&living);
+        let mut digest = LivingDigest::new(&live);
         let added = log.each_batch(log.first_lsn()..log.durable_lsn(), |batch| {
             let (header, bytes) = batch.expect("no record is lost");
             let mut changed = bytes.to_vec();
@@ -98,7 +98,7 @@ fn damage_in_a_compacted_segment_is_repaired_from_its_parity() {
         disk.flip_bit(&name, 8 * offset);
         assert!(!verify(disk).is_whole(), "byte {offset}");
         let log = open(disk);
-        assert!(content_of(&log).unwrap() == fixture.living, "byte {offset}");
+        assert!(content_of(&log).unwrap() == fixture.live, "byte {offset}");
         log.log().scrub().unwrap();
         assert_eq!(log.log().damage(), []);
         assert!(disk.read_file(&name) == original, "byte {offset}");

@@ -235,7 +235,7 @@ impl Oracle {
         }
     }
 
-    /// Checks that the last replay had one record for each living key, and none for a deleted one.
+    /// Checks that the last replay had one record for each live key, and none for a deleted one.
     pub(super) fn assert_clean(&self) {
         let keyed: Vec<_> = self.kept().filter(|(_, content)| content.key().is_some()).collect();
         assert_eq!(keyed.len(), self.values.len(), "the cleaner has left {keyed:?}");

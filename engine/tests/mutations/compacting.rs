@@ -6,19 +6,15 @@ pub(super) const COMPACTING: &[Mutation] = &[
     Mutation {
         what: "compaction: a branch keeps only its own records",
         edits: &[(
-            "streams/compaction/living.rs",
-            "ranges.push(LivingRange { stream_id: extent.stream_id, first_sequence, end_sequence });",
-            "ranges.push(LivingRange { stream_id: stream.id, first_sequence, end_sequence });",
+            "streams/compaction/live.rs",
+            "ranges.push(LiveRange { stream_id: extent.stream_id, first_sequence, end_sequence });",
+            "ranges.push(LiveRange { stream_id: stream.id, first_sequence, end_sequence });",
         )],
         test: "all::streams::compaction::a_branch_keeps_only_what_it_inherits",
     },
     Mutation {
         what: "compaction: a deleted source keeps all its records",
-        edits: &[(
-            "streams/compaction/living.rs",
-            "if !stream.is_left_to_branches() {",
-            "if true {",
-        )],
+        edits: &[("streams/compaction/live.rs", "if !stream.is_left_to_branches() {", "if true {")],
         test: "all::streams::compaction::a_branch_keeps_only_what_it_inherits",
     },
     Mutation {
@@ -69,10 +65,10 @@ pub(super) const COMPACTING: &[Mutation] = &[
         test: "all::streams::compaction::an_erasure_pushes_no_record_out_of_retention",
     },
     Mutation {
-        what: "compaction: the creation of a living stream is removed",
+        what: "compaction: the creation of a live stream is removed",
         edits: &[(
             "format/compacted.rs",
-            "living.has_stream(header.base_lsn.plus(index)),",
+            "live.has_stream(header.base_lsn.plus(index)),",
             "false,",
         )],
         test: "all::streams::compaction::a_reader_of_the_whole_log_is_told_of_gaps",

@@ -69,7 +69,7 @@ pub(super) const GAPS: &[Mutation] = &[
             "self.check_not_missing(name, sequence - 1)?;",
             "let _ = self.check_not_missing(name, sequence - 1);",
         )],
-        test: "all::streams::compacted::a_missing_living_record_is_damage",
+        test: "all::streams::compacted::a_missing_live_record_is_damage",
     },
     Mutation {
         what: "gaps: a reader judges a missing record by its old table",
@@ -81,13 +81,13 @@ pub(super) const GAPS: &[Mutation] = &[
         test: "all::streams::compacted::an_old_reader_learns_what_was_removed",
     },
     Mutation {
-        what: "gaps: a missing living record looks like retention, or like the end",
+        what: "gaps: a missing live record looks like retention, or like the end",
         edits: &[(
             "streams/reading/missed.rs",
             "Some(damage) if !may_be_discarded =>",
             "Some(damage) if false && !may_be_discarded =>",
         )],
-        test: "all::streams::compacted::a_missing_living_record_is_damage",
+        test: "all::streams::compacted::a_missing_live_record_is_damage",
     },
     Mutation {
         what: "gaps: the retry of an append gets invented sequence numbers",

@@ -12,7 +12,7 @@ pub(super) const GUARDING: &[Mutation] = &[
                 "needs_horizon && shared.horizon.lsn() < self.checkpoint_lsn()",
                 "needs_horizon && false",
             ),
-            ("log/compressor/compacting.rs", "self.horizon.lsn() < living.horizon_lsn()", "false"),
+            ("log/compressor/compacting.rs", "self.horizon.lsn() < live.horizon_lsn()", "false"),
         ],
         test: "all::horizon::crashes::a_power_cut_at_every_operation_of_a_compaction",
     },
@@ -82,13 +82,13 @@ pub(super) const GUARDING: &[Mutation] = &[
         test: "all::horizon::segments::the_table_of_segments_may_be_older_than_a_compaction",
     },
     Mutation {
-        what: "compaction: verify does not look for living records",
+        what: "compaction: verify does not look for live records",
         edits: &[(
             "offline/verify/compacted.rs",
-            "report.missing_records = living.finish();",
-            "drop(living);",
+            "report.missing_records = live.finish();",
+            "drop(live);",
         )],
-        test: "all::horizon::offline::verify_reports_an_intact_segment_that_lacks_living_records",
+        test: "all::horizon::offline::verify_reports_an_intact_segment_that_lacks_live_records",
     },
     Mutation {
         what: "compaction: the parity of the original is used",
@@ -183,7 +183,7 @@ pub(super) const GUARDING: &[Mutation] = &[
             "bytes.extend_from_slice(&batch[record.place.stored()]);",
             "",
         )],
-        test: "all::horizon::segments::the_living_digest_changes",
+        test: "all::horizon::segments::the_live_digest_changes",
     },
     Mutation {
         what: "erasure: the checkpoints before the horizon stay",

@@ -123,7 +123,7 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
     Mutation {
         what: "keys: a hole counts as missing records",
         edits: &[(
-            "streams/compaction/living_check.rs",
+            "streams/compaction/live_check.rs",
             "stream.holes().within(&(start..end))",
             "Holes::default()",
         )],

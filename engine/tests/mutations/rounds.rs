@@ -24,7 +24,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: records are removed while a loss is not accepted",
         edits: &[(
-            "streams/compaction/living.rs",
+            "streams/compaction/live.rs",
             "table.filter(|table| table.check_no_lost_operations().is_ok())",
             "table",
         )],

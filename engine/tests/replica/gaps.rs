@@ -291,7 +291,7 @@ fn a_replica_keeps_its_rollback_limit() {
 }
 
 #[test]
-fn the_fork_of_a_rollback_limit_has_the_living_records_and_no_gaps() {
+fn the_fork_of_a_rollback_limit_has_the_live_records_and_no_gaps() {
     let cluster = Cluster::new();
     let node = cluster.halfway();
     let truncated = node.replica.roll_back(cluster.absent_end.lsn, NEW, &[]).unwrap();

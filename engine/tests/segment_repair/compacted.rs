@@ -43,7 +43,7 @@ fn run_compaction(node: &Node) -> ReplicaStreams {
     streams
 }
 
-/// Two replicas whose log has a living stream, a deleted one, and a request to erase. Neither has
+/// Two replicas whose log has a live stream, a deleted one, and a request to erase. Neither has
 /// compacted yet, and the second one is paused. Also returns the LSN of the erasure.
 fn pair_with_erasure() -> ([Node; 2], Lsn) {
     let config = replica_config(Parity::Off);
@@ -131,7 +131,7 @@ fn has_marker(node: &Node) -> bool {
     bytes.windows(MARKER.len()).any(|window| window == MARKER.as_bytes())
 }
 
-/// Checks that the segment is packed and intact, and has the living records and no others.
+/// Checks that the segment is packed and intact, and has the live records and no others.
 fn assert_repaired(node: &Node) {
     node.scrub();
     assert_eq!(node.log().damage(), []);

@@ -143,7 +143,7 @@ fn an_old_reader_learns_what_was_removed() {
 
 /// MISSED-2. The first segment comes from a log in which another stream was deleted.
 #[test]
-fn a_missing_living_record_is_damage() {
+fn a_missing_live_record_is_damage() {
     let [disk, other_disk] = [["spare"; 2], ["middle", "end"]].map(|deleted| {
         let disk = SimDisk::new(1);
         let log = open(&disk);
@@ -448,7 +448,7 @@ fn files_level_off_with_few_long_lived_streams() {
         if hour % 6 != 5 {
             continue;
         }
-        // The appends of two undo windows and a day, twice the living bytes, and 44 KiB for each
+        // The appends of two undo windows and a day, twice the live bytes, and 44 KiB for each
         // segment. Two more files are prepared for the next segments.
         let segments = log.log().stats().segments;
         segments_by_hour.push(segments);

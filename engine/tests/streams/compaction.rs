@@ -68,7 +68,7 @@ fn first_file_bytes(disk: &SimDisk) -> u64 {
 }
 
 #[test]
-fn dead_records_go_and_living_ones_stay() {
+fn dead_records_go_and_live_ones_stay() {
     let disk = SimDisk::new(1);
     let (log, kept) = log_with_dead_stream(&disk);
     assert_eq!((first_file_bytes(&disk), level_of(&disk)), (SEGMENT_BYTES, 3));

@@ -311,8 +311,8 @@ impl Case {
     }
 
     fn erase(&mut self) {
-        let living = comparing::living_records(&self.twin);
-        let markers: BTreeSet<u64> = living.values().flat_map(|bytes| markers_in(bytes)).collect();
+        let live = comparing::live_records(&self.twin);
+        let markers: BTreeSet<u64> = live.values().flat_map(|bytes| markers_in(bytes)).collect();
         let before = self.compacted.log.compaction().segments_compacted;
         let erasure = self.compacted.log.erase().expect("nothing fails");
         assert!(erasure.is_complete(), "{erasure:?}");

@@ -1,4 +1,4 @@
-//! Compacts a backup: replaces old objects by objects that have only their living records.
+//! Compacts a backup: replaces old objects by objects that have only their live records.
 //!
 //! The oldest checkpoint that the backup keeps decides which records a [`Round`] removes. Its LSN
 //! becomes the horizon of the new objects. `check` verifies that checkpoint, `history` decides
@@ -24,7 +24,7 @@
 //!      other one. The round reports it, and so does each later one until it is compacted.
 //!      Test: `an_unreadable_object_holds_up_no_other`.
 //!
-//! Bounds: the living records of one checkpoint, a second table of streams while that is checked,
+//! Bounds: the live records of one checkpoint, a second table of streams while that is checked,
 //! the outline of the manifest, a stretch of the listing, and a few objects.
 //! Crash: leaves a backup that has each object in its old or its new form. The next round repeats
 //! the rest, and deletes what is not listed.
@@ -72,7 +72,7 @@ pub(crate) type Observer<'a> = dyn FnMut(Progress) -> Result<(), BackupError> + 
 pub(super) struct Round<'a> {
     store: &'a SpaceMaker<'a>,
     cut: &'a Cut,
-    living: LivingRecords,
+    live: LivingRecords,
     gain: Gain,
     /// The newest segment that the round covers; 0 for none.
     last_segment: u64,
@@ -140,7 +140,7 @@ impl Work {
 impl CheckedRound<'_> {
     /// The horizon that the new objects get. `None` if the round reads no object.
     pub(super) fn horizon_lsn(&self) -> Option<Lsn> {
-        self.0.has_objects().then(|| self.0.living.horizon_lsn())
+        self.0.has_objects().then(|| self.0.live.horizon_lsn())
     }
 
     /// Applies the cut, and compacts.
@@ -168,10 +168,10 @@ impl<'a> Round<'a> {
         cut: &'a Cut,
     ) -> Result<Option<Round<'a>>, BackupError> {
         let checkpoint = &cut.checkpoint;
-        let living = read_checkpoint(store, checkpoint, LivingStreams::read)?;
-        let Some(living) = living.filter(|living| living.is_compaction_on) else { return Ok(None) };
+        let live = read_checkpoint(store, checkpoint, LivingStreams::read)?;
+        let Some(live) = live.filter(|live| live.is_compaction_on) else { return Ok(None) };
         // After a restore, a consumer of the whole log must not miss a deletion.
-        let end_lsn = Lsn::new(checkpoint.lsn).min(living.consumed_lsn);
+        let end_lsn = Lsn::new(checkpoint.lsn).min(live.consumed_lsn);
         let last_round = LastRound::load(store)?;
         let mut outline = after_cut.clone();
         outline.expand_start(store, end_lsn)?;
@@ -179,7 +179,7 @@ impl<'a> Round<'a> {
         let round = Round {
             store,
             cut,
-            living: living.records,
+            live: live.records,
             gain: Gain::Third,
             last_segment: span.last_segment_before(end_lsn),
             start: span.start_place(),
@@ -194,7 +194,7 @@ impl<'a> Round<'a> {
         store: &'a SpaceMaker<'a>,
         after_cut: &Outline,
         cut: &'a Cut,
-        living: LivingRecords,
+        live: LivingRecords,
         last_segment: u64,
     ) -> Result<Round<'a>, BackupError> {
         let last_round = LastRound::load(store)?;
@@ -203,7 +203,7 @@ impl<'a> Round<'a> {
         let last_segment = last_segment.max(span.start_place().segment);
         let start = span.start_place();
         let gain = Gain::Any;
-        Round { store, cut, living, gain, last_segment, start, total_bytes: 0, last_round }
+        Round { store, cut, live, gain, last_segment, start, total_bytes: 0, last_round }
             .measure(after_cut)
     }
 
@@ -248,7 +248,7 @@ impl<'a> Round<'a> {
     ) -> Result<CheckedRound<'a>, BackupError> {
         let checkpoint = &self.cut.checkpoint;
         let lsn = Lsn::new(checkpoint.lsn);
-        if self.living.horizon_lsn() != lsn {
+        if self.live.horizon_lsn() != lsn {
             return Err(BackupError::TableDiffers(lsn));
         }
         check::check_checkpoint(self.store, before_cut, checkpoint, &self.last_round, observer)
@@ -270,7 +270,7 @@ impl<'a> Round<'a> {
             edit_manifest(store, cache, FORMAT_COMPACTED, &Change::of_cut(cut), &mut |_| ())?;
         let block_bytes = read_block_bytes(store, &edited.outline.sparse)
             .map_err(|error| busy_if_replaced(store, before_cut, error))?;
-        let filter = Filter { living: &self.living, block_bytes };
+        let filter = Filter { live: &self.live, block_bytes };
 
         let mut work = Work::new(edited.outline, self.total_bytes);
         let mut position = self.start;

@@ -6,7 +6,7 @@
 //! Invariants
 //!  EDIT-1. An object is deleted only after both manifests have stopped listing it. An edit gets
 //!          its [`Deleter`] from [`store_manifests`].
-//!          Test: `an_interrupted_prune_leaves_all_living_records` in tests/backup_compaction.rs.
+//!          Test: `an_interrupted_prune_leaves_all_live_records` in tests/backup_compaction.rs.
 //!
 //! Bounds: an outline, the pages that change, and a name for every 100 unlisted objects.
 

@@ -75,7 +75,7 @@ impl From<BackupErasure> for ErasureProgress {
 /// Versions without compaction can no longer use the backup afterwards.
 ///
 /// # Errors
-/// [`BackupError`]. The backup still has all living records, and another call continues.
+/// [`BackupError`]. The backup still has all live records, and another call continues.
 pub fn erase(
     store: Arc<dyn Store>,
     source: &mut dyn Source,
@@ -154,7 +154,7 @@ fn erase_once(
     let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
     for checkpoint in checkpoints.filter(|checkpoint| checkpoint.lsn >= lsn_min.get()) {
         let lsn = Lsn::new(checkpoint.lsn);
-        let Some(living) = read_checkpoint(store, checkpoint, LivingStreams::read)? else {
+        let Some(live) = read_checkpoint(store, checkpoint, LivingStreams::read)? else {
             if read_checkpoint(store, checkpoint, LivingStreams::are_in)? {
                 // A loss of records was not accepted yet.
                 continue;
@@ -169,7 +169,7 @@ fn erase_once(
         planned.unlisted = Unlisted::default();
         let space_maker = SpaceMaker::new(store, &planned);
         let round =
-            Round::erasure(&space_maker, &planned.outline, &cut, living.records, last_segment)?;
+            Round::erasure(&space_maker, &planned.outline, &cut, live.records, last_segment)?;
         let compacted = round.check(&outline, observer)?.run(&outline, observer)?;
         return match compacted.obstacle {
             Some(error) => Err(error),

@@ -1,4 +1,4 @@
-//! Finds the living records that a backup lacks, because a prune has cut them off.
+//! Finds the live records that a backup lacks, because a prune has cut them off.
 //!
 //! Bounds: a backup that has the first record of its log costs no request. Any other one costs a
 //! checkpoint. Only if a stream may begin before the backup does the search read batches: those
@@ -42,7 +42,7 @@ pub fn lacking_records(
     }
 }
 
-/// The living records that a restore of the whole backup has before a cut, and lacks after it.
+/// The live records that a restore of the whole backup has before a cut, and lacks after it.
 /// Both outlines must show where that restore starts.
 pub(super) fn dropped_by_cut(
     store: &dyn Store,

@@ -71,7 +71,7 @@ pub struct LogPrune {
     pub outline: Outline,
     /// The records that a restore of the whole backup has before the prune, and lacks after it.
     pub dropped_lsns: LsnRange,
-    /// The streams with living records among them, or why that is unknown.
+    /// The streams with live records among them, or why that is unknown.
     pub dropped_streams: Result<Vec<LackingStream>, BackupError>,
     /// Set if objects are due for compaction. It can cost the restore points before this LSN.
     pub horizon_lsn: Option<Lsn>,

@@ -26,7 +26,7 @@ fn append_erasure(fixture: &Fixture) -> Lsn {
 #[test]
 fn an_erasure_leaves_the_marker_in_no_object() {
     let fixture = Fixture::paused();
-    // The first segments have only living records, and one has a single dead one.
+    // The first segments have only live records, and one has a single dead one.
     fixture.fill("old", 8);
     fixture.append(MARKER, MARKER.as_bytes());
     fixture.fill("old", 4);
@@ -141,7 +141,7 @@ fn a_store_that_forbids_deletion_never_counts_as_erased() {
 
 #[test]
 #[ignore = "slow"]
-fn an_interrupted_erasure_leaves_all_living_records() {
+fn an_interrupted_erasure_leaves_all_live_records() {
     let fixture = Fixture::with_deleted_stream();
     let end_lsn = append_erasure(&fixture);
     fixture.back_up();
@@ -299,7 +299,7 @@ fn a_failed_copy_keeps_the_object_that_another_one_is_about_to_list() {
 /// Appends, trims and deletes at random, between copies, prunes and erasures.
 #[test]
 #[ignore = "slow"]
-fn a_backup_has_the_living_records_of_its_twin() {
+fn a_backup_has_the_live_records_of_its_twin() {
     let seeds = std::env::var("CAIRNLOG_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         let mut choices = [[0; 2]; 80];

@@ -1,4 +1,4 @@
-//! Prunes that drop living records, and backups that lack them.
+//! Prunes that drop live records, and backups that lack them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -106,7 +106,7 @@ fn a_pruned_backup_levels_off() {
 
 #[test]
 #[ignore = "slow"]
-fn an_interrupted_prune_leaves_all_living_records() {
+fn an_interrupted_prune_leaves_all_live_records() {
     let fixture = Fixture::with_deleted_stream();
     let complete = fixture.clone_backup();
     prune_all(&*store_at(&complete)).unwrap();

@@ -37,11 +37,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a prune compacts although compaction is off",
-        edits: &[(
-            "backup/compact.rs",
-            "living.filter(|living| living.is_compaction_on)",
-            "living",
-        )],
+        edits: &[("backup/compact.rs", "live.filter(|live| live.is_compaction_on)", "live")],
         test: "all::a_prune_compacts_only_if_compaction_is_on",
     },
     Mutation {
@@ -55,7 +51,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a prune does not wait for a consumer",
-        edits: &[("backup/compact.rs", ".min(living.consumed_lsn)", "")],
+        edits: &[("backup/compact.rs", ".min(live.consumed_lsn)", "")],
         test: "all::a_prune_keeps_what_a_consumer_of_the_log_has_not_read",
     },
     Mutation {
@@ -84,10 +80,10 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
             "store.put(MANIFEST_COPY, encoded)?;",
             "let _ = MANIFEST_COPY;",
         )],
-        test: "all::an_interrupted_prune_leaves_all_living_records",
+        test: "all::an_interrupted_prune_leaves_all_live_records",
     },
     Mutation {
-        what: "backups: an erasure drops the living records before its checkpoint",
+        what: "backups: an erasure drops the live records before its checkpoint",
         edits: &[("backup/erase.rs", "Lsn::new(checkpoint.first_lsn).min(lsn)", "lsn")],
         test: "all::an_erasure_leaves_the_marker_in_no_object",
     },

@@ -2,7 +2,7 @@
 
 use super::Mutation;
 
-const SIMULATOR: &str = "cluster::compaction_loses_no_living_record";
+const SIMULATOR: &str = "cluster::compaction_loses_no_live_record";
 const SOURCE: &str = "tables/checkpoints.rs";
 
 pub(super) const CHECKPOINTS: &[Mutation] = &[

@@ -23,12 +23,12 @@ impl Compressor {
     pub(crate) fn estimate_compaction(
         &self,
         segment: &Arc<Segment>,
-        living: &LivingRecords,
+        live: &LivingRecords,
     ) -> io::Result<Estimate> {
         let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;
         let file = self.scrubber.open_privately(segment)?;
         let paced = self.rate_limiter.paced(segment, &*file);
-        estimate(segment, Arc::clone(&file), living, &|bytes| paced.report(bytes))
+        estimate(segment, Arc::clone(&file), live, &|bytes| paced.report(bytes))
     }
 
     /// Removes the dead records of a sealed segment. If the segment has no digest yet, its records
@@ -39,7 +39,7 @@ impl Compressor {
     pub(crate) fn compact_segment(
         &self,
         segment: &Arc<Segment>,
-        living: &LivingRecords,
+        live: &LivingRecords,
         estimate: &Estimate,
     ) -> io::Result<()> {
         let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;
@@ -53,10 +53,10 @@ impl Compressor {
         let progress = |bytes| paced.report(bytes);
         let source = Arc::clone(&file);
         let (rewritten, digest) =
-            write_compacted(claim.target(), segment, source, known_digest, living, &progress)?;
+            write_compacted(claim.target(), segment, source, known_digest, live, &progress)?;
         let mut maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
         // COMPACTING-1.
-        if self.horizon.lsn() < living.horizon_lsn() {
+        if self.horizon.lsn() < live.horizon_lsn() {
             return Err(interrupted());
         }
         // A received checkpoint has become the horizon during this round (CATCH-UP-2).

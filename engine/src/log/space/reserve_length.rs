@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //!  RESERVE-2. A log with streams reserves enough to compact a segment of which half is live, even
-//!      before compaction is on. Test: `half_living_segments_are_compacted_on_a_full_disk`.
+//!      before compaction is on. Test: `half_live_segments_are_compacted_on_a_full_disk`.
 //!  RESERVE-3. That larger reserve never keeps a log of less than two segments from getting its
 //!      next one. Test: `a_short_log_gives_up_the_larger_reserve`.
 //!  RESERVE-5. A short log gives up a part of its reserve for the segment that ends a long one, and

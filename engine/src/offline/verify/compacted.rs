@@ -25,7 +25,7 @@ pub(super) fn read_horizon_lsn(disk: &dyn Disk) -> io::Result<Lsn> {
 #[derive(Debug, Default)]
 pub(super) struct StreamsCheck {
     checkpoint_lsn: Lsn,
-    living: Option<LivingCheck>,
+    live: Option<LivingCheck>,
 }
 
 impl StreamsCheck {
@@ -55,8 +55,8 @@ impl StreamsCheck {
                 return Ok(StreamsCheck::default());
             }
             let checkpoint_lsn = checkpoint.lsn();
-            let living = LivingCheck::new(&mut BufReader::new(checkpoint))?;
-            return Ok(StreamsCheck { checkpoint_lsn, living });
+            let live = LivingCheck::new(&mut BufReader::new(checkpoint))?;
+            return Ok(StreamsCheck { checkpoint_lsn, live });
         }
 
         if checkpoint::list(disk, Kind::State)? != listed {
@@ -76,19 +76,19 @@ impl StreamsCheck {
 
     /// Adds the next intact batch.
     pub(super) fn add(&mut self, header: &BatchHeader, batch: &[u8]) {
-        if let Some(living) = &mut self.living {
+        if let Some(live) = &mut self.live {
             // If the lengths of the records are inconsistent, the records count as missing.
-            let _ = living.add(header, batch);
+            let _ = live.add(header, batch);
         }
     }
 
-    /// Reports the living records that no batch had.
+    /// Reports the live records that no batch had.
     pub(super) fn finish(self, disk: &dyn Disk, report: &mut VerifyReport) -> io::Result<()> {
-        let Some(living) = self.living else { return Ok(()) };
+        let Some(live) = self.live else { return Ok(()) };
         if report.writer_lives && read_horizon_lsn(disk)? > self.checkpoint_lsn {
             report.notes.push(OUTDATED_NOTE.to_owned());
         } else {
-            report.missing_records = living.finish();
+            report.missing_records = live.finish();
         }
         Ok(())
     }

@@ -105,13 +105,13 @@ impl SegmentRepair {
         // COMPACTED-REPAIR-2. An unfinished erasure never returns to a segment that it has passed.
         let is_erased = self.segment.header.base_lsn < shared.compaction.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
-            let living = shared.horizon.living_records(shared, self.segment.number())?;
+            let live = shared.horizon.live_records(shared, self.segment.number())?;
             return write_compacted(
                 Target::free_space(&*shared.disk),
                 fetched,
                 source,
                 digest,
-                &living,
+                &live,
                 &progress,
             );
         }

@@ -7,7 +7,7 @@ use crate::Lsn;
 use crate::format::to_u64;
 use crate::log::later_checkpoint::LaterCheckpoint;
 use crate::replica::{Replica, WantedCheckpoint};
-use crate::streams::compaction::living::LivingStreams;
+use crate::streams::compaction::live::LivingStreams;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::table::StreamTable;
 
@@ -40,19 +40,18 @@ impl ReplicaStreams {
     ) -> io::Result<()> {
         let shared = replica.log().shared();
         shared.later_checkpoints.handle_received(shared, lsn, to_u64(content.len()));
-        let living = LivingStreams::read(&mut content.as_slice())?;
-        let Some(living) = living.filter(|living| living.records.horizon_lsn() == lsn) else {
+        let live = LivingStreams::read(&mut content.as_slice())?;
+        let Some(live) = live.filter(|live| live.records.horizon_lsn() == lsn) else {
             return Ok(());
         };
         let first_lsn = replica.log().first_lsn();
         let needed_lsn = StreamTable::needed_lsn(&mut content.as_slice(), first_lsn, true)?;
-        // Compacting costs the rollback limit, which is in vain if the living records do not fit.
-        let may_compact =
-            living.is_compaction_on && living.bytes <= shared.reads.segments().bytes();
+        // Compacting costs the rollback limit, which is in vain if the live records do not fit.
+        let may_compact = live.is_compaction_on && live.bytes <= shared.reads.segments().bytes();
         shared.later_checkpoints.set(LaterCheckpoint {
             lsn,
-            needed_lsn: needed_lsn.min(living.consumed_lsn),
-            consumed_lsn: living.consumed_lsn,
+            needed_lsn: needed_lsn.min(live.consumed_lsn),
+            consumed_lsn: live.consumed_lsn,
             content: may_compact.then_some(content),
         });
         Ok(())

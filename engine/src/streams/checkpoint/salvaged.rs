@@ -87,7 +87,7 @@ impl SalvagedStream {
         self.stream.holes().next_kept(sequence)
     }
 
-    /// The living records of the stream in a batch, including those that a branch has inherited.
+    /// The live records of the stream in a batch, including those that a branch has inherited.
     pub(crate) fn records_in(
         &self,
         header: &BatchHeader,

@@ -11,7 +11,7 @@ use crate::Lsn;
 pub(super) struct DeadBytes {
     /// The checkpoint that was counted last.
     checkpoint_lsn: Lsn,
-    /// The living bytes of the round, plus what was appended, minus what was dropped.
+    /// The live bytes of the round, plus what was appended, minus what was dropped.
     stored_bytes: u64,
     /// [`Usage::dropped_bytes`] at that checkpoint.
     dropped_bytes: u64,

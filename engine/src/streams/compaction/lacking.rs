@@ -1,4 +1,4 @@
-//! Finds the living records that a log, or a copy of it, lacks because it begins after them. The
+//! Finds the live records that a log, or a copy of it, lacks because it begins after them. The
 //! batches can come from a log or from a backup.
 //!
 //! The table of streams has only a lower bound for the LSN of a stream's oldest record. So the
@@ -25,7 +25,7 @@ use crate::{Lsn, ReadError};
 /// Four segments of the default size.
 const SCAN_BYTES_MAX: u64 = 256 << 20;
 
-/// A stream whose oldest living records are missing.
+/// A stream whose oldest live records are missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LackingStream {

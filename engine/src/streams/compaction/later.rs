@@ -12,7 +12,7 @@
 use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 
-use super::living::LivingStreams;
+use super::live::LivingStreams;
 use super::round::{Purpose, Round};
 use super::status::CompactionWait;
 use super::surveyed::SurveyedSegments;
@@ -84,12 +84,12 @@ impl Compactor {
         if segments.is_empty() {
             return Ok(false);
         }
-        let living = LivingStreams::read(&mut content.as_slice()).map_err(failure)?;
-        let living = living.ok_or(CompactionWait::LostRecords)?;
+        let live = LivingStreams::read(&mut content.as_slice()).map_err(failure)?;
+        let live = live.ok_or(CompactionWait::LostRecords)?;
         let earlier = std::mem::take(&mut work.later_surveyed);
-        let surveyed = earlier.still_valid(&self.shared, &living.records);
+        let surveyed = earlier.still_valid(&self.shared, &live.records);
         segments.retain(|segment| !surveyed.has(segment));
-        let mut round = Round::new(Purpose::FullDisk, living, segments);
+        let mut round = Round::new(Purpose::FullDisk, live, segments);
         round.later = Some(later);
         round.surveyed = surveyed;
         self.status.lock().segments_total = round.segments_left();

@@ -1,9 +1,9 @@
-//! Compaction: rewrites old segments with only their living records. It frees space in the middle
+//! Compaction: rewrites old segments with only their live records. It frees space in the middle
 //! of the log, and erases what was deleted. Users read cli/docs/reference/storage.md.
 //!
 //! Each directory judges by its own horizon, so replicas need not agree on what goes. The work is
 //! done in rounds (`round`), which `planning` starts. `check` verifies a checkpoint before it
-//! becomes the horizon, `living` reads it, and `scrub::compacting` replaces the file of one
+//! becomes the horizon, `live` reads it, and `scrub::compacting` replaces the file of one
 //! segment. `surveyed` remembers the segments that a round need not read.
 //!
 //! Invariants
@@ -12,7 +12,7 @@
 //!      an operator has requested an erasure or a compaction.
 //!  COMPACTION-3. A consumer of the whole log misses no record.
 //!
-//! Bounds: the living records of one checkpoint, and a second table while that is checked. Nothing
+//! Bounds: the live records of one checkpoint, and a second table while that is checked. Nothing
 //! grows with the length of the log but the list of its segments, and their entries in `surveyed`.
 //! Threads: the scrub thread, or the caller if the log has no threads. One step runs at a time.
 //! Crash: only the horizon, the erased LSN and the surveyed segments are stored. The next open
@@ -24,8 +24,8 @@ mod consumer_listing;
 mod dead_bytes;
 pub(super) mod lacking;
 mod later;
-pub(super) mod living;
-pub(super) mod living_check;
+pub(super) mod live;
+pub(super) mod live_check;
 mod planning;
 pub(super) mod replayed_table;
 mod requests;
@@ -72,7 +72,7 @@ pub(super) struct Compactor {
     /// Held during a step.
     work: Mutex<Work>,
     status: Mutex<CompactionStatus>,
-    /// The living records of the last round, until the thread that writes the index takes them.
+    /// The live records of the last round, until the thread that writes the index takes them.
     for_index: Mutex<Option<LivingRecords>>,
     /// When the next step is due, on the clock of `Disk::elapsed_ms`.
     due_ms: AtomicU64,
@@ -141,7 +141,7 @@ impl Compactor {
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
         shared.compaction.set_job(job);
-        shared.horizon.set_living_reader(round::living_at_horizon);
+        shared.horizon.set_live_reader(round::live_at_horizon);
         compactor
     }
 
@@ -166,8 +166,8 @@ impl Compactor {
         }
     }
 
-    /// The living records of a round that has ended since the last call.
-    pub(super) fn take_living_records(&self) -> Option<LivingRecords> {
+    /// The live records of a round that has ended since the last call.
+    pub(super) fn take_live_records(&self) -> Option<LivingRecords> {
         self.for_index.lock().take()
     }
 
@@ -313,11 +313,11 @@ impl Compactor {
         status.compacted_lsn = status.compacted_lsn.max(compacted_lsn);
         drop(status);
         if matches!(round.purpose, Purpose::Erasure(_)) && round.obstacle.is_none() {
-            self.streams.erase_from_index(&round.living.records).map_err(failure)?;
+            self.streams.erase_from_index(&round.live.records).map_err(failure)?;
         }
         // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
         if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon.lsn() {
-            *self.for_index.lock() = Some(round.living.records);
+            *self.for_index.lock() = Some(round.live.records);
         }
         if let Some(obstacle) = round.obstacle {
             return Err(obstacle.wait);

@@ -1,15 +1,15 @@
 //! Decides when a round of compaction is due, by which checkpoint it judges, and what holds a
 //! segment back.
 //!
-//! A routine round is due daily, and sooner when the newly dead bytes reach half of the living
-//! ones. So the disk holds about twice the living bytes, and reading the segments again costs a
+//! A routine round is due daily, and sooner when the newly dead bytes reach half of the live
+//! ones. So the disk holds about twice the live bytes, and reading the segments again costs a
 //! constant share of the appends. It is also due when they reach a quarter of the free space, and
 //! on request. Bytes that were dropped with their segments do not count (`dead_bytes`).
 
 use super::consumer_listing::ConsumerListing;
 use super::dead_bytes::{DeadBytes, Usage};
-use super::living::LivingStreams;
-use super::round::{Obstacle, Purpose, Round, read_living};
+use super::live::LivingStreams;
+use super::round::{Obstacle, Purpose, Round, read_live};
 use super::status::CompactionWait;
 use super::{Compactor, failure};
 use crate::Lsn;
@@ -81,20 +81,20 @@ impl Compactor {
         // A checkpoint at the very end of the segment would list the names that were deleted in it.
         let lsn_min = segments_end.next().max(self.shared.horizon.lsn());
         for lsn in self.usable_checkpoints().into_iter().rev().filter(|lsn| *lsn >= lsn_min) {
-            if let Some(living) = self.living_at(lsn)? {
+            if let Some(live) = self.live_at(lsn)? {
                 let segments = self.segments_within(first_segment, segments_end);
-                return Ok(Round::new(purpose, living, segments));
+                return Ok(Round::new(purpose, live, segments));
             }
         }
         Err(CompactionWait::Checkpoint)
     }
 
-    /// The living records of a checkpoint. `None` if only a later one will do: this one is from
+    /// The live records of a checkpoint. `None` if only a later one will do: this one is from
     /// before the first stream, or from before an operator accepted a loss.
-    fn living_at(&self, lsn: Lsn) -> Result<Option<LivingStreams>, CompactionWait> {
-        match read_living(&self.shared, lsn) {
+    fn live_at(&self, lsn: Lsn) -> Result<Option<LivingStreams>, CompactionWait> {
+        match read_live(&self.shared, lsn) {
             Err(CompactionWait::LostRecords) if !self.inputs.lock().has_loss => Ok(None),
-            living => living.map(Some),
+            live => live.map(Some),
         }
     }
 
@@ -121,7 +121,7 @@ impl Compactor {
             return Err(CompactionWait::Checkpoint);
         }
         let lsn = lsn.ok_or(CompactionWait::UndoWindow)?;
-        let read_living = || self.living_at(lsn)?.ok_or(CompactionWait::UndoWindow);
+        let read_live = || self.live_at(lsn)?.ok_or(CompactionWait::UndoWindow);
         if self.shared.space.is_full() {
             if lsn == history.full_disk_lsn {
                 return Ok(None);
@@ -132,8 +132,8 @@ impl Compactor {
                 // While that segment is held back, reading the others again gains nothing.
                 self.resume(obstacle, Purpose::FullDisk)?;
             }
-            let living = read_living()?;
-            return Ok(Some(Round::new(Purpose::FullDisk, living, self.segments_within(0, lsn))));
+            let live = read_live()?;
+            return Ok(Some(Round::new(Purpose::FullDisk, live, self.segments_within(0, lsn))));
         }
 
         let now_ms = self.shared.disk.elapsed_ms();
@@ -143,32 +143,28 @@ impl Compactor {
             return Ok(None);
         }
         if recent.is_none() || lsn != history.dead_bytes.checkpoint_lsn() {
-            let living = read_living()?;
+            let live = read_live()?;
             let dropped_bytes = self.inputs.lock().dropped_bytes;
             let usage = Usage {
                 checkpoint_lsn: lsn,
                 first_lsn: self.view.first_lsn(),
-                living_bytes: living.bytes,
+                living_bytes: live.bytes,
                 dropped_bytes,
             };
             let appended_bytes = self.bytes_between(history.dead_bytes.checkpoint_lsn(), lsn);
             let dead_bytes = history.dead_bytes.advance(usage, appended_bytes);
-            let due_bytes = (living.bytes / 2).min(self.shared.space.measure().headroom_bytes / 4);
+            let due_bytes = (live.bytes / 2).min(self.shared.space.measure().headroom_bytes / 4);
             if recent.is_none() || dead_bytes >= due_bytes {
                 history.last = Some(LastRound { checkpoint_lsn: lsn, started_ms: now_ms });
                 history.dead_bytes = DeadBytes::none_at(usage);
                 // If the round fails, it is resumed.
                 history.obstacle = Some(Obstacle { segment: 0, wait: CompactionWait::Checkpoint });
-                return Ok(Some(Round::new(
-                    Purpose::Routine,
-                    living,
-                    self.segments_within(0, lsn),
-                )));
+                return Ok(Some(Round::new(Purpose::Routine, live, self.segments_within(0, lsn))));
             }
         }
         let Some(obstacle) = &history.obstacle else { return Ok(None) };
         let segments = self.segments_within(self.resume(obstacle, Purpose::Routine)?, lsn);
-        Ok(Some(Round::new(Purpose::Routine, read_living()?, segments)))
+        Ok(Some(Round::new(Purpose::Routine, read_live()?, segments)))
     }
 
     /// The LSN up to which a round that has ended has left out no segment and no deletion.

@@ -2,7 +2,7 @@
 //! the batches can come from a log or from a backup.
 //!
 //! A bit that flips in the table in memory enters every later checkpoint. Without this check,
-//! compaction would then remove living records on this node, on new nodes and in the backup.
+//! compaction would then remove live records on this node, on new nodes and in the backup.
 //!
 //! Bounds: one table of streams.
 

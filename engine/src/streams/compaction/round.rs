@@ -14,7 +14,7 @@ use std::io::{self, BufReader};
 use super::check::TableCheck;
 use super::consumer_listing::ConsumerListing;
 use super::later::LaterRound;
-use super::living::LivingStreams;
+use super::live::LivingStreams;
 use super::status::{CompactionStatus, CompactionWait};
 use super::surveyed::SurveyedSegments;
 use super::{Compactor, failure};
@@ -35,7 +35,7 @@ use crate::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Routine,
-    /// The segments with the fewest living bytes go first, because their new files are shortest.
+    /// The segments with the fewest live bytes go first, because their new files are shortest.
     FullDisk,
     /// Every dead record goes. The value is the `end_lsn` of the erasure.
     Erasure(Lsn),
@@ -59,7 +59,7 @@ pub(super) struct CheckpointLimits {
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) purpose: Purpose,
-    pub(super) living: LivingStreams,
+    pub(super) live: LivingStreams,
     /// The segments that were not looked at yet, oldest first.
     unread: VecDeque<Arc<Segment>>,
     /// The segments to rewrite. The last one is next.
@@ -75,14 +75,10 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn new(
-        purpose: Purpose,
-        living: LivingStreams,
-        segments: Vec<Arc<Segment>>,
-    ) -> Round {
+    pub(super) fn new(purpose: Purpose, live: LivingStreams, segments: Vec<Arc<Segment>>) -> Round {
         Round {
             purpose,
-            living,
+            live,
             unread: segments.into(),
             chosen: Vec::new(),
             check: None,
@@ -96,7 +92,7 @@ impl Round {
 
     /// Before the first step, leaves out the segments that need not be read (SURVEYED-1).
     pub(super) fn load_surveyed(&mut self, shared: &LogShared) {
-        self.surveyed = SurveyedSegments::load(shared, &self.living.records);
+        self.surveyed = SurveyedSegments::load(shared, &self.live.records);
         if self.purpose == Purpose::Routine {
             self.unread.retain(|segment| !self.surveyed.has(segment));
         }
@@ -108,7 +104,7 @@ impl Round {
     }
 
     pub(super) fn checkpoint_lsn(&self) -> Lsn {
-        self.living.records.horizon_lsn()
+        self.live.records.horizon_lsn()
     }
 
     /// Stops a round that was planned wrongly, before its first step.
@@ -181,7 +177,7 @@ impl Round {
             // An interrupted round has compacted it by this checkpoint.
             return;
         }
-        match shared.compressor.estimate_compaction(&segment, &self.living.records) {
+        match shared.compressor.estimate_compaction(&segment, &self.live.records) {
             Ok(estimate) if self.is_worthwhile(&estimate) => {
                 let is_longer =
                     |(other, _): &(Estimate, _)| other.new_file_bytes > estimate.new_file_bytes;
@@ -260,7 +256,7 @@ impl Round {
         assert!(self.is_worthwhile(&estimate), "ROUND-2: the new file would gain too little");
         // The horizon can change at any moment, so `compact_segment` checks ROUND-1 under its lock.
         let old_bytes = segment.file_bytes();
-        match shared.compressor.compact_segment(segment, &self.living.records, &estimate) {
+        match shared.compressor.compact_segment(segment, &self.live.records, &estimate) {
             Ok(()) => {
                 count(&mut compactor.status.lock(), old_bytes, segment.file_bytes());
                 let number = segment.number();
@@ -322,27 +318,27 @@ fn count(status: &mut CompactionStatus, old_bytes: u64, new_bytes: u64) {
     status.freed_bytes += old_bytes.saturating_sub(new_bytes);
 }
 
-/// Reads the living records from a checkpoint, and keeps that checkpoint from being pruned.
-pub(super) fn read_living(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams, CompactionWait> {
+/// Reads the live records from a checkpoint, and keeps that checkpoint from being pruned.
+pub(super) fn read_live(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams, CompactionWait> {
     shared.horizon.pin_checkpoint(lsn);
-    let living = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)
+    let live = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)
         .and_then(|reader| LivingStreams::read(&mut BufReader::new(reader)))
         // If the checkpoint is damaged, the next round has to use another one.
         .inspect_err(|_| shared.scrubber.scrub_checkpoint(lsn))
         .map_err(|error| failure(format_args!("the checkpoint at LSN {lsn}: {error}")))?;
-    let living = living.ok_or(CompactionWait::LostRecords)?;
-    if living.records.horizon_lsn() != lsn {
+    let live = live.ok_or(CompactionWait::LostRecords)?;
+    if live.records.horizon_lsn() != lsn {
         return Err(CompactionWait::TableDiffers(lsn));
     }
-    Ok(living)
+    Ok(live)
 }
 
 /// The records that are alive in the checkpoint at the horizon, for the repair of a segment.
-pub(super) fn living_at_horizon(shared: &LogShared) -> io::Result<LivingRecords> {
+pub(super) fn live_at_horizon(shared: &LogShared) -> io::Result<LivingRecords> {
     let lsn = shared.horizon.lsn();
     let reader = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)?;
     match LivingStreams::read(&mut BufReader::new(reader))? {
-        Some(living) if living.records.horizon_lsn() == lsn => Ok(living.records),
+        Some(live) if live.records.horizon_lsn() == lsn => Ok(live.records),
         _ => Err(io::Error::other(format!(
             "the checkpoint at LSN {lsn} does not say which records are alive"
         ))),
@@ -358,9 +354,9 @@ mod tests {
 
     fn round(purpose: Purpose, checkpoint_lsn: u64) -> Round {
         let records = LivingRecords::new(Lsn::new(checkpoint_lsn), Vec::new(), Vec::new());
-        let living =
+        let live =
             LivingStreams { records, bytes: 0, is_compaction_on: true, consumed_lsn: Lsn::MAX };
-        Round::new(purpose, living, Vec::new())
+        Round::new(purpose, live, Vec::new())
     }
 
     #[test]

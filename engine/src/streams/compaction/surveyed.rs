@@ -48,21 +48,21 @@ pub(super) struct SurveyedSegments {
 
 impl SurveyedSegments {
     /// Reads the file, and keeps the entries that still hold. A damaged file counts as empty.
-    pub(super) fn load(shared: &LogShared, living: &LivingRecords) -> SurveyedSegments {
+    pub(super) fn load(shared: &LogShared, live: &LivingRecords) -> SurveyedSegments {
         let entries = read_file(shared).unwrap_or_default();
-        SurveyedSegments { entries, ..SurveyedSegments::default() }.still_valid(shared, living)
+        SurveyedSegments { entries, ..SurveyedSegments::default() }.still_valid(shared, live)
     }
 
     /// Keeps the entries whose file is unchanged, and whose watched records are alive.
-    pub(super) fn still_valid(self, shared: &LogShared, living: &LivingRecords) -> Self {
+    pub(super) fn still_valid(self, shared: &LogShared, live: &LivingRecords) -> Self {
         let mut entries = self.entries;
         let stored_count = entries.len();
         entries.retain(|number, entry| {
             let Some(segment) = shared.reads.segments().get(*number) else { return false };
             // An earlier round may have had a later checkpoint, with streams that this one lacks.
-            let is_later = segment.extent().end_lsn > living.horizon_lsn();
+            let is_later = segment.extent().end_lsn > live.horizon_lsn();
             entry.fingerprint == fingerprint(&segment)
-                && (is_later || entry.watched.are_alive(living))
+                && (is_later || entry.watched.are_alive(live))
         });
         let is_changed = entries.len() < stored_count;
         SurveyedSegments { entries, is_changed, unsaved_bytes: 0 }

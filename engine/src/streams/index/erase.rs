@@ -14,7 +14,7 @@ use crate::format::living::LivingRecords;
 
 /// The records that an erasure covers.
 pub(in crate::streams) struct ErasedRecords<'a> {
-    pub(in crate::streams) living: &'a LivingRecords,
+    pub(in crate::streams) live: &'a LivingRecords,
     /// The log has dropped the records before this LSN.
     pub(in crate::streams) first_lsn: Lsn,
 }
@@ -48,10 +48,10 @@ impl ErasedRecords<'_> {
 
     fn has_checksum_in(&self, batch: &BatchEntry) -> bool {
         let mut sequences = batch.sequence..batch.end_sequence().unwrap_or(u64::MAX);
-        let is_dead = |sequence| !self.living.has_record(Lsn::new(batch.stream_id), sequence);
+        let is_dead = |sequence| !self.live.has_record(Lsn::new(batch.stream_id), sequence);
         batch.runs.iter().any(|run| run.length > 0)
             && (batch.lsn < self.first_lsn.get()
-                || (batch.lsn < self.living.horizon_lsn().get() && sequences.any(is_dead)))
+                || (batch.lsn < self.live.horizon_lsn().get() && sequences.any(is_dead)))
     }
 
     fn cleared(&self, mut batch: BatchEntry) -> BatchEntry {

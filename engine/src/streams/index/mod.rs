@@ -9,7 +9,7 @@
 //! merged into one, up to [`LEVEL_MAX`], so a reader searches few files.
 //!
 //! Invariants
-//!  INDEX-1. Every living record of a stream below [`Index::end_lsn`] has an entry that points to
+//!  INDEX-1. Every live record of a stream below [`Index::end_lsn`] has an entry that points to
 //!     its batch, or lies in a blank. Test: `every_record_is_found`.
 //!  INDEX-2. The files, the blanks and the entries in memory cover the log without a gap.
 //!     Test: `a_bad_index_file_costs_only_its_range`.

@@ -2,11 +2,11 @@
 //! the index alone would grow with all records that the log has ever had.
 //!
 //! Invariants
-//!  PURGE-1. An entry stays if its batch may have a living record of its stream.
+//!  PURGE-1. An entry stays if its batch may have a live record of its stream.
 //!     Test: `the_index_loses_its_dead_entries`.
 //!  PURGE-2. A file is rewritten only if half of its entries go.
 //!
-//! Bounds: some blocks of the file, and the living records of the round.
+//! Bounds: some blocks of the file, and the live records of the round.
 //! Crash: leaves the old or the new file, which have the same name.
 
 use std::io;
@@ -24,18 +24,18 @@ use crate::format::living::LivingRecords;
 #[derive(Debug)]
 pub(in crate::streams) struct Purge {
     /// Their checkpoint has become the horizon, so no rollback revives another record.
-    living: LivingRecords,
-    /// `living` describes all records of the batches that begin below this LSN.
+    live: LivingRecords,
+    /// `live` describes all records of the batches that begin below this LSN.
     end_lsn: Lsn,
     /// The files that begin below this LSN are done.
     next_lsn: Lsn,
 }
 
 impl Purge {
-    /// `end_lsn` is the start of a batch that is not after the horizon of `living`.
-    pub(in crate::streams) fn new(living: LivingRecords, end_lsn: Lsn) -> Purge {
-        assert!(end_lsn <= living.horizon_lsn(), "PURGE-1: later records may be alive");
-        Purge { living, end_lsn, next_lsn: Lsn::NONE }
+    /// `end_lsn` is the start of a batch that is not after the horizon of `live`.
+    pub(in crate::streams) fn new(live: LivingRecords, end_lsn: Lsn) -> Purge {
+        assert!(end_lsn <= live.horizon_lsn(), "PURGE-1: later records may be alive");
+        Purge { live, end_lsn, next_lsn: Lsn::NONE }
     }
 
     /// The next file that may have dead entries; `None` at the end of the pass.
@@ -58,10 +58,10 @@ impl Purge {
             return Ok(None);
         }
         let file = file.opened()?;
-        let living_count =
-            self.living_entries(&file).try_fold(0_u64, |count, entry| entry.map(|_| count + 1))?;
-        let dead_count = file.entries.saturating_sub(living_count);
-        if dead_count == 0 || dead_count < living_count {
+        let live_count =
+            self.live_entries(&file).try_fold(0_u64, |count, entry| entry.map(|_| count + 1))?;
+        let dead_count = file.entries.saturating_sub(live_count);
+        if dead_count == 0 || dead_count < live_count {
             return Ok(None);
         }
         let coverage = Coverage {
@@ -71,10 +71,10 @@ impl Purge {
             // An open subtracts the runs of the entries that the file has.
             bytes: file.bytes.saturating_sub(dead_count * RUN_BYTES_PER_ENTRY),
         };
-        IndexFile::write(disk, log_id, coverage, self.living_entries(&file)).map(Some)
+        IndexFile::write(disk, log_id, coverage, self.live_entries(&file)).map(Some)
     }
 
-    fn living_entries(&self, file: &IndexFile) -> impl Iterator<Item = io::Result<RunEntry>> {
+    fn live_entries(&self, file: &IndexFile) -> impl Iterator<Item = io::Result<RunEntry>> {
         let mut entries = file.batches().peekable();
         run_entries(from_fn(move || {
             loop {
@@ -94,7 +94,7 @@ impl Purge {
             _ => u64::MAX,
         };
         let sequences = entry.sequence..end_sequence.max(entry.sequence.saturating_add(1));
-        entry.lsn < self.end_lsn.get() && !self.living.has_any(Lsn::new(entry.stream_id), sequences)
+        entry.lsn < self.end_lsn.get() && !self.live.has_any(Lsn::new(entry.stream_id), sequences)
     }
 }
 

@@ -110,7 +110,7 @@ impl ReplicaStreams {
     /// before the end of the log. The index of streams lets the call skip unrelated batches.
     ///
     /// # Errors
-    /// The log cannot be read, or compaction has removed a living record of the prefix.
+    /// The log cannot be read, or compaction has removed a live record of the prefix.
     pub fn read_folder(
         &self,
         prefix: &str,

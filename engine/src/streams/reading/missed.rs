@@ -5,8 +5,8 @@
 //! Invariants
 //!  MISSED-1. A record that compaction has rightly removed is never reported as damage.
 //!     Test: `an_old_reader_learns_what_was_removed`.
-//!  MISSED-2. A living record that compaction has removed never looks like retention, or like the
-//!     end of its stream. Test: `a_missing_living_record_is_damage`.
+//!  MISSED-2. A live record that compaction has removed never looks like retention, or like the
+//!     end of its stream. Test: `a_missing_live_record_is_damage`.
 //!
 //! Bounds: one batch. Reads the log from the last record that the reader has seen.
 
@@ -132,7 +132,7 @@ impl Streams {
     }
 }
 
-/// Reads all batches that may have a living record, until it is found.
+/// Reads all batches that may have a live record, until it is found.
 fn scan(view: &View, missed: &MissedRecord<'_>) -> Result<Option<BatchRecords>, ReadError> {
     let first_lsn = view.current_range().start;
     let mut may_be_discarded = missed.lsns.start < first_lsn;

@@ -40,7 +40,7 @@ pub enum UsageKind {
     Prefix,
 }
 
-/// The living records of a prefix, a topic or a stream.
+/// The live records of a prefix, a topic or a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageEntry {
     /// The whole name. That of a prefix ends with `/`.

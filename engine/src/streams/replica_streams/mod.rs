@@ -568,8 +568,8 @@ impl ReplicaStreams {
             .write_index()
             .map_err(|error| IoFailure::new("write", "the stream index", error))?;
 
-        if let Some(living) = self.compactor.take_living_records() {
-            self.streams.begin_index_purge(living);
+        if let Some(live) = self.compactor.take_live_records() {
+            self.streams.begin_index_purge(live);
         }
         // Usually one file at a time, because the calling thread has other work.
         while self.streams.purge_index_file() && flush == IndexFlush::Now {}

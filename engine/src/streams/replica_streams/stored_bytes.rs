@@ -1,4 +1,4 @@
-//! Counts the bytes of the stream records that are on the disk, living or dead.
+//! Counts the bytes of the stream records that are on the disk, live or dead.
 //!
 //! The index counts them when they are appended. That count is outdated for a compacted segment, so
 //! such a segment is read once after each compaction and each open.

@@ -36,7 +36,7 @@ pub struct LogUsage {
     /// The part of the free space that new segments may use. Only the log's writer knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headroom_bytes: Option<u64>,
-    /// The length of the living records of streams, before compression.
+    /// The length of the live records of streams, before compression.
     pub living_bytes: u64,
     /// The length of the dead records that are still stored, before compression.
     pub dead_bytes: u64,
@@ -194,7 +194,7 @@ impl LogUsage {
     }
 }
 
-/// `oldest` names the stream with the oldest living record, which needs the log from `oldest_lsn`.
+/// `oldest` names the stream with the oldest live record, which needs the log from `oldest_lsn`.
 fn find_hold(streams: &Streams, removal: Removal, oldest: Option<&str>, oldest_lsn: Lsn) -> Hold {
     let view = streams.view();
     let Some(first) = view.segments().first().filter(|_| view.segments().len() > 1) else {

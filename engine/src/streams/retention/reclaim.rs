@@ -42,7 +42,7 @@ use crate::log::shared::LogShared;
 use crate::log::{DropReason, Retention};
 use crate::read::Records;
 use crate::streams::compaction::ReclaimInputs;
-use crate::streams::compaction::living::LivingStreams;
+use crate::streams::compaction::live::LivingStreams;
 use crate::streams::error::StreamError;
 use crate::streams::table::StreamTable;
 use crate::{Lsn, LsnRange};

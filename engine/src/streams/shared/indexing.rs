@@ -220,12 +220,12 @@ impl Streams {
         has_discarded
     }
 
-    /// Starts removing the entries of dead records. The checkpoint of `living` must be the horizon
+    /// Starts removing the entries of dead records. The checkpoint of `live` must be the horizon
     /// of compaction, or before it.
-    pub(in crate::streams) fn begin_index_purge(&self, living: LivingRecords) {
+    pub(in crate::streams) fn begin_index_purge(&self, live: LivingRecords) {
         // The horizon may lie inside a batch, but no batch spans two segments.
-        if let Some(segment) = self.view().segments().find(living.horizon_lsn()) {
-            *self.index_purge.lock() = Some(Purge::new(living, segment.header.base_lsn));
+        if let Some(segment) = self.view().segments().find(live.horizon_lsn()) {
+            *self.index_purge.lock() = Some(Purge::new(live, segment.header.base_lsn));
         }
     }
 

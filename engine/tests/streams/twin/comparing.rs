@@ -33,7 +33,7 @@ fn all_of(records: Result<StreamRecords, StreamError>) -> Vec<(u64, Facts)> {
 }
 
 /// The bodies of the records of all streams, by their LSNs.
-pub(super) fn living_records(side: &Side) -> BTreeMap<Lsn, Vec<u8>> {
+pub(super) fn live_records(side: &Side) -> BTreeMap<Lsn, Vec<u8>> {
     let streams = side.streams().into_iter();
     let records = streams.flat_map(|info| all_of(side.log.read(&info.name, info.sequences.start)));
     records.map(|(_, (lsn, _, _, body))| (lsn, body)).collect()
@@ -212,7 +212,7 @@ fn saved_table(side: &Side) -> Vec<u8> {
 
 /// Opens both logs as replicas, for the queries that only a server has.
 pub(super) fn compare_as_replicas(compacted: Side, twin: Side, appended: &[Appended]) {
-    let living = living_records(&twin);
+    let live = live_records(&twin);
     let infos = twin.streams();
     let end_lsn = twin.log.log().end_lsn();
     let [(replica, streams), (_twin_replica, twin_streams)] = [compacted, twin].map(|side| {
@@ -238,9 +238,9 @@ pub(super) fn compare_as_replicas(compacted: Side, twin: Side, appended: &[Appen
         let expected = twin_streams.places_at(*lsn, record_counts).expect("nothing fails");
         match streams.places_at(*lsn, record_counts) {
             Err(StreamError::Read(ReadError::OutOfRange { .. })) => {
-                let living_count = living.range(expected.0).count();
+                let live_count = live.range(expected.0).count();
                 let count = record_counts.iter().sum::<u32>() as usize;
-                assert!(count == 0 || living_count < count, "the append at {lsn} is alive");
+                assert!(count == 0 || live_count < count, "the append at {lsn} is alive");
             }
             found => assert_eq!(found, Ok(expected), "the append at {lsn}"),
         }

@@ -1,7 +1,7 @@
-//! Rewrites one object of a backup with only its living records.
+//! Rewrites one object of a backup with only its live records.
 //!
 //! Invariants
-//!  OBJECT-1. The new object is read back from the store, and has the same living records and the
+//!  OBJECT-1. The new object is read back from the store, and has the same live records and the
 //!            same end as the old one. Otherwise a flipped bit would get a fresh checksum.
 //!            Test: `an_object_that_changes_on_its_way_is_not_listed` in
 //!            tests/backup_compaction.rs.
@@ -43,7 +43,7 @@ pub(super) struct Rewritten {
 /// Removes dead records from the objects of one log.
 #[derive(Clone, Copy)]
 pub(in crate::backup) struct Filter<'a> {
-    pub(in crate::backup) living: &'a LivingRecords,
+    pub(in crate::backup) live: &'a LivingRecords,
     pub(in crate::backup) block_bytes: u32,
 }
 
@@ -68,7 +68,7 @@ pub(super) fn rewrite(
     if removed_records == 0 {
         return Ok(None);
     }
-    let old_summary = summarize(&old_content, old.start, filter.living)?;
+    let old_summary = summarize(&old_content, old.start, filter.live)?;
     // Several objects are rewritten at once, so each holds as little as it can.
     drop(old_content);
     let object = old.clone().with_content(&content, horizon_lsn);
@@ -89,7 +89,7 @@ pub(super) fn rewrite(
     uploaded.lock().push(object.name());
     store.put(&object.name(), stored)?;
     let new_content = read_intact(store, object.to_ref())?;
-    if summarize(&new_content, old.start, filter.living)? != old_summary {
+    if summarize(&new_content, old.start, filter.live)? != old_summary {
         let name = old.name();
         return Err(BackupError::Compaction(format!("the new form of {name} has other records")));
     }
@@ -103,7 +103,7 @@ impl Filter<'_> {
         content: &[u8],
         start: LogPosition,
     ) -> Result<Filtered, Fault> {
-        let mut compactor = BatchCompactor::new(self.living, self.block_bytes);
+        let mut compactor = BatchCompactor::new(self.live, self.block_bytes);
         let mut filtered =
             Filtered { content: Vec::new(), horizon_lsn: Lsn::NONE, removed_records: 0 };
         let mut cursor = ElementCursor::new(content, start);
@@ -130,13 +130,13 @@ impl Filtered {
     }
 }
 
-/// The hash of the living records in the content of an object, and the position of its end.
+/// The hash of the live records in the content of an object, and the position of its end.
 pub(in crate::backup) fn summarize(
     content: &[u8],
     start: LogPosition,
-    living: &LivingRecords,
+    live: &LivingRecords,
 ) -> Result<([u8; 32], LogPosition), Fault> {
-    let mut digest = LivingDigest::new(living);
+    let mut digest = LivingDigest::new(live);
     let mut end = start;
     let mut cursor = ElementCursor::new(content, start);
     while let Some(element) = cursor.next()? {

@@ -40,7 +40,7 @@ pub(super) fn delete_unlisted(
     filter: Filter<'_>,
     last_segment: u64,
 ) -> Result<(), BackupError> {
-    let horizon_lsn = filter.living.horizon_lsn().get();
+    let horizon_lsn = filter.live.horizon_lsn().get();
     visit_stretches(store, known, last_segment, &mut |names, outline| {
         let settled = Settled { manifest: &outline.sparse, horizon_lsn, last_segment };
         settled.delete_unlisted(store, names, &|name, listed| {

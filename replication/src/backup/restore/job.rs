@@ -48,7 +48,7 @@ pub(super) struct Thinning {
 
 /// Which segments are compacted, and what they keep.
 pub(super) struct Compaction {
-    pub(super) living: LivingRecords,
+    pub(super) live: LivingRecords,
     pub(super) last_segment: u64,
 }
 

@@ -11,7 +11,7 @@
 //!  THIN-2. A log without compaction gets no gaps, so the programs that could open the source can
 //!      open it. Test: `without_compaction_only_the_dead_start_is_left_out`.
 //!
-//! Bounds: the tables of streams and producers, their checkpoint, and the living records.
+//! Bounds: the tables of streams and producers, their checkpoint, and the live records.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
@@ -56,21 +56,21 @@ impl Job<'_> {
         }
         let Some(State { lsn, content }) = self.newest_state(meter)? else { return Ok(()) };
         // The checkpoint of an embedder may have any content.
-        let Ok(Some(living)) = LivingStreams::read(&mut &content[..]) else { return Ok(()) };
+        let Ok(Some(live)) = LivingStreams::read(&mut &content[..]) else { return Ok(()) };
         let objects = self.plan().objects;
         let start_lsn = objects[0].start.lsn;
         let needed_lsn = LivingStreams::first_needed_lsn(&mut &content[..], start_lsn)?.min(lsn);
-        if living.records.horizon_lsn() != lsn || lsn < self.plan().horizon_lsn() {
+        if live.records.horizon_lsn() != lsn || lsn < self.plan().horizon_lsn() {
             return Ok(());
         }
 
         let first = &objects[self.count_dead_objects(needed_lsn, meter)?];
-        let compacted_lsn = lsn.min(living.consumed_lsn);
+        let compacted_lsn = lsn.min(live.consumed_lsn);
         let next_segment = objects.iter().rfind(|object| {
             object.end.segment > object.start.segment && object.start.lsn <= compacted_lsn
         });
         let last_segment = next_segment.map_or(0, |next| next.start.segment);
-        let compacts = living.is_compaction_on && last_segment >= first.end.segment;
+        let compacts = live.is_compaction_on && last_segment >= first.end.segment;
         if !compacts && first.end.segment == objects[0].end.segment {
             return Ok(());
         }
@@ -85,7 +85,7 @@ impl Job<'_> {
         for span in self.manifest.spans.iter_mut().filter(|span| span.objects.contains(&first)) {
             span.checkpoints = vec![checkpoint.clone()];
         }
-        let compaction = compacts.then_some(Compaction { living: living.records, last_segment });
+        let compaction = compacts.then_some(Compaction { live: live.records, last_segment });
         self.thinning = Some(Thinning { checkpoint_lsn: lsn, checkpoint: content, compaction });
         Ok(())
     }
@@ -97,20 +97,19 @@ impl Job<'_> {
         content: Vec<u8>,
     ) -> Result<Vec<u8>, BackupError> {
         let compaction = self.thinning.as_ref().and_then(|thinning| thinning.compaction.as_ref());
-        let Some(Compaction { living, .. }) =
+        let Some(Compaction { live, .. }) =
             compaction.filter(|compaction| object.end.segment <= compaction.last_segment)
         else {
             return Ok(content);
         };
-        let filter = Filter { living, block_bytes: self.config.block_bytes };
+        let filter = Filter { live, block_bytes: self.config.block_bytes };
         let filtered = filter.apply(&content, object.start)?.content;
         let old_bytes = payload_bytes(&content, object.start)?;
         if payload_bytes(&filtered, object.start)? >= old_bytes - old_bytes / GAIN_DIVISOR {
             return Ok(content);
         }
         // The new batches have fresh checksums, which would hide a bit that flipped in memory.
-        if summarize(&filtered, object.start, living)? != summarize(&content, object.start, living)?
-        {
+        if summarize(&filtered, object.start, live)? != summarize(&content, object.start, live)? {
             return Err(Fault::Digest.into());
         }
         Ok(filtered)

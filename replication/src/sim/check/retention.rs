@@ -126,7 +126,7 @@ impl Retention {
     }
 
     /// The LSNs of the records that a stream must have.
-    pub(in crate::sim) fn living(&self, stream: &str) -> Vec<Lsn> {
+    pub(in crate::sim) fn live(&self, stream: &str) -> Vec<Lsn> {
         let records = self.streams.get(stream).into_iter().flat_map(|stream| &stream.records);
         records.map(|record| record.lsn).collect()
     }

@@ -195,7 +195,7 @@ impl World {
             let mut numbers = numbers_in_streams(&content);
             numbers.retain(|number| erased.contains(number));
             if name.ends_with(".parity") {
-                // Parity mixes blocks, which can give a living record the number of a dead one.
+                // Parity mixes blocks, which can give a live record the number of a dead one.
                 numbers.retain(|number| self.has_start_of(&content, *number, end_lsn));
             }
             if let Some(number) = numbers.first() {

@@ -135,7 +135,7 @@ impl LogSettings {
         }
     }
 
-    /// Such a run keeps all living records.
+    /// Such a run keeps all live records.
     pub(super) fn pick_with_compaction(random: &mut Random) -> LogSettings {
         let undo_seconds = Some(random.pick(&[0, 1, 4]));
         LogSettings { retain_bytes: None, undo_seconds, ..LogSettings::pick(random) }

@@ -146,7 +146,7 @@ impl World {
     /// SIM-RETENTION-2.
     pub(super) fn check_limited_streams(&self, streams: &ReplicaStreams) -> Result<(), String> {
         for name in LIMITED_STREAMS {
-            let expected = self.checker.history().retention().living(name);
+            let expected = self.checker.history().retention().live(name);
             let found = read_lsns(streams, name);
             if found.as_ref() != Ok(&expected) {
                 return Err(format!("reads {found:?} in {name}, and not {expected:?}"));

@@ -1,4 +1,4 @@
-//! Finds living records of a prefix that compaction has wrongly removed (MISSED-2). Batches do not
+//! Finds live records of a prefix that compaction has wrongly removed (MISSED-2). Batches do not
 //! show such a loss, so this asks for the records that a page leads its reader to expect: the first
 //! one of each stream that begins in the page, and the one after each record of the page.
 //!

@@ -188,7 +188,7 @@ impl StreamRetention {
         None
     }
 
-    /// Whether the waiting decisions remove the last living records from the oldest segment.
+    /// Whether the waiting decisions remove the last live records from the oldest segment.
     fn frees_first_segment(&self, rationing: &Rationing) -> bool {
         let first = self.log.shared().reads.segments().first();
         let Some(first) = first.filter(|segment| segment.is_sealed()) else { return false };

@@ -95,13 +95,13 @@ impl Streams {
 
     /// Removes the checksums of dead records from the index files (REWRITING-1). The segments must
     /// be compacted already. The caller then syncs the directory.
-    pub(in crate::streams) fn erase_from_index(&self, living: &LivingRecords) -> io::Result<()> {
+    pub(in crate::streams) fn erase_from_index(&self, live: &LivingRecords) -> io::Result<()> {
         let view = self.view();
         let disk = view.disk();
-        let erased = ErasedRecords { living, first_lsn: view.first_lsn() };
+        let erased = ErasedRecords { live, first_lsn: view.first_lsn() };
         self.settle_entries();
 
-        let end_lsn = living.horizon_lsn().max(erased.first_lsn);
+        let end_lsn = live.horizon_lsn().max(erased.first_lsn);
         let mut next_lsn = Lsn::NONE;
         loop {
             let _turn = self.index_turns.files.lock();

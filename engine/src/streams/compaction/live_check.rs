@@ -1,5 +1,5 @@
 //! Checks that a log has every record that is alive in a checkpoint. Checksums cannot show that: a
-//! compacted batch that lacks a living record is intact. Performs no I/O on the log.
+//! compacted batch that lacks a live record is intact. Performs no I/O on the log.
 //!
 //! Bounds: about 100 bytes and the name for each stream that has records. Holes stay packed.
 
@@ -26,7 +26,7 @@ pub struct MissingRecords {
     pub lsn: Lsn,
 }
 
-/// Living records that were appended to one stream.
+/// Live records that were appended to one stream.
 #[derive(Debug)]
 struct Expected {
     origin_id: Lsn,
@@ -60,7 +60,7 @@ impl Expected {
     }
 }
 
-/// Is given the batches of a log in order, and finds the living records that they lack.
+/// Is given the batches of a log in order, and finds the live records that they lack.
 #[derive(Debug)]
 pub struct LivingCheck {
     checkpoint_lsn: Lsn,

@@ -9,7 +9,7 @@ use std::io::{self, Read};
 
 use crate::Lsn;
 use crate::format::batch::{BatchHeader, RecordPlace, record_places};
-use crate::format::living::{LivingRange, LivingRecords, SparseRange};
+use crate::format::living::{LiveRange, LivingRecords, SparseRange};
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::streams::table::{Stream, StreamTable};
 
@@ -95,7 +95,7 @@ impl LivingStreams {
 }
 
 /// Adds the records of a stream, each under the id of the stream that it was appended to.
-fn add_ranges(stream: &Stream, ranges: &mut Vec<LivingRange>, sparse: &mut Vec<SparseRange>) {
+fn add_ranges(stream: &Stream, ranges: &mut Vec<LiveRange>, sparse: &mut Vec<SparseRange>) {
     let mut first_sequence = stream.first_sequence;
     for extent in stream.extents() {
         if extent.stream_id == stream.id && !stream.holes().is_empty() {
@@ -103,7 +103,7 @@ fn add_ranges(stream: &Stream, ranges: &mut Vec<LivingRange>, sparse: &mut Vec<S
             sparse.push(SparseRange { stream_id: stream.id, first_sequence, holes });
         } else if extent.end_sequence > first_sequence {
             let end_sequence = extent.end_sequence;
-            ranges.push(LivingRange { stream_id: extent.stream_id, first_sequence, end_sequence });
+            ranges.push(LiveRange { stream_id: extent.stream_id, first_sequence, end_sequence });
             first_sequence = end_sequence;
         }
     }
