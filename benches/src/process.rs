@@ -105,8 +105,8 @@ impl Supervisor {
         Ok(id)
     }
 
-    /// Starts a helper process. It writes a line when it is ready, and then answers each line with
-    /// a line. It ends when the `Helper` is dropped.
+    /// Starts a helper process. It writes a line when it is ready, and then responds to each line
+    /// with a line. It ends when the `Helper` is dropped.
     pub fn start_helper(&self, command: &mut Command) -> Result<Helper> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut children = self.children();
@@ -237,7 +237,7 @@ impl Helper {
         Ok(line.trim_end().to_owned())
     }
 
-    /// Sends a line, and waits for the answer.
+    /// Sends a line, and waits for the response.
     pub fn ask(&mut self, line: &str) -> Result<String> {
         self.send(line)?;
         self.receive()
@@ -248,12 +248,12 @@ impl Helper {
 pub fn wait_until(what: &str, mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {
     let started = Instant::now();
     loop {
-        let answer = is_ready();
-        if let Ok(true) = answer {
+        let response = is_ready();
+        if let Ok(true) = response {
             return Ok(());
         }
         if started.elapsed() > READY_TIME_MAX {
-            let why = answer.err().map_or(String::new(), |error| format!(": {error}"));
+            let why = response.err().map_or(String::new(), |error| format!(": {error}"));
             return Err(format!("{what} is not ready after {READY_TIME_MAX:?}{why}").into());
         }
         thread::sleep(POLL_INTERVAL);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_helper_answers_until_it_ends() {
+    fn a_helper_responds_until_it_ends() {
         let parent = std::env::temp_dir().join(format!("cairnlog-helper-{}", std::process::id()));
         fs::create_dir(&parent).expect("the temporary directory is writable");
         let supervisor = Supervisor::new(&parent, "test").expect("it is new");

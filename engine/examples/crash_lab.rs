@@ -111,7 +111,7 @@ struct Transfers(Acknowledge);
 struct Promised {
     /// The balances after the last acknowledged transfer.
     balances: Balances,
-    /// The transfer without an answer. It may have been stored or not.
+    /// The transfer without a response. It may have been stored or not.
     in_doubt: Option<Transfer>,
 }
 

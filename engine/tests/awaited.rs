@@ -78,7 +78,7 @@ fn many_tasks_share_a_thread() {
     assert_eq!(log.durable_lsn(), Lsn::new(501));
 }
 
-/// WAITING-1. Without capacity, a poll returns although the disk never answers.
+/// WAITING-1. Without capacity, a poll returns although the disk never responds.
 #[test]
 fn tasks_wait_for_capacity_without_blocking() {
     for kind in [OperationKind::Write, OperationKind::Create] {

@@ -245,12 +245,12 @@ fn a_promise_survives_a_power_cut() {
         let node = Node::new(1, LOG);
         let before = node.replica.promised();
         node.disk.cut_at(node.disk.operations() + cut);
-        let answered = node.replica.promise(promised).is_ok();
+        let responded = node.replica.promise(promised).is_ok();
         let disk = node.disk.clone();
         drop(node);
         disk.restart_losing_all();
         let after = Node::open(1, disk).replica.promised();
-        assert!(after == promised || (after == before && !answered), "{cut}: {after:?}");
+        assert!(after == promised || (after == before && !responded), "{cut}: {after:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 //! A step has four bytes, such as `j30 `: one of `ACTIONS`, the client, a variant, and a separator.
 //!
 //! Properties
-//!  G1. Each ticket gets exactly one answer. After a long silence, all groups are forgotten.
+//!  G1. Each ticket gets exactly one response. After a long silence, all groups are forgotten.
 //!  G2. Generations are consecutive, and none begins during adoption. Each has one protocol, which
 //!      all of its members have offered. Only the leader learns the members.
 //!  G3. A member gets what the leader of its generation has assigned to it.
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairnlog_kafka::coordinator::{
-    Answer, Coordinator, Join, MemberDescription, MemberRef, Settings, SyncRequest, Ticket,
+    Coordinator, GroupResponse, Join, MemberDescription, MemberRef, Settings, SyncRequest, Ticket,
 };
 
 /// Heartbeat, idle time, join, sync, leave, exit of the client, new coordinator, offset commit. Any
@@ -77,7 +77,7 @@ struct World {
     adoption_end_ms: u64,
     clients: Vec<Client>,
     last_ticket: Ticket,
-    /// The sender of each request without an answer, as it was then.
+    /// The sender of each request without a response, as it was then.
     waiting: BTreeMap<Ticket, Client>,
     /// The newest generation of each group.
     generations: BTreeMap<&'static str, Generation>,
@@ -204,12 +204,17 @@ impl World {
     }
 
     fn deliver(&mut self) {
-        while let Some((ticket, answer)) = self.coordinator.poll_answer() {
+        while let Some((ticket, response)) = self.coordinator.poll_response() {
             let client = self.waiting.remove(&ticket).expect("G1");
             let index = client.index;
-            match answer {
-                Answer::Joined {
-                    generation, protocol_name, leader, member_id, members, ..
+            match response {
+                GroupResponse::Joined {
+                    generation,
+                    protocol_name,
+                    leader,
+                    member_id,
+                    members,
+                    ..
                 } => {
                     assert!(client.protocols.contains(&protocol_name.as_str()), "G2");
                     assert_eq!(leader == member_id, !members.is_empty(), "G2");
@@ -217,14 +222,16 @@ impl World {
                     self.check_generation(GROUPS[index], joined);
                     self.clients[index] = Client { member_id, generation, ..client };
                 }
-                Answer::MemberIdRequired { member_id } => self.clients[index].member_id = member_id,
-                Answer::Synced { assignment, protocol_name, .. } => {
+                GroupResponse::MemberIdRequired { member_id } => {
+                    self.clients[index].member_id = member_id
+                }
+                GroupResponse::Synced { assignment, protocol_name, .. } => {
                     let Generation { number, protocol } = &self.generations[GROUPS[index]];
                     assert_eq!((client.generation, &protocol_name), (*number, protocol), "G3");
                     let expected = assignment_of(*number, &client.member_id, INSTANCES[index]);
                     assert_eq!(assignment, expected, "G3");
                 }
-                Answer::Refused(_) => {}
+                GroupResponse::Refused(_) => {}
             }
         }
         // A forgotten group counts its generations anew.

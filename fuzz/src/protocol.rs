@@ -67,8 +67,8 @@ enum Input {
     FinishOperation {
         refused: bool,
     },
-    /// The disk answers the oldest lookup.
-    AnswerLookup {
+    /// The disk responds to the oldest lookup.
+    CompleteLookup {
         fails: bool,
     },
     /// The node appends records, if it leads.

@@ -47,7 +47,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // The client retries until another node leads.
     let appended = client.append(&["after the failure"], AppendOptions::default()).await?;
-    // Any server may answer, once it knows that this record is committed.
+    // Any server may respond, once it knows that this record is committed.
     let options = ReadOptions::default().with_min_lsn(appended.lsns.end);
     let mut reader = client.read(options).await?;
     while let Some(record) = reader.next_record().await? {

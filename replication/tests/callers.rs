@@ -39,7 +39,7 @@ clocked_tests!(
     #[ignore = "alone: compares two latencies"]
     i5_idle_clients_do_not_delay_others,
     #[ignore = "slow"]
-    i6_unread_answers_do_not_delay_others,
+    i6_unread_responses_do_not_delay_others,
     i5_endless_requests_leave_capacity_for_others,
     #[ignore = "alone: each append has a connection that ends within 1 s"]
     s3_connections_end_after_their_lifetime,
@@ -183,8 +183,8 @@ async fn i5_idle_clients_do_not_delay_others() {
         let began = Instant::now();
         let mut appended = 0_u32;
         while began.elapsed() < Duration::from_secs(2) {
-            let answers = ask_over(&busy, append(Ack::Quorum, "x")).await;
-            assert!(!matches!(answers[..], [Response::Failed(_)]), "{answers:?}");
+            let responses = ask_over(&busy, append(Ack::Quorum, "x")).await;
+            assert!(!matches!(responses[..], [Response::Failed(_)]), "{responses:?}");
             appended += 1;
         }
         began.elapsed() / appended
@@ -219,20 +219,20 @@ async fn i5_endless_requests_leave_capacity_for_others() {
         }
         waiting.last_mut().unwrap().1.receive().await.unwrap();
         let last = ask_over(&connection, Request::Status);
-        let answers = timeout(SOON, last).await.unwrap();
-        let is_busy = |answer: &Response| {
-            matches!(answer, Response::Failed(Failure { reason: Reason::Busy, .. }))
+        let responses = timeout(SOON, last).await.unwrap();
+        let is_busy = |response: &Response| {
+            matches!(response, Response::Failed(Failure { reason: Reason::Busy, .. }))
         };
-        is_full = answers.iter().any(is_busy);
+        is_full = responses.iter().any(is_busy);
     }
     assert!(waiting.len() > 500, "the first clients get all lanes");
     // Each connection has two lanes of its own.
-    let answers = ask(folder.path(), &server, append(Ack::Quorum, "x")).await;
-    assert!(matches!(answers[..], [Response::Appended { .. }]), "{answers:?}");
+    let responses = ask(folder.path(), &server, append(Ack::Quorum, "x")).await;
+    assert!(matches!(responses[..], [Response::Appended { .. }]), "{responses:?}");
 }
 
-/// M3: a client that reads no answers holds memory that others need.
-async fn i6_unread_answers_do_not_delay_others() {
+/// M3: a client that reads no responses holds memory that others need.
+async fn i6_unread_responses_do_not_delay_others() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = cluster(folder.path(), 1).remove(0);
     config.client_memory_bytes = 190 << 20;
@@ -260,8 +260,8 @@ async fn i6_unread_answers_do_not_delay_others() {
         // afterwards, and the server would have no reason to disconnect anybody.
         let text = if has_stalled { long.as_str() } else { "short" };
         let appended = ask_over(&busy, append(Ack::Local, text));
-        let answers = timeout(SOON, appended).await.expect("the append is answered in time");
-        let [Response::Appended { lsns, .. }] = &answers[..] else { panic!("{answers:?}") };
+        let responses = timeout(SOON, appended).await.expect("the append gets a response in time");
+        let [Response::Appended { lsns, .. }] = &responses[..] else { panic!("{responses:?}") };
         has_stalled = last_end_lsn.replace(lsns.end) == Some(lsns.start);
     }
     drop(receiver);
@@ -339,8 +339,8 @@ async fn s3_connections_end_after_their_lifetime() {
     let epoch = led.status().epoch;
     for number in 0..30 {
         let connection = connect(folder.path(), led).await;
-        let answers = ask_over(&connection, append(Ack::Quorum, &number.to_string())).await;
-        assert!(!matches!(answers[..], [Response::Failed(_)]), "{answers:?}");
+        let responses = ask_over(&connection, append(Ack::Quorum, &number.to_string())).await;
+        assert!(!matches!(responses[..], [Response::Failed(_)]), "{responses:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(led.status().epoch, epoch, "the leader has not changed");
@@ -402,11 +402,11 @@ async fn s3_a_node_of_another_cluster_is_refused() {
     })
     .await;
     for _ in 0..30 {
-        let answers = ask(folder.path(), &servers[0], append(Ack::Quorum, "x")).await;
+        let responses = ask(folder.path(), &servers[0], append(Ack::Quorum, "x")).await;
         let [Response::Failed(Failure { reason: Reason::NotLeading(Some(leader)), .. })] =
-            &answers[..]
+            &responses[..]
         else {
-            panic!("{answers:?}")
+            panic!("{responses:?}")
         };
         assert_eq!(*leader, (node(2), configs[1].listen.to_string()));
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -115,7 +115,7 @@ async fn appends_and_reads() {
     let first = client.append(&[b"1".to_vec()], AppendOptions::default()).await.unwrap();
     assert_eq!(first.lsns, Lsn::new(1)..Lsn::new(2));
     let appender = client.appender(AppendOptions::default()).await.unwrap();
-    let (mut submitter, mut answers) = appender.split();
+    let (mut submitter, mut responses) = appender.split();
     let submitted = tokio::spawn(async move {
         // More bytes than the appender keeps in flight.
         for _ in 0..40 {
@@ -123,8 +123,8 @@ async fn appends_and_reads() {
         }
     });
     let mut next = Lsn::new(2);
-    while let Some(answer) = answers.next().await {
-        assert_eq!(answer.unwrap().lsns.start, next);
+    while let Some(response) = responses.next().await {
+        assert_eq!(response.unwrap().lsns.start, next);
         next = next.plus(1);
     }
     submitted.await.unwrap();
@@ -158,7 +158,7 @@ async fn paused_readers_do_not_delay_appends() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     let record = [b"1".to_vec()];
     let appended = client.append(&record, AppendOptions::default());
-    timeout(Duration::from_secs(10), appended).await.expect("the append is answered").unwrap();
+    timeout(Duration::from_secs(10), appended).await.expect("the append gets a response").unwrap();
     for mut reader in readers {
         assert_eq!(reader.next().await.unwrap().map(|record| record.lsn), Some(Lsn::new(2)));
     }
@@ -179,8 +179,8 @@ async fn lanes_over_the_limit_use_another_connection() {
     for _ in 0..2 {
         for appender in &mut appenders {
             appender.submit(&[b"1".to_vec()]).await.unwrap();
-            let answer = timeout(Duration::from_secs(10), appender.next()).await;
-            answer.expect("the appender gets a lane").unwrap().unwrap();
+            let response = timeout(Duration::from_secs(10), appender.next()).await;
+            response.expect("the appender gets a lane").unwrap().unwrap();
         }
     }
     assert_eq!(log.lock().unwrap().len(), 10, "nothing was sent again");
@@ -197,9 +197,9 @@ async fn an_append_to_a_closed_node_has_an_unknown_outcome() {
     appender.submit(&[b"2".to_vec()]).await.unwrap();
     // If the client notices the closed connection before it sends, it looks for another node until
     // the deadline.
-    let answer = timeout(Duration::from_secs(1), appender.next()).await;
-    if let Ok(answer) = answer {
-        assert_eq!(answer.unwrap().unwrap_err().outcome(), Outcome::Unknown);
+    let response = timeout(Duration::from_secs(1), appender.next()).await;
+    if let Ok(response) = response {
+        assert_eq!(response.unwrap().unwrap_err().outcome(), Outcome::Unknown);
     }
 }
 

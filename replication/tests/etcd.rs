@@ -83,7 +83,7 @@ async fn a_key_in_etcd_holds_the_register() {
 /// T2, T3.
 async fn one_working_endpoint_is_enough() {
     let mut etcd = Etcd::start();
-    // This endpoint accepts connections and never answers.
+    // This endpoint accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = format!("http://{}", silent.local_addr().unwrap());
     let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -133,7 +133,7 @@ async fn etcd_and_nodes_show_certificates() {
     let others = tempfile::tempdir().unwrap();
     write_certificates(others.path());
     let store = EtcdStore::new(&urls, KEY, Some(others.path())).unwrap();
-    // etcd accepts connections before it answers.
+    // etcd accepts connections before it responds.
     while !store.read().await.unwrap_err().to_string().contains("certificate") {}
     // The certificate is renewed, and now has the authority of etcd.
     for name in ["ca.pem", "cert.pem", "key.pem"] {
@@ -149,8 +149,8 @@ async fn etcd_and_nodes_show_certificates() {
 
 /// Changes the users of etcd.
 fn change_users(etcd: &Etcd, path: &str, body: &str) {
-    let answer = etcd.ask("POST", &format!("/v3/auth/{path}"), body).unwrap();
-    assert!(answer.contains("200 OK"), "{path}: {answer}");
+    let response = etcd.ask("POST", &format!("/v3/auth/{path}"), body).unwrap();
+    assert!(response.contains("200 OK"), "{path}: {response}");
 }
 
 /// T6.

@@ -66,7 +66,7 @@ async fn add_as(client: &Client, mut wish: NewLogs) -> Vec<u32> {
     let LogChange { logs, is_done, effects, .. } = client.add_logs(&wish).await.unwrap();
     assert!(!is_done && effects.iter().any(|(about, _)| about == "directory"), "{effects:?}");
     wish.confirm = Some(logs[0]);
-    // The answer to the first request was lost.
+    // The response to the first request was lost.
     for _ in 0..2 {
         let done = client.add_logs(&wish).await.unwrap();
         assert!(done.is_done && done.logs == logs, "{done:?}");
@@ -434,7 +434,7 @@ fn has_members(status: &Status, others: usize, members: usize) -> bool {
         && status.logs.iter().all(|log| has_all(&log.status))
 }
 
-/// All nodes answer for all logs, also one that was away while a log was added to, and one without
+/// All nodes respond for all logs, also one that was away while a log was added to, and one without
 /// a disk.
 async fn every_node_has_every_log() {
     let folder = tempfile::tempdir().unwrap();
@@ -638,7 +638,7 @@ async fn a_lost_log_is_replaced() {
     for (name, records) in [("debug/kept", 2), ("debug/old", 1)] {
         assert_eq!(texts(&servers[1].streams(), name).await.len(), records);
     }
-    // All logs can answer.
+    // All logs can respond.
     change_member(folder.path(), &servers, MembershipChange { node: node(1), counts: true }).await;
     for server in servers {
         server.shutdown().await.unwrap();

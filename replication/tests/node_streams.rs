@@ -1,5 +1,5 @@
-//! Streams for programs in the processes of the nodes: every node answers, with everything that was
-//! acknowledged.
+//! Streams for programs in the processes of the nodes: every node responds, with everything that
+//! was acknowledged.
 
 mod basins;
 mod many;

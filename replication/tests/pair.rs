@@ -222,13 +222,13 @@ async fn a_new_leader_reports_no_record_as_missing() {
         Request::Read { from, to: None, count: None, min_lsn: None, visibility, follows: false };
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let answers = ask(folder, &servers[0], read.clone()).await;
-        match answers.first() {
+        let responses = ask(folder, &servers[0], read.clone()).await;
+        match responses.first() {
             Some(Response::Records(_)) => break,
             Some(Response::Failed(failure)) if failure.outcome != Outcome::Final => {
                 assert!(Instant::now() < deadline, "{failure:?}");
             }
-            answer => panic!("{answer:?}"),
+            response => panic!("{response:?}"),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -1,4 +1,4 @@
-//! Numbered appends that are sent again, after lost answers, changes of the leader, restarts and
+//! Numbered appends that are sent again, after lost responses, changes of the leader, restarts and
 //! truncations.
 
 use std::io::Write;
@@ -26,7 +26,7 @@ clocked_tests!(
     a_retry_gets_the_original_lsn,
     #[ignore = "slow"]
     records_below_quorum_do_not_count_as_done,
-    grouped_appends_are_answered_one_by_one,
+    grouped_appends_get_responses_one_by_one,
     every_leader_knows_the_producers,
     truncated_records_can_be_appended_again,
     #[ignore = "slow"]
@@ -43,15 +43,15 @@ fn pair(producer_id: u128, first: u64, ack: Ack) -> Request {
     Request::Append { ack, expected_lsn: None, sequence, records }
 }
 
-fn appended(answers: &[Response]) -> LsnRange {
-    match answers {
+fn appended(responses: &[Response]) -> LsnRange {
+    match responses {
         [Response::Appended { lsns, .. }] => lsns.clone(),
         other => panic!("{other:?}"),
     }
 }
 
-fn refused(answers: &[Response]) -> (Outcome, Reason) {
-    match answers {
+fn refused(responses: &[Response]) -> (Outcome, Reason) {
+    match responses {
         [Response::Failed(failure)] => (failure.outcome, failure.reason.clone()),
         other => panic!("{other:?}"),
     }
@@ -67,7 +67,7 @@ async fn next_sequence(folder: &Path, server: &Server, producer_id: u128) -> Res
     ask(folder, server, request).await.pop().unwrap()
 }
 
-/// Sends an append and does not wait for the answer.
+/// Sends an append and does not wait for the response.
 async fn send_and_forget(connection: &ClientConnection, request: Request) {
     let (mut sender, _receiver) = connection.open().await.unwrap().split();
     sender.send(encode_request(&request)).await.unwrap();
@@ -79,16 +79,16 @@ async fn a_retry_gets_the_original_lsn() {
     let servers = start_cluster(&cluster(folder.path(), 3)).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     let gap = |next| (Outcome::Final, Reason::Gap(next));
-    // The connection closes before the answer arrives.
+    // The connection closes before the response arrives.
     let connection = connect(folder.path(), &servers[0]).await;
     send_and_forget(&connection, pair(7, 0, Ack::Quorum)).await;
     until("the append is committed", || servers[0].status().commit_lsn == 3).await;
     connection.close("the answer is lost");
     let connection = connect(folder.path(), &servers[0]).await;
     for ack in [Ack::Buffered, Ack::Local, Ack::Quorum, Ack::All] {
-        let answers = ask_over(&connection, pair(7, 0, ack)).await;
-        assert_eq!(appended(&answers), lsns(1, 3));
-        let Response::Appended { ack: reached, .. } = &answers[0] else { unreachable!() };
+        let responses = ask_over(&connection, pair(7, 0, ack)).await;
+        assert_eq!(appended(&responses), lsns(1, 3));
+        let Response::Appended { ack: reached, .. } = &responses[0] else { unreachable!() };
         assert_eq!(*reached, ack);
     }
     assert_eq!(refused(&ask_over(&connection, pair(7, 4, Ack::Quorum)).await), gap(2));
@@ -132,17 +132,17 @@ async fn records_below_quorum_do_not_count_as_done() {
     for _ in 0..2 {
         servers.pop().unwrap().shutdown().await.unwrap();
     }
-    let answers = ask(folder.path(), &servers[0], pair(7, 2, Ack::Quorum)).await;
-    assert!(matches!(answers[..], [Response::Appended { ack: Ack::Local, .. }]), "{answers:?}");
+    let responses = ask(folder.path(), &servers[0], pair(7, 2, Ack::Quorum)).await;
+    assert!(matches!(responses[..], [Response::Appended { ack: Ack::Local, .. }]), "{responses:?}");
     let next = next_sequence(folder.path(), &servers[0], 7).await;
     assert_eq!(refused(&[next]), (Outcome::Retryable, Reason::Busy));
-    // Other nodes may have the missing records, so the answer must not be `Gap`.
+    // Other nodes may have the missing records, so the response must not be `Gap`.
     let behind = ask(folder.path(), &servers[0], pair(7, 6, Ack::Quorum)).await;
     assert_eq!(refused(&behind), (Outcome::Final, Reason::UnknownProducer));
     servers.pop().unwrap().shutdown().await.unwrap();
 }
 
-/// Sends several appends at once on one lane, and collects the answers.
+/// Sends several appends at once on one lane, and collects the responses.
 async fn ask_at_once(connection: &ClientConnection, requests: &[Request]) -> Vec<Response> {
     let (mut sender, mut receiver) = connection.open().await.unwrap().split();
     sender.send_all(requests.iter().map(encode_request).collect()).await.unwrap();
@@ -155,7 +155,7 @@ async fn ask_at_once(connection: &ClientConnection, requests: &[Request]) -> Vec
 }
 
 /// U1, U2 of `server/group.rs`.
-async fn grouped_appends_are_answered_one_by_one() {
+async fn grouped_appends_get_responses_one_by_one() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_all(&cluster(folder.path(), 1)).await;
     until("the node leads", || leader(&servers) == Some(0)).await;
@@ -163,10 +163,10 @@ async fn grouped_appends_are_answered_one_by_one() {
     let pairs = |firsts: &[u64]| -> Vec<Request> {
         firsts.iter().map(|first| pair(7, *first, Ack::Local)).collect()
     };
-    let check = |answers: &[Response], firsts: &[u64]| {
-        assert_eq!(answers.len(), firsts.len(), "{answers:?}");
-        for (answer, first) in answers.iter().zip(firsts) {
-            assert_eq!(appended(std::slice::from_ref(answer)), lsns(first + 1, first + 3));
+    let check = |responses: &[Response], firsts: &[u64]| {
+        assert_eq!(responses.len(), firsts.len(), "{responses:?}");
+        for (response, first) in responses.iter().zip(firsts) {
+            assert_eq!(appended(std::slice::from_ref(response)), lsns(first + 1, first + 3));
         }
     };
     check(&ask_at_once(&connection, &pairs(&[0, 2, 4])).await, &[0, 2, 4]);
@@ -175,10 +175,10 @@ async fn grouped_appends_are_answered_one_by_one() {
     // The first two are duplicates, the others are new.
     check(&ask_at_once(&connection, &pairs(&[2, 4, 6, 8])).await, &[2, 4, 6, 8]);
     // The second one leaves a gap, so the server refuses the third one too.
-    let answers = ask_at_once(&connection, &pairs(&[10, 14, 12])).await;
-    check(&answers[..1], &[10]);
-    assert_eq!(refused(&answers[1..2]), (Outcome::Final, Reason::Gap(12)));
-    assert_eq!(refused(&answers[2..]), (Outcome::Retryable, Reason::Gap(12)));
+    let responses = ask_at_once(&connection, &pairs(&[10, 14, 12])).await;
+    check(&responses[..1], &[10]);
+    assert_eq!(refused(&responses[1..2]), (Outcome::Final, Reason::Gap(12)));
+    assert_eq!(refused(&responses[2..]), (Outcome::Retryable, Reason::Gap(12)));
     // Appends without numbers; the third one has no records.
     let empty = Request::Append {
         ack: Ack::Local,
@@ -188,11 +188,11 @@ async fn grouped_appends_are_answered_one_by_one() {
     };
     let requests =
         [append(Ack::Local, "a"), append(Ack::Local, "b"), empty, append(Ack::Local, "c")];
-    let answers = ask_at_once(&connection, &requests).await;
-    assert_eq!(appended(&answers[..1]), lsns(13, 14));
-    assert_eq!(appended(&answers[1..2]), lsns(14, 15));
-    assert_eq!(refused(&answers[2..3]), (Outcome::Final, Reason::Invalid));
-    assert_eq!(refused(&answers[3..]), (Outcome::Retryable, Reason::Invalid));
+    let responses = ask_at_once(&connection, &requests).await;
+    assert_eq!(appended(&responses[..1]), lsns(13, 14));
+    assert_eq!(appended(&responses[1..2]), lsns(14, 15));
+    assert_eq!(refused(&responses[2..3]), (Outcome::Final, Reason::Invalid));
+    assert_eq!(refused(&responses[3..]), (Outcome::Retryable, Reason::Invalid));
     let mut expected: Vec<_> = (0..12).map(|number| format!("7-{number}")).collect();
     expected.extend(["a".to_owned(), "b".to_owned()]);
     assert_eq!(read_all(folder.path(), &servers[0]).await, expected);
@@ -308,19 +308,19 @@ async fn a_forgotten_producer_is_refused() {
     ask_over(&connection, pair(1, 0, Ack::Quorum)).await;
     // As many other producers as a server remembers.
     let (mut sender, mut receiver) = connection.open().await.unwrap().split();
-    let answers = tokio::spawn(async move {
-        let mut answers = 0;
+    let responses = tokio::spawn(async move {
+        let mut responses = 0;
         while let Some(frame) = receiver.receive().await.unwrap() {
             appended(&[decode_response(&frame.into()).unwrap()]);
-            answers += 1;
+            responses += 1;
         }
-        answers
+        responses
     });
     for producer_id in 2..2 + (1 << 14) {
         sender.send(encode_request(&pair(producer_id, 0, Ack::Local))).await.unwrap();
     }
     sender.finish().await.unwrap();
-    assert_eq!(answers.await.unwrap(), 1 << 14);
+    assert_eq!(responses.await.unwrap(), 1 << 14);
     let unknown = (Outcome::Final, Reason::UnknownProducer);
     assert_eq!(refused(&ask_over(&connection, pair(1, 2, Ack::Quorum)).await), unknown);
     assert_eq!(appended(&ask_over(&connection, pair(2, 0, Ack::Quorum)).await), lsns(3, 5));
@@ -342,20 +342,20 @@ async fn a_producer_table_ahead_of_the_log_admits_nothing() {
     let configs = cluster(folder.path(), 1);
     let server = start_all(&configs).await.pop().unwrap();
     until("the node leads", || server.status().is_ready).await;
-    let answers = ask(folder.path(), &server, pair(7, 0, Ack::Quorum)).await;
-    assert_eq!(appended(&answers), lsns(1, 3));
+    let responses = ask(folder.path(), &server, pair(7, 0, Ack::Quorum)).await;
+    assert_eq!(appended(&responses), lsns(1, 3));
     server.shutdown().await.unwrap();
     let (at, table_lsn) = begin_anew(&configs[0]);
     let server = start_all(&configs).await.pop().unwrap();
     until("the node leads", || server.status().is_ready).await;
-    let answers = ask(folder.path(), &server, append(Ack::Quorum, "not numbered")).await;
-    assert_eq!(appended(&answers), at..at.next());
+    let responses = ask(folder.path(), &server, append(Ack::Quorum, "not numbered")).await;
+    assert_eq!(appended(&responses), at..at.next());
     assert!(at.next() < table_lsn);
     let ask_for =
         |producer_id, first| ask(folder.path(), &server, pair(producer_id, first, Ack::Quorum));
     let (known, next, new) = tokio::join!(ask_for(7, 0), ask_for(7, 2), ask_for(8, 0));
-    for answers in [known, next, new] {
-        assert_eq!(refused(&answers).0, Outcome::Retryable, "{answers:?}");
+    for responses in [known, next, new] {
+        assert_eq!(refused(&responses).0, Outcome::Retryable, "{responses:?}");
     }
     assert_eq!(server.status().end_lsn, at.next().get());
     server.shutdown().await.unwrap();
@@ -413,8 +413,8 @@ async fn a_trimmed_log_goes_back_with_its_producers() {
         assert_eq!(appended(&ask_over(&connection, pair(7, first, Ack::Quorum)).await), lsns);
     }
     for (producer_id, next) in [(7, 4), (8, 2), (9, 0)] {
-        let answer = next_sequence(folder.path(), &server, producer_id).await;
-        assert_eq!(answer, Response::NextSequence(next), "{producer_id}");
+        let response = next_sequence(folder.path(), &server, producer_id).await;
+        assert_eq!(response, Response::NextSequence(next), "{producer_id}");
     }
     assert_eq!(appended(&ask_over(&connection, pair(9, 0, Ack::Quorum)).await), removed);
     server.shutdown().await.unwrap();

@@ -228,7 +228,7 @@ async fn heartbeats_overtake_a_large_batch() {
     assert_eq!(at_once(&pair.two).await, heartbeat(1));
     assert_eq!(at_once(&pair.two).await, Message::Ready { flow: 1 });
 
-    // Heartbeats are answered while the rest of the batch arrives.
+    // Heartbeats get responses while the rest of the batch arrives.
     let two = pair.two.clone();
     let receiving = tokio::spawn(async move {
         let mut heard = 0_u64;
@@ -248,7 +248,7 @@ async fn heartbeats_overtake_a_large_batch() {
         sequence += 1;
         pair.one.send(heartbeat(sequence));
         // The response, or the end of the other task.
-        let _answer = timeout(Duration::from_millis(50), pair.one.receive()).await;
+        let _response = timeout(Duration::from_millis(50), pair.one.receive()).await;
     }
     let (heard, got) = receiving.await.unwrap();
     assert!(heard > 0, "heartbeats arrived before the batch was complete");
@@ -438,8 +438,8 @@ fn a_restart_ends_old_connections() {
     };
     let since = Instant::now();
     here.block_on(async {
-        // The restarted server only answers packets. If the client has sent one already, no lane
-        // opens.
+        // The restarted server only responds to packets. If the client has sent one already, no
+        // lane opens.
         if let Ok(lane) = connection.open().await {
             let _sent = lane.split().0.send(vec![1; 100]).await;
         }
@@ -486,7 +486,7 @@ async fn lanes_carry_frames() {
         send.finish().await.unwrap();
         assert!(send.finish().await.is_err());
     });
-    let (mut answer, mut asked) = there.accept().await.unwrap().split();
+    let (mut response, mut asked) = there.accept().await.unwrap().split();
     for body in &bodies {
         // Gives the frames time to arrive.
         let _early = timeout(Duration::from_micros(50), std::future::pending::<()>()).await;
@@ -494,10 +494,10 @@ async fn lanes_carry_frames() {
     }
     assert_eq!(asked.receive().await.unwrap(), None);
     sending.await.unwrap();
-    answer.send(framed(b"yes")).await.unwrap();
+    response.send(framed(b"yes")).await.unwrap();
     assert_eq!(receive.receive().await.unwrap().as_deref(), Some(&b"yes"[..]));
-    answer.send(vec![9, 0, 0, 0, 1]).await.unwrap();
-    answer.finish().await.unwrap();
+    response.send(vec![9, 0, 0, 0, 1]).await.unwrap();
+    response.finish().await.unwrap();
     let short = receive.receive().await;
     assert!(matches!(short, Err(TransportError::Frame(Fault::Short))), "{short:?}");
 

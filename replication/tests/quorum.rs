@@ -152,14 +152,14 @@ async fn change(folder: &Path, servers: &[Server], wish: MembershipChange, membe
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let led = leader(servers).map(|led| &servers[led]);
-        let answers = match led {
+        let responses = match led {
             Some(led) => ask(folder, led, Request::ChangeMember(wish)).await,
             None => Vec::new(),
         };
-        if matches!(&answers[..], [Response::Json(text)] if text.contains(members)) {
+        if matches!(&responses[..], [Response::Json(text)] if text.contains(members)) {
             return;
         }
-        assert!(Instant::now() < deadline, "{wish:?}: {answers:?}");
+        assert!(Instant::now() < deadline, "{wish:?}: {responses:?}");
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -386,8 +386,11 @@ async fn a_lone_server_becomes_a_cluster() {
     until("it waits for the others", || servers[0].status().degraded).await;
     let because = servers[0].status().not_ready_because.unwrap();
     assert!(because.contains("nodes 2, 3"), "{because}");
-    let answers = ask(folder.path(), &servers[0], append(Ack::Quorum, "waiting")).await;
-    assert!(matches!(&answers[..], [Response::Appended { ack: Ack::Local, .. }]), "{answers:?}");
+    let responses = ask(folder.path(), &servers[0], append(Ack::Quorum, "waiting")).await;
+    assert!(
+        matches!(&responses[..], [Response::Appended { ack: Ack::Local, .. }]),
+        "{responses:?}"
+    );
     servers.extend(start_all(&configs[1..]).await);
     until("all are ready", || servers.iter().all(|server| server.status().is_ready)).await;
     until("all are members", || servers.iter().all(|server| server.status().members == [1, 2, 3]))

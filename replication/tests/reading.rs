@@ -27,13 +27,13 @@ clocked_tests!(
     abandoned_appends_hold_no_memory,
 );
 
-/// The number of records, and the last answer.
-fn ended(answers: &[Response]) -> (usize, Option<&Response>) {
-    let count = |answer: &Response| match answer {
+/// The number of records, and the last response.
+fn ended(responses: &[Response]) -> (usize, Option<&Response>) {
+    let count = |response: &Response| match response {
         Response::Records(records) => records.len(),
         _ => 0,
     };
-    (answers.iter().map(count).sum(), answers.last())
+    (responses.iter().map(count).sum(), responses.last())
 }
 
 /// The node has a new disk, and gets all records from the others during the test.
@@ -58,8 +58,8 @@ async fn a_node_that_catches_up_does_not_end_a_read_early() {
     servers.push(start_again(&configs[2]).await);
     let mut refused = 0;
     loop {
-        let answers = ask(folder.path(), &servers[2], read(Visibility::Committed)).await;
-        match ended(&answers) {
+        let responses = ask(folder.path(), &servers[2], read(Visibility::Committed)).await;
+        match ended(&responses) {
             (640, Some(Response::End(_))) => break,
             (_, Some(Response::Failed(failure))) => {
                 assert_eq!(failure.outcome, Outcome::Retryable, "{failure:?}");
@@ -90,8 +90,8 @@ async fn only_the_leader_reports_a_missing_record() {
         };
         let from = Some(cairnlog_engine::Lsn::new(9));
         let request = Request::Read { from, to, count, min_lsn, visibility, follows };
-        let answers = ask(folder.path(), server, request).await;
-        let [Response::Failed(failure)] = &answers[..] else { panic!("{answers:?}") };
+        let responses = ask(folder.path(), server, request).await;
+        let [Response::Failed(failure)] = &responses[..] else { panic!("{responses:?}") };
         assert_eq!(failure.outcome, outcome, "{failure:?}");
         let leader = match &failure.reason {
             Reason::NotLeading(leader) => leader.as_ref().map(|(leader, _)| *leader),
@@ -104,7 +104,7 @@ async fn only_the_leader_reports_a_missing_record() {
     }
 }
 
-/// Records that are longer than a usual answer, alone and between short ones.
+/// Records that are longer than a usual response, alone and between short ones.
 async fn records_of_any_length_can_be_read() {
     let folder = tempfile::tempdir().unwrap();
     let config = cluster(folder.path(), 1).remove(0);
@@ -120,8 +120,8 @@ async fn records_of_any_length_can_be_read() {
         let ack = Ack::Local;
         let records = records.to_vec();
         let request = Request::Append { ack, expected_lsn: None, sequence: None, records };
-        let answers = ask_over(&connection, request).await;
-        assert!(matches!(answers[..], [Response::Appended { .. }]), "{answers:?}");
+        let responses = ask_over(&connection, request).await;
+        assert!(matches!(responses[..], [Response::Appended { .. }]), "{responses:?}");
     }
     let asked = std::time::Instant::now();
     let records = read_all(folder.path(), &server).await;
@@ -151,8 +151,8 @@ async fn records_before_the_damage_can_be_read() {
     file.write_all_at(&[1; 64], 500_000).unwrap();
     let servers = [start_again(&config).await];
     until("the node leads", || leader(&servers) == Some(0)).await;
-    let answers = ask(folder.path(), &servers[0], read(Visibility::Committed)).await;
-    let (count, last) = ended(&answers);
+    let responses = ask(folder.path(), &servers[0], read(Visibility::Committed)).await;
+    let (count, last) = ended(&responses);
     assert!((30..50).contains(&count), "{count}");
     let Some(Response::Failed(failure)) = last else { panic!("{last:?}") };
     assert_eq!((failure.outcome, &failure.reason), (Outcome::Final, &Reason::Storage));
@@ -180,9 +180,11 @@ async fn a_tail_leaves_a_partitioned_node() {
     for _ in 0..2 {
         servers.remove(0).shutdown().await.unwrap();
     }
-    let answers = tokio::time::timeout(Duration::from_secs(20), following).await;
-    let answers = answers.expect("the reader gets an answer").unwrap();
-    let (count, Some(Response::Failed(failure))) = ended(&answers) else { panic!("{answers:?}") };
+    let responses = tokio::time::timeout(Duration::from_secs(20), following).await;
+    let responses = responses.expect("the reader gets a response").unwrap();
+    let (count, Some(Response::Failed(failure))) = ended(&responses) else {
+        panic!("{responses:?}")
+    };
     assert_eq!((count, failure.outcome), (1, Outcome::Retryable));
     servers.remove(0).shutdown().await.unwrap();
 }
@@ -208,14 +210,14 @@ async fn a_reader_of_lost_records_gets_an_error() {
                 follows: true,
             };
             let asked = ask(folder.path(), server, request);
-            let answers = tokio::time::timeout(Duration::from_secs(20), asked).await;
-            answers.expect("the reader gets an answer")
+            let responses = tokio::time::timeout(Duration::from_secs(20), asked).await;
+            responses.expect("the reader gets a response")
         };
         let continued = go_on(1, Some(2)).await;
         assert_eq!(ended(&continued).0, 1, "a reader at the end of the log continues");
         for min_lsn in [Some(9), None] {
-            let answers = go_on(8, min_lsn).await;
-            let [Response::Failed(failure)] = &answers[..] else { panic!("{answers:?}") };
+            let responses = go_on(8, min_lsn).await;
+            let [Response::Failed(failure)] = &responses[..] else { panic!("{responses:?}") };
             assert_eq!(failure.outcome, outcome, "{failure:?}");
         }
     }
@@ -239,7 +241,7 @@ async fn abandoned_appends_hold_no_memory() {
         }
         ask_over(&connection, Request::Status).await
     };
-    let answers = tokio::time::timeout(Duration::from_secs(60), given_up).await.unwrap();
-    assert!(matches!(answers[..], [Response::Json(_)]), "{answers:?}");
+    let responses = tokio::time::timeout(Duration::from_secs(60), given_up).await.unwrap();
+    assert!(matches!(responses[..], [Response::Json(_)]), "{responses:?}");
     servers.pop().unwrap().shutdown().await.unwrap();
 }

@@ -38,8 +38,8 @@ async fn append_segments(folder: &Path, server: &Server, count: u64) {
     let connection = connect(folder, server).await;
     let record = "x".repeat(RECORD_BYTES);
     for _ in 0..count * SEGMENT_BYTES / RECORD_BYTES as u64 {
-        let answers = ask_over(&connection, append(Ack::Quorum, &record)).await;
-        assert!(matches!(answers[..], [Response::Appended { .. }]), "{answers:?}");
+        let responses = ask_over(&connection, append(Ack::Quorum, &record)).await;
+        assert!(matches!(responses[..], [Response::Appended { .. }]), "{responses:?}");
     }
 }
 
@@ -75,8 +75,8 @@ async fn a_read_starts_at_the_oldest_record() {
     }
     assert!(!reading.is_finished());
     append_segments(folder.path(), &server, 500 * RECORD_BYTES as u64 / SEGMENT_BYTES).await;
-    let answers = reading.await.unwrap();
-    let Some(Response::Records(records)) = answers.first() else { panic!("{answers:?}") };
+    let responses = reading.await.unwrap();
+    let Some(Response::Records(records)) = responses.first() else { panic!("{responses:?}") };
     assert!(records[0].lsn > Lsn::FIRST);
     server.shutdown().await.unwrap();
 }

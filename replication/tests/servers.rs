@@ -35,10 +35,10 @@ async fn a_single_node_serves() {
     let servers = start_all(&configs).await;
     until("the node leads", || leader(&servers).is_some()).await;
     for ack in [Ack::Buffered, Ack::Local, Ack::Quorum, Ack::All] {
-        let answers = ask(folder.path(), &servers[0], append(ack, "one")).await;
+        let responses = ask(folder.path(), &servers[0], append(ack, "one")).await;
         assert!(
-            matches!(&answers[..], [Response::Appended { ack: a, .. }] if *a == ack),
-            "{answers:?}"
+            matches!(&responses[..], [Response::Appended { ack: a, .. }] if *a == ack),
+            "{responses:?}"
         );
     }
     assert_eq!(read_all(folder.path(), &servers[0]).await, ["one"; 4]);
@@ -130,8 +130,8 @@ async fn an_abandoned_append_ends_only_its_lane() {
     drop((sender, receiver));
     let closed = timeout(Duration::from_millis(300), connection.closed()).await;
     assert!(closed.is_err(), "the connection stays open");
-    let answers = ask_over(&connection, append(Ack::Local, "short")).await;
-    assert!(matches!(&answers[..], [Response::Appended { .. }]), "{answers:?}");
+    let responses = ask_over(&connection, append(Ack::Local, "short")).await;
+    assert!(matches!(&responses[..], [Response::Appended { .. }]), "{responses:?}");
     assert_eq!(read_all(folder.path(), &servers[0]).await, ["short"]);
     for server in servers {
         server.shutdown().await.unwrap();
@@ -147,9 +147,9 @@ async fn three_nodes_replicate_and_change_the_leader() {
     let connection = connect(folder.path(), &servers[0]).await;
     for number in 0..200 {
         let text = format!("record {number}");
-        let answers = ask_over(&connection, append(Ack::Quorum, &text)).await;
-        let [Response::Appended { lsns, replicas, .. }] = &answers[..] else {
-            panic!("{answers:?}")
+        let responses = ask_over(&connection, append(Ack::Quorum, &text)).await;
+        let [Response::Appended { lsns, replicas, .. }] = &responses[..] else {
+            panic!("{responses:?}")
         };
         assert_eq!(lsns.start, Lsn::new(number + 1));
         assert!(replicas.len() >= 2, "{replicas:?}");
@@ -163,15 +163,17 @@ async fn three_nodes_replicate_and_change_the_leader() {
         assert_eq!(read_all(folder.path(), server).await, all);
     }
     // An operator names another leader.
-    let answers = ask(folder.path(), &servers[1], Request::Promote { dry_run: true }).await;
-    assert!(matches!(&answers[..], [Response::Json(text)] if text.contains("\"would_lead\":true")));
+    let responses = ask(folder.path(), &servers[1], Request::Promote { dry_run: true }).await;
+    assert!(
+        matches!(&responses[..], [Response::Json(text)] if text.contains("\"would_lead\":true"))
+    );
     promote(folder.path(), &servers, 1).await;
-    let answers = ask(folder.path(), &servers[0], append(Ack::Quorum, "no")).await;
-    assert!(matches!(&answers[..], [Response::Failed(_)]), "{answers:?}");
+    let responses = ask(folder.path(), &servers[0], append(Ack::Quorum, "no")).await;
+    assert!(matches!(&responses[..], [Response::Failed(_)]), "{responses:?}");
     // The first node stops, misses a record, and returns as a follower.
     servers.remove(0).shutdown().await.unwrap();
-    let answers = ask(folder.path(), &servers[0], append(Ack::Quorum, "later")).await;
-    assert!(matches!(&answers[..], [Response::Appended { .. }]), "{answers:?}");
+    let responses = ask(folder.path(), &servers[0], append(Ack::Quorum, "later")).await;
+    assert!(matches!(&responses[..], [Response::Appended { .. }]), "{responses:?}");
     all.push("later".to_owned());
     servers.insert(0, start_again(&configs[0]).await);
     until("the node has all records", || servers[0].status().commit_lsn == 202).await;
@@ -182,7 +184,7 @@ async fn three_nodes_replicate_and_change_the_leader() {
     }
 }
 
-/// N10: a leader that may have been replaced answers no linearizable reads.
+/// N10: a leader that may have been replaced serves no linearizable reads.
 async fn linearizable_reads_need_a_lease() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 3);
@@ -199,12 +201,12 @@ async fn linearizable_reads_need_a_lease() {
     };
     for number in 1..=20 {
         ask(folder.path(), &servers[0], append(Ack::Quorum, "one")).await;
-        let answers = ask(folder.path(), &servers[0], latest()).await;
-        assert_eq!(count(&answers), Some(number), "{answers:?}");
+        let responses = ask(folder.path(), &servers[0], latest()).await;
+        assert_eq!(count(&responses), Some(number), "{responses:?}");
     }
     until("the follower knows the leader", || servers[1].status().leader == Some(1)).await;
-    let answers = ask(folder.path(), &servers[1], latest()).await;
-    let Some(Response::Failed(failure)) = answers.first() else { panic!("{answers:?}") };
+    let responses = ask(folder.path(), &servers[1], latest()).await;
+    let Some(Response::Failed(failure)) = responses.first() else { panic!("{responses:?}") };
     assert!(matches!(failure.reason, Reason::NotLeading(Some((first, _))) if first == node(1)));
     for _ in 0..2 {
         servers.pop().unwrap().shutdown().await.unwrap();
@@ -213,15 +215,15 @@ async fn linearizable_reads_need_a_lease() {
     // the reads, so it cannot make this test fail.
     let lease_end = Instant::now() + 5 * configs[0].heartbeat_interval;
     let connection = connect(folder.path(), &servers[0]).await;
-    let answers = loop {
+    let responses = loop {
         let asked = Instant::now();
-        let answers = ask_over(&connection, latest()).await;
-        if count(&answers).is_none() {
-            break answers;
+        let responses = ask_over(&connection, latest()).await;
+        if count(&responses).is_none() {
+            break responses;
         }
         assert!(asked < lease_end, "a read succeeded {:?} after the lease", asked - lease_end);
     };
-    assert!(matches!(answers[..], [Response::Failed(_)]), "{answers:?}");
+    assert!(matches!(responses[..], [Response::Failed(_)]), "{responses:?}");
     assert_eq!(
         read_at_least(folder.path(), &servers[0], 20).await.len(),
         20,
@@ -239,18 +241,18 @@ async fn a_leader_without_a_quorum_degrades_if_configured() {
     }
     let mut servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
-    let level = |answers: &[Response]| match answers {
+    let level = |responses: &[Response]| match responses {
         [Response::Appended { ack, replicas, .. }] => (*ack, replicas.len()),
-        _ => panic!("{answers:?}"),
+        _ => panic!("{responses:?}"),
     };
-    let answers = ask(folder.path(), &servers[0], append(Ack::Quorum, "one")).await;
-    assert_eq!(level(&answers).0, Ack::Quorum);
+    let responses = ask(folder.path(), &servers[0], append(Ack::Quorum, "one")).await;
+    assert_eq!(level(&responses).0, Ack::Quorum);
     for _ in 0..2 {
         servers.pop().unwrap().shutdown().await.unwrap();
     }
     for ack in [Ack::Quorum, Ack::All, Ack::Local] {
-        let answers = ask(folder.path(), &servers[0], append(ack, "alone")).await;
-        assert_eq!(level(&answers), (Ack::Local, 1));
+        let responses = ask(folder.path(), &servers[0], append(ack, "alone")).await;
+        assert_eq!(level(&responses), (Ack::Local, 1));
     }
     let status = servers[0].status();
     assert!(status.degraded && status.degraded_because.is_some(), "{status:?}");
@@ -260,8 +262,8 @@ async fn a_leader_without_a_quorum_degrades_if_configured() {
     }
     until("the leader is not degraded any more", || !servers[0].status().degraded).await;
     assert!(servers[0].status().commit_lsn >= 5, "the backlog is committed first");
-    let answers = ask(folder.path(), &servers[0], append(Ack::Quorum, "more")).await;
-    assert_eq!(level(&answers).0, Ack::Quorum);
+    let responses = ask(folder.path(), &servers[0], append(Ack::Quorum, "more")).await;
+    assert_eq!(level(&responses).0, Ack::Quorum);
     for server in servers {
         server.shutdown().await.unwrap();
     }
@@ -274,17 +276,17 @@ async fn a_node_with_a_new_disk_counts_again() {
     let mut servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     for round in 0..2 {
-        let answers =
+        let responses =
             ask(folder.path(), &servers[0], append(Ack::Quorum, &round.to_string())).await;
-        assert!(matches!(&answers[..], [Response::Appended { .. }]), "{answers:?}");
+        assert!(matches!(&responses[..], [Response::Appended { .. }]), "{responses:?}");
         servers.remove(1).shutdown().await.unwrap();
         std::fs::remove_dir_all(&configs[1].directory).unwrap();
         servers.push(start_again(&configs[1]).await);
         until("both replicas count", || servers.iter().all(|server| server.status().is_ready))
             .await;
     }
-    let answers = ask(folder.path(), &servers[0], append(Ack::All, "2")).await;
-    let [Response::Appended { replicas, .. }] = &answers[..] else { panic!("{answers:?}") };
+    let responses = ask(folder.path(), &servers[0], append(Ack::All, "2")).await;
+    let [Response::Appended { replicas, .. }] = &responses[..] else { panic!("{responses:?}") };
     assert_eq!(replicas.len(), 2);
     // The new disk has all records, so this node can lead while the other one gets a new disk too.
     servers.remove(0).shutdown().await.unwrap();
@@ -293,8 +295,8 @@ async fn a_node_with_a_new_disk_counts_again() {
     until("the other one leads", || servers[0].status().role == Role::Leader).await;
     servers.insert(0, start_again(&configs[0]).await);
     until("both replicas count", || servers.iter().all(|server| server.status().is_ready)).await;
-    let answers = ask(folder.path(), &servers[1], append(Ack::Quorum, "3")).await;
-    assert!(matches!(&answers[..], [Response::Appended { .. }]), "{answers:?}");
+    let responses = ask(folder.path(), &servers[1], append(Ack::Quorum, "3")).await;
+    assert!(matches!(&responses[..], [Response::Appended { .. }]), "{responses:?}");
     promote(folder.path(), &servers, 0).await;
     assert_eq!(read_all(folder.path(), &servers[0]).await, ["0", "1", "2", "3"]);
     for server in servers {
@@ -321,8 +323,8 @@ async fn two_appenders_with_long_records_share_a_connection() {
         for _ in 0..2 {
             appender.submit(&[vec![7; RECORD_BYTES]]).await.unwrap();
         }
-        while let Some(answer) = appender.next().await {
-            answer.unwrap();
+        while let Some(response) = appender.next().await {
+            response.unwrap();
         }
     };
     tokio::join!(append(), append());

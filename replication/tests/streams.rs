@@ -18,7 +18,7 @@ use crate::common::{
 
 clocked_tests!(
     one_server_keeps_streams,
-    a_retry_gets_the_first_answer,
+    a_retry_gets_the_first_response,
     #[ignore = "slow"]
     every_node_must_know_streams,
     #[ignore = "slow"]
@@ -132,11 +132,11 @@ fn numbered(first: u64, text: &str, changes: &str) -> Request {
     Request::AppendToStreams { ack: Ack::Quorum, sequence, parts }
 }
 
-async fn a_retry_gets_the_first_answer() {
+async fn a_retry_gets_the_first_response() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 1);
     let mut server = start_again(&configs[0]).await;
-    let sequences = |answers: Vec<Response>| match &answers[..] {
+    let sequences = |responses: Vec<Response>| match &responses[..] {
         [Response::AppendedToStreams { places, lsns, .. }] => {
             (places.iter().map(|place| place.sequences.clone()).collect::<Vec<_>>(), lsns.clone())
         }
@@ -145,14 +145,14 @@ async fn a_retry_gets_the_first_answer() {
     some_leader(std::slice::from_ref(&server)).await;
     let first = numbered(0, "one", "{\"create\":{}}");
     let second = numbered(1, "two", "\"close\"");
-    let first_answer = sequences(ask(folder.path(), &server, first.clone()).await);
-    assert_eq!(first_answer.0, [0..2, 0..1]);
-    let second_answer = sequences(ask(folder.path(), &server, second.clone()).await);
-    assert_eq!(second_answer.0, [2..4, 1..2]);
+    let first_response = sequences(ask(folder.path(), &server, first.clone()).await);
+    assert_eq!(first_response.0, [0..2, 0..1]);
+    let second_response = sequences(ask(folder.path(), &server, second.clone()).await);
+    assert_eq!(second_response.0, [2..4, 1..2]);
     // The stream is closed, but the log has these.
     for _ in 0..2 {
-        assert_eq!(sequences(ask(folder.path(), &server, second.clone()).await), second_answer);
-        assert_eq!(sequences(ask(folder.path(), &server, first.clone()).await), first_answer);
+        assert_eq!(sequences(ask(folder.path(), &server, second.clone()).await), second_response);
+        assert_eq!(sequences(ask(folder.path(), &server, first.clone()).await), first_response);
         server.shutdown().await.unwrap();
         server = start_again(&configs[0]).await;
         some_leader(std::slice::from_ref(&server)).await;

@@ -158,7 +158,7 @@ async fn a_lost_commit_gives_its_records_back() {
     let client = pair.client(PATIENCE).await;
     append(&client, "jobs", &["0"], Ack::Quorum).await;
     pair.stop_follower().await;
-    // Degraded mode begins with an append. Until then, the leader answers only during its lease.
+    // Degraded mode begins with an append. Until then, the leader responds only during its lease.
     append(&client, "other", &["0"], Ack::Quorum).await;
     let work = async |client: &Client| {
         let wanted = ClaimOptions::of_stream("worker", "jobs");

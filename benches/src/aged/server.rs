@@ -128,15 +128,15 @@ impl<'a> Server<'a> {
         let seconds_max = if self.setup.sizes.contains(&Size::Full) { 1800 } else { 180 };
         let started = Instant::now();
         loop {
-            let answer = is_done();
-            if let Ok(true) = answer {
+            let response = is_done();
+            if let Ok(true) = response {
                 return Ok(());
             }
             let state = fs::read_to_string(format!("/proc/{}/stat", self.process))?;
             if state.contains(") Z ") || started.elapsed().as_secs() > seconds_max {
                 let output = fs::read_to_string(self.folder.join("output"))?;
                 let last_line = output.lines().last().unwrap_or_default();
-                return Err(format!("gave up on {what}: {answer:?}; server: {last_line}").into());
+                return Err(format!("gave up on {what}: {response:?}; server: {last_line}").into());
             }
             let pause = started.elapsed() / 4;
             thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(250)));

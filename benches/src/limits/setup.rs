@@ -116,8 +116,8 @@ pub(crate) fn fill(cluster: &Cluster, bytes: u64) -> Result<()> {
                 appender.next().await.transpose()?;
             }
         }
-        while let Some(answer) = appender.next().await {
-            answer?;
+        while let Some(response) = appender.next().await {
+            response?;
         }
         client.close().await;
         Ok(())

@@ -138,7 +138,7 @@ mod tests {
     const ACKNOWLEDGEMENT: &str = "MSG inbox 1 24\r\n{\"stream\":\"log\",\"seq\":7}\r\n";
 
     #[test]
-    fn an_append_is_sent_and_a_ping_is_answered() {
+    fn an_append_is_sent_and_a_ping_gets_a_response() {
         let input = format!("INFO {{}}\r\nPING\r\n{ACKNOWLEDGEMENT}");
         let mut connection = Connection::new(input.as_bytes(), Vec::new());
         connection.submit(b"ab").expect("a vector has no limit");

@@ -1,8 +1,8 @@
 //! Redis as a target: a primary and two replicas, with `appendfsync always`.
 //!
 //! Quorum: XADD, then `WAIT 1 0` on the same connection. The primary syncs its file before it
-//! answers, and a replica before it confirms. The manual does not promise the latter, but the event
-//! loop does it. `WAITAOF 1 1 0` promises it from Redis 7.2 on, and is a target of its own.
+//! responds, and a replica before it confirms. The manual does not promise the latter, but the
+//! event loop does it. `WAITAOF 1 1 0` promises it from Redis 7.2 on, and is a target of its own.
 //! Local: XADD alone. Each append in flight has its own connection, because WAIT blocks the
 //! connection.
 //!

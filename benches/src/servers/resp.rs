@@ -97,16 +97,16 @@ struct Connection {
 
 impl Connection {
     async fn run(mut self, mut stream: TcpStream, append: Vec<u8>, wait: Wait) -> Result<Self> {
-        let mut answer = Vec::with_capacity(RESPONSE_BYTES_MAX);
+        let mut response = Vec::with_capacity(RESPONSE_BYTES_MAX);
         let mut started = Instant::now();
         while started < self.measured_until {
             stream.write_all(&append).await?;
-            answer.clear();
-            while !is_acknowledged(&answer, wait)? {
-                if answer.len() >= RESPONSE_BYTES_MAX {
+            response.clear();
+            while !is_acknowledged(&response, wait)? {
+                if response.len() >= RESPONSE_BYTES_MAX {
                     return Err("the response of Redis is too long".into());
                 }
-                if stream.read_buf(&mut answer).await? == 0 {
+                if stream.read_buf(&mut response).await? == 0 {
                     return Err("Redis closed a connection".into());
                 }
             }
@@ -137,10 +137,10 @@ fn append_of(record: &[u8], wait: Wait) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Whether `answer` is complete: the id of the entry, such as `$15\r\n1700000000000-0\r\n`, and for
-/// a quorum the number of replicas that have it, such as `:1\r\n`.
-fn is_acknowledged(answer: &[u8], wait: Wait) -> Result<bool> {
-    let Some((head, rest)) = line_of(answer) else { return Ok(false) };
+/// Whether `response` is complete: the id of the entry, such as `$15\r\n1700000000000-0\r\n`, and
+/// for a quorum the number of replicas that have it, such as `:1\r\n`.
+fn is_acknowledged(response: &[u8], wait: Wait) -> Result<bool> {
+    let Some((head, rest)) = line_of(response) else { return Ok(false) };
     if !head.starts_with(b"$") {
         return Err(format!("unexpected response of Redis: {}", head.escape_ascii()).into());
     }
@@ -180,13 +180,17 @@ mod tests {
 
     #[test]
     fn an_unexpected_response_is_an_error() {
-        for answer in [
+        for response in [
             &b"-ERR no\r\n"[..],
             b"$15\r\n1700000000000-0\r\n:0\r\n",
             b"$15\r\n1700000000000-0\r\n-ERR no\r\n",
             b"$15\r\n1700000000000-0\r\n:1\r\n:1\r\n",
         ] {
-            assert!(is_acknowledged(answer, Wait::Confirmed).is_err(), "{}", answer.escape_ascii());
+            assert!(
+                is_acknowledged(response, Wait::Confirmed).is_err(),
+                "{}",
+                response.escape_ascii()
+            );
         }
         assert!(is_acknowledged(b"$1\r\n1\r\n:1\r\n", Wait::Nothing).is_err());
     }

@@ -434,7 +434,7 @@ mod tests {
     use crate::monitoring::leader;
 
     #[test]
-    fn paths_answer() {
+    fn paths_respond() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
@@ -472,8 +472,8 @@ mod tests {
         assert_eq!(json["role"], "leader");
         for path in ["/livez", "/readyz", "/status", "/metrics"] {
             let head = |method| {
-                let answer = send(method, path);
-                let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+                let response = send(method, path);
+                let (head, body) = response.split_once("\r\n\r\n").unwrap();
                 // The time may change between two requests.
                 let head = head.lines().filter(|line| !line.starts_with("date: "));
                 (head.map(str::to_owned).collect::<Vec<_>>(), body.to_owned())

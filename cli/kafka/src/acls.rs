@@ -1,4 +1,4 @@
-//! Answers the requests about access control lists as a broker without an authorizer does.
+//! Responds to the requests about access control lists as a broker without an authorizer does.
 
 use super::wire::ErrorCode;
 use super::wire::messages::{

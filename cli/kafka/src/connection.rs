@@ -1,4 +1,4 @@
-//! Serves one socket: reads requests ahead, and answers them in order.
+//! Serves one socket: reads requests ahead, and responds to them in order.
 //!
 //! Invariants
 //!  KAFKACONN-1. Of a frame over its limit, at most [`FRAME_START_BYTES`] are kept in memory.
@@ -8,8 +8,8 @@
 //!      keep their records and log in again, whereas an authorization error would be final. Test:
 //!      `a_connection_has_the_present_permissions_of_its_token` in tests/kafka/access.rs.
 //!
-//! Bounds: [`FRAME_BYTES_MAX`] for a frame. [`REQUESTS_AHEAD_MAX`] requests without an answer, with
-//! [`WINDOW_BYTES`] together.
+//! Bounds: [`FRAME_BYTES_MAX`] for a frame. [`REQUESTS_AHEAD_MAX`] requests without a response,
+//! with [`WINDOW_BYTES`] together.
 
 use std::fmt::Display;
 use std::io::{self, IoSlice};
@@ -35,7 +35,7 @@ use super::requests::{PendingReply, Reply, Session};
 use super::wire::ResponseFrame;
 
 const FRAME_BYTES_MAX: usize = 17 << 20;
-/// Up to Kafka's own limit, a longer frame is read and discarded, so that it can be answered.
+/// Up to Kafka's own limit, a longer frame is read and discarded, so that its response is ready.
 const DISCARDED_FRAME_BYTES_MAX: usize = 100 << 20;
 /// This much of a Produce names its first partition.
 const FRAME_START_BYTES: usize = 4096;
@@ -53,14 +53,14 @@ const DECODED_FACTOR: usize = 8;
 const DECODED_BYTES_MAX: usize = 4 << 20;
 /// Clients close their idle connections a little earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The time that a client has to log in, to send a frame that it has begun, or to take an answer.
+/// The time that a client has to log in, to send a frame that it has begun, or to take a response.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for the requests that have arrived when no more are read. An append takes at most 12 s.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time for a response on a node that is cut off.
 const STRANDED_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a closing connection discards input. Unread input would make the kernel discard the
-/// last answers.
+/// last responses.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// An idle connection is closed if its token is invalid after this many reloads in a row. So it
 /// survives a reload that finds the file half written.
@@ -103,11 +103,11 @@ pub(super) async fn serve(
     let (queue, replies) = mpsc::channel(REQUESTS_AHEAD_MAX);
 
     {
-        let mut answering = pin!(answer(&broker, peer, replies, &mut output));
+        let mut responding = pin!(respond(&broker, peer, replies, &mut output));
         tokio::select! {
-            _ = &mut answering => {}
+            _ = &mut responding => {}
             _ = read_requests(session, &mut input, queue, closing, time_left) => {
-                let _ = timeout(FINISH_TIMEOUT, answering).await;
+                let _ = timeout(FINISH_TIMEOUT, responding).await;
             }
         }
     }
@@ -306,7 +306,7 @@ async fn close_if_stranded(broker: &Broker, reply: PendingReply) -> Reply {
 }
 
 /// Sends the replies in the order of their requests.
-async fn answer(
+async fn respond(
     broker: &Broker,
     peer: IpAddr,
     mut replies: mpsc::Receiver<Queued>,

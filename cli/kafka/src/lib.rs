@@ -8,7 +8,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `listener` | accepts and limits connections, with or without TLS |
-//! | `connection` | reads requests ahead, and answers them in order |
+//! | `connection` | reads requests ahead, and responds to them in order |
 //! | `requests` | hands each request to its handler |
 //! | `waking`, `inheriting` | close the idle connections on which a client would get stuck |
 //! | `operator` | the requests of commands and of the web UI |

@@ -42,7 +42,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const LISTING_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// When the server stops, it waits this long for the answers in flight.
+/// When the server stops, it waits this long for the responses in flight.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A socket that is bound, but accepts no connections yet.
@@ -147,7 +147,7 @@ impl Running {
         self.groups.prepare_stop().await;
     }
 
-    /// Sends the answers in flight, and closes the connections.
+    /// Sends the responses in flight, and closes the connections.
     pub async fn end(&self) {
         self.broker.stopping.send_replace(true);
         // After the time limit, the shutdown proceeds without the remaining connections.

@@ -1,7 +1,7 @@
 //! Hands each request of a connection to its handler.
 //!
 //! Logins and the batches of producers take effect when they arrive. Every other request is handled
-//! when all earlier ones are answered.
+//! when all earlier ones have their responses.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use super::wire::{
 };
 use super::{acls, admin, metadata, offsets, transactions};
 
-/// The limit for the arrays of a client without access, which keeps its answers small.
+/// The limit for the arrays of a client without access, which keeps its responses small.
 const LOGIN_ELEMENTS_MAX: usize = 128;
 /// The memory for one topic or partition of a decoded Produce and its outcome, without the name.
 const PRODUCE_ENTRY_BYTES: usize = 1024;
@@ -415,7 +415,7 @@ async fn administer(
         Request::DescribeAcls(_) => reply(header, &acls::describe()),
         Request::CreateAcls(request) => reply(header, &acls::create(&request)),
         Request::DeleteAcls(request) => reply(header, &acls::delete(&request)),
-        // `Session::begin` and `handle` have answered all other requests.
+        // `Session::begin` and `handle` have handled all other requests.
         _ => Reply::Close,
     }
 }

@@ -326,8 +326,8 @@ mod tests {
             "14:0\u{661}",
             "14:03é+1:00",
         ] {
-            let answer = parsed(text, "2026-12-22T14:03:00+01:00");
-            assert!(answer.contains("2h30m ago or now"), "{text}: {answer}");
+            let response = parsed(text, "2026-12-22T14:03:00+01:00");
+            assert!(response.contains("2h30m ago or now"), "{text}: {response}");
         }
     }
 

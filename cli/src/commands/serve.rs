@@ -15,7 +15,7 @@
 //!           disk.
 //!  SERVE-5. HTTP responds before the log is opened, and until the process ends. Otherwise an
 //!           orchestrator would kill a node during recovery.
-//!           Test: `d19_probes_answer_while_the_log_opens` in tests/fuse.
+//!           Test: `d19_probes_respond_while_the_log_opens` in tests/fuse.
 
 mod address;
 pub(super) mod configuration;

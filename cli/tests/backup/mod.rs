@@ -22,8 +22,8 @@ use crate::common::moto::Moto;
 use crate::common::replicas::{Cluster, Loopback, Placement as _};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_short_segments, text};
 use crate::common::{
-    Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, feed,
-    lines_of,
+    Running, SEGMENT, Scratch, append, assert_code, bare, cairnlog, complaint, feed, lines_of,
+    stdout_of,
 };
 use serde_json::Value;
 
@@ -236,21 +236,21 @@ fn all_logs_of_a_server_have_one_backup() {
     let url = &*scratch.path().join("backup");
     let node = Node::start_ready(&mut serve_command(log));
     let add = ["add", "--folder", "debug/", "--confirm", "2", "--server", &node.quic];
-    answer(bare("log").args(add));
+    stdout_of(bare("log").args(add));
     for (number, stream) in [("1", "orders"), ("2", "debug/api")] {
         let mut append = node.client("append");
         append.args(["--log", number, "--stream", stream, "--create"]);
         text(feed(&mut append, format!("{stream} 1\n").as_bytes()));
     }
-    let other = |answer: &Value| answer["logs"][0]["end_lsn"].as_u64().filter(|end| *end > 1);
+    let other = |response: &Value| response["logs"][0]["end_lsn"].as_u64().filter(|end| *end > 1);
     let copy = |command: &mut Command| object(command.arg("--to").arg(url), 0);
     let copied = copy(&mut node.client("backup"));
     assert!(other(&copied).is_some(), "{copied}");
     // Both streams come back, wherever they were.
     let mut back = restore(&scratch.path().join("streams"), url);
     back.args(["--server", &node.quic, "--stream", "debug/api", "--as", "api"]);
-    answer(&mut back);
-    let again = answer(node.client("read").args(["--stream", "api"]));
+    stdout_of(&mut back);
+    let again = stdout_of(node.client("read").args(["--stream", "api"]));
     assert_eq!(text_of(&again), "debug/api 1\n");
     node.stop();
 
@@ -269,7 +269,7 @@ fn all_logs_of_a_server_have_one_backup() {
     assert_eq!(object(&mut backup("verify", url), 0)["whole"], true, "{pruned}");
     let restored = scratch.path().join("restored");
     assert_eq!(other(&object(&mut restore(&restored, url), 0)), other(&copied));
-    let read = answer(cairnlog("read", &restored).args(["--log", "2", "--stream", "debug/api"]));
+    let read = stdout_of(cairnlog("read", &restored).args(["--log", "2", "--stream", "debug/api"]));
     assert_eq!(text_of(&read), "debug/api 1\n");
 }
 
@@ -283,7 +283,7 @@ fn one_node_of_a_cluster_is_enough() {
     let url = scratch.path().join("backup");
     // Node 3 may not know yet what is committed.
     assert_eq!(back_up(&mut cluster.client("backup", &[3]), &url), 1001);
-    answer(&mut restore(&scratch.log(), &url));
+    stdout_of(&mut restore(&scratch.log(), &url));
     assert_eq!(read(&scratch.log()), lines_of(1..1001));
 }
 

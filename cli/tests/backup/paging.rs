@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{back_up, backup, object, refusal, restore};
 use crate::common::serving::text;
-use crate::common::{SEGMENT, Scratch, answer, bare, cairnlog, contents, feed};
+use crate::common::{SEGMENT, Scratch, bare, cairnlog, contents, feed, stdout_of};
 
 /// Enough segments for one page.
 fn lines_for_a_page() -> String {
@@ -18,7 +18,7 @@ fn append_to(log: &Path, stream: &str, lines: &str) {
 }
 
 fn assert_kept(directory: &Path, pages: usize) {
-    let kept = answer(cairnlog("read", directory).args(["--stream", "kept"]));
+    let kept = stdout_of(cairnlog("read", directory).args(["--stream", "kept"]));
     assert!(kept == lines_for_a_page().repeat(pages).as_bytes(), "{} bytes", kept.len());
 }
 
@@ -38,7 +38,7 @@ fn a_paged_backup_is_verified_pruned_erased_and_restored() {
     append_to(log, "kept", &lines_for_a_page());
     back_up(&mut cairnlog("backup", log), url);
     object(backup("prune", url).args(["--keep-for", "1", "--confirm"]), 0);
-    answer(bare("stream erase gone --confirm").arg("--dir").arg(log).arg("--backup").arg(url));
+    stdout_of(bare("stream erase gone --confirm").arg("--dir").arg(log).arg("--backup").arg(url));
     for (path, bytes) in contents(&url.join("segments")) {
         assert!(!bytes.windows(7).any(|window| window == b"private"), "{}", path.display());
     }

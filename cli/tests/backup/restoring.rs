@@ -2,7 +2,7 @@
 
 use super::{back_up, object, read, refusal, restore, serve_command, text_of};
 use crate::common::serving::{serve_short_segments, text};
-use crate::common::{Scratch, answer, append, cairnlog, feed, lines_of};
+use crate::common::{Scratch, append, cairnlog, feed, lines_of, stdout_of};
 
 #[test]
 fn a_time_before_the_first_record_is_refused() {
@@ -18,7 +18,7 @@ fn a_time_before_the_first_record_is_refused() {
         assert!(said.contains("Its first record was appended at 20"), "{said}");
         assert!(!restored.exists());
     }
-    answer(restore(&restored, url).args(["--to-time", &time(first_ms + 1)]));
+    stdout_of(restore(&restored, url).args(["--to-time", &time(first_ms + 1)]));
     assert_eq!(read(&restored), "first\n");
 }
 
@@ -40,7 +40,7 @@ fn an_unfinished_restore_is_named() {
     }
 
     std::fs::rename(&aside, &first).unwrap();
-    answer(&mut restore(&restored, url));
+    stdout_of(&mut restore(&restored, url));
     assert_eq!(read(&restored), lines_of(1..30_001));
 }
 
@@ -63,12 +63,12 @@ fn a_stream_is_copied_into_small_segments_or_not_at_all() {
         command.args(["--server", &node.quic, "--stream", stream, "--as", stream]);
         command
     };
-    answer(&mut copy("short"));
-    assert_eq!(text_of(&answer(node.client("read").args(["--stream", "short"]))), short);
+    stdout_of(&mut copy("short"));
+    assert_eq!(text_of(&stdout_of(node.client("read").args(["--stream", "short"]))), short);
 
     let said = refusal(&mut copy("long"), 2);
     assert!(said.contains("over the limit") && said.contains("was not copied"), "{said}");
-    let listed = text_of(&answer(&mut node.client("stream list")));
+    let listed = text_of(&stdout_of(&mut node.client("stream list")));
     assert!(listed.starts_with("short ") && listed.lines().count() == 1, "{listed}");
     node.stop();
 }

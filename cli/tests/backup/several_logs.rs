@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use super::{backup, object, refusal, restore, serve_command, text_of};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_short_segments, text};
-use crate::common::{Scratch, answer, assert_code, cairnlog, feed, lines_of};
+use crate::common::{Scratch, assert_code, cairnlog, feed, lines_of, stdout_of};
 
 fn start(directory: &Path) -> Node {
     Node::start_ready(&mut serve_command(directory))
 }
 
 fn add_log(node: &Node, number: &str, folder: &str, flags: &[&str]) {
-    answer(node.client("log add").args(["--folder", folder, "--confirm", number]).args(flags));
+    stdout_of(node.client("log add").args(["--folder", folder, "--confirm", number]).args(flags));
 }
 
 fn fill(node: &Node, stream: &str, records: u64) {
@@ -25,7 +25,7 @@ fn fill(node: &Node, stream: &str, records: u64) {
 }
 
 fn records_in(node: &Node, stream: &str) -> usize {
-    text_of(&answer(node.client("read").args(["--stream", stream]))).lines().count()
+    text_of(&stdout_of(node.client("read").args(["--stream", stream]))).lines().count()
 }
 
 /// A stopped server with `orders` and `eu/early` in log 1, `eu/a` in log 2 and `us/a` in log 3.
@@ -46,7 +46,7 @@ fn stream_list_covers_all_logs() {
     let log = &*scratch.log();
     three_logs(log);
     let names = |flags: &[&str]| {
-        let listed = text_of(&answer(cairnlog("stream list", log).args(flags)));
+        let listed = text_of(&stdout_of(cairnlog("stream list", log).args(flags)));
         listed.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(names(&[]), "eu/a eu/early orders us/a");
@@ -60,7 +60,7 @@ fn a_restore_that_lacks_the_end_of_a_log_is_no_success() {
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
     three_logs(log);
-    answer(cairnlog("backup", log).arg("--to").arg(url));
+    stdout_of(cairnlog("backup", log).arg("--to").arg(url));
     let said_by = |name: &str, flags: &[&str], code| {
         let output = restore(&scratch.path().join(name), url).args(flags).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
@@ -79,7 +79,7 @@ fn a_restore_that_lacks_the_end_of_a_log_is_no_success() {
     node.stop();
     let earlier = scratch.path().join("earlier");
     fs::rename(url, &earlier).unwrap();
-    answer(cairnlog("backup", log).arg("--to").arg(url));
+    stdout_of(cairnlog("backup", log).arg("--to").arg(url));
     fs::remove_dir_all(url.join("logs")).unwrap();
     fs::rename(earlier.join("logs"), url.join("logs")).unwrap();
     let said = said_by("late", &["--to-time", &time], 1);
@@ -139,10 +139,11 @@ fn streams_and_digests_are_found_in_any_log() {
     three_logs(log);
     let mut files = Vec::new();
     for (stream, records) in [("orders", 10), ("eu/early", 5), ("eu/a", 20), ("us/a", 30)] {
-        let read = answer(cairnlog("read", log).args(["--stream", stream]));
+        let read = stdout_of(cairnlog("read", log).args(["--stream", stream]));
         assert_eq!(text_of(&read), lines_of(0..records));
         let file = scratch.path().join(stream.replace('/', "-"));
-        let lines = answer(cairnlog("digest", log).args(["--stream", stream, "--file"]).arg(&file));
+        let lines =
+            stdout_of(cairnlog("digest", log).args(["--stream", stream, "--file"]).arg(&file));
         assert!(text_of(&lines).contains(&format!("\n0 {records} ")));
         files.push(file);
     }
@@ -150,7 +151,7 @@ fn streams_and_digests_are_found_in_any_log() {
     let digests = compare(0)["digests"].take();
     assert!((0..4).all(|nth| digests[nth]["lines"][0]["state"] == "whole"), "{digests}");
 
-    answer(cairnlog("rollback", &log.join("logs/3")).args(["--to-lsn", "3"]));
+    stdout_of(cairnlog("rollback", &log.join("logs/3")).args(["--to-lsn", "3"]));
     assert_eq!(compare(1)["verdict"]["kind"], "changed");
     fs::remove_dir_all(log.join("logs/2")).unwrap();
     assert_eq!(compare(1)["digests"][2]["error"], "log 2 is missing");
@@ -189,7 +190,7 @@ fn backup_verify_names_the_log_whose_manifest_is_damaged() {
     let scratch = Scratch::new();
     let url = &*scratch.path().join("backup");
     three_logs(&scratch.log());
-    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
+    stdout_of(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
     fs::write(url.join("logs/2/manifest.json"), "cut off").unwrap();
     let found = object(&mut backup("verify", url), 1);
     assert_eq!(found["damaged"][0]["name"], "logs/2/manifest.json", "{found}");
@@ -207,7 +208,7 @@ fn a_backup_without_the_folder_of_a_log_is_not_whole() {
     add_log(&node, "3", "us/", &[]);
     fill(&node, "eu/a", 20);
     fill(&node, "us/a", 30);
-    answer(node.client("backup").arg("--to").arg(url));
+    stdout_of(node.client("backup").arg("--to").arg(url));
     node.stop();
     object(&mut backup("verify", url), 0);
     object(&mut backup("verify", url.join("logs/3")), 0);
@@ -242,7 +243,7 @@ fn a_restored_log_keeps_its_old_records() {
     add_log(&node, "2", "audit/", &["--retain-seconds", "1d"]);
     fill(&node, "audit/a", RECORDS);
     node.stop();
-    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
+    stdout_of(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
 
     let restored = scratch.path().join("restored");
     let said = text_of(&restore(&restored, url).output().unwrap().stderr);
@@ -267,11 +268,11 @@ fn a_restored_log_keeps_its_old_records() {
     fill(&node, "fresh/a", RECORDS);
     eventually("the new log deletes", || has_deleted(1));
     assert_eq!(records_in(&node, "audit/a") as u64, RECORDS);
-    let plan = answer(node.client("log set").args(["2", "--retain-seconds", "2"]));
+    let plan = stdout_of(node.client("log set").args(["2", "--retain-seconds", "2"]));
     assert!(text_of(&plan).contains("stream resume-expiry"));
 
     assert_code(&node.client("stream resume-expiry").output().unwrap(), 1);
-    answer(&mut node.client("stream resume-expiry --confirm"));
+    stdout_of(&mut node.client("stream resume-expiry --confirm"));
     eventually("the restored log deletes", || has_deleted(0));
     node.stop();
 }
@@ -289,11 +290,11 @@ fn a_restore_pauses_the_age_limit_of_the_server() {
     };
     // Retention removes only sealed segments.
     let node = serve_short_segments(&scratch.log(), &["--retain-seconds", "1d"]);
-    answer(node.client("stream create").arg("audit"));
+    stdout_of(node.client("stream create").arg("audit"));
     eventually("the log notes that records expire", || exceeds(&node, "/end_lsn", 2));
     fill(&node, "audit", RECORDS);
     node.stop();
-    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
+    stdout_of(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
 
     let restored = scratch.path().join("restored");
     assert!(restore(&restored, url).output().unwrap().status.success());
@@ -306,7 +307,7 @@ fn a_restore_pauses_the_age_limit_of_the_server() {
     assert_eq!(records_in(&node, "audit") as u64, RECORDS);
 
     assert_code(&node.client("stream resume-expiry").output().unwrap(), 1);
-    answer(&mut node.client("stream resume-expiry --confirm"));
+    stdout_of(&mut node.client("stream resume-expiry --confirm"));
     eventually("the restored log deletes", || exceeds(&node, "/first_lsn", 1));
     node.stop();
 }
@@ -318,7 +319,7 @@ fn a_lost_log_is_restored_alone() {
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
     three_logs(log);
-    answer(cairnlog("backup", log).arg("--to").arg(url));
+    stdout_of(cairnlog("backup", log).arg("--to").arg(url));
     let said = refusal(restore(log, url).args(["--log", "2"]), 2);
     assert!(said.contains("logs/2 already contains a log"), "{said}");
     let said = refusal(restore(log, url).args(["--log", "4"]), 2);
@@ -326,7 +327,7 @@ fn a_lost_log_is_restored_alone() {
 
     fs::remove_dir_all(log.join("logs/2")).unwrap();
     let node = start(log);
-    let plan = answer(node.client("log add").args(["--folder", "eu/", "--lost", "2"]));
+    let plan = stdout_of(node.client("log add").args(["--folder", "eu/", "--lost", "2"]));
     assert!(text_of(&plan).contains("--log 2 --node-id 1`"), "{}", text_of(&plan));
     let said = refusal(node.client("log add").args(["--folder", "__cairnlog/"]), 2);
     assert!(said.contains("is reserved"), "{said}");
@@ -366,7 +367,7 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     cluster.wait_until_logs_are_equal(2);
     let scratch = Scratch::new();
     let url = scratch.path().join("backup");
-    answer(cluster.client("backup", &[1, 2, 3]).arg("--to").arg(&url));
+    stdout_of(cluster.client("backup", &[1, 2, 3]).arg("--to").arg(&url));
     for number in 1..=3 {
         cluster.kill(number);
         fs::remove_dir_all(cluster.directory(number).join("logs/2")).unwrap();
@@ -381,7 +382,7 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     let refused = too_early.args(["--log", "2", "--node-id", "3"]).output().unwrap();
     assert!(text_of(&refused.stderr).contains("stop it first"), "{refused:?}");
     cluster.kill(3);
-    answer(restore(&cluster.directory(3), &url).args(["--log", "2", "--node-id", "3"]));
+    stdout_of(restore(&cluster.directory(3), &url).args(["--log", "2", "--node-id", "3"]));
     cluster.start(3);
     let leader = eventually("a leader of log 2 that can fail", || {
         let can_fail = |number: &usize| {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{back_up, backup, object, restore};
 use crate::common::serving::{Node, serve_directory, text};
-use crate::common::{Random, Scratch, answer, assert_code, cairnlog, feed, lines_of};
+use crate::common::{Random, Scratch, assert_code, cairnlog, feed, lines_of, stdout_of};
 
 /// A log of an embedder with its backup, and a server that gets the copies.
 struct Place {
@@ -379,7 +379,7 @@ fn pruned_records_only_cause_a_warning() {
             log.checkpoint().unwrap();
         });
     }
-    answer(backup("prune", place.path("backup")).args(["--keep", "1", "--confirm"]));
+    stdout_of(backup("prune", place.path("backup")).args(["--keep", "1", "--confirm"]));
     let said = place.restore("--stream s --keep-offsets --confirm", 0);
     let offsets = place.offsets("s");
     assert_eq!(offsets, Vec::from_iter(offsets[0]..60));
@@ -441,7 +441,7 @@ fn further_copies_continue_at_the_point_of_the_directory() {
 
     fs::remove_dir_all(place.path("scratch")).unwrap();
     let mut whole = restore(&place.path("scratch"), place.path("backup"));
-    answer(whole.args(["--to-lsn", &end_lsn.to_string()]));
+    stdout_of(whole.args(["--to-lsn", &end_lsn.to_string()]));
     place.restore("--stream s --as exact --keep-offsets", 0);
     assert_eq!(place.offsets("exact"), [0, 1, 2, 3]);
     fs::remove_dir_all(place.path("backup")).unwrap();

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{back_up, refusal, restore};
 use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::serving::{Node, serve_directory, text};
-use crate::common::{Random, Scratch, answer, assert_code, cairnlog, feed};
+use crate::common::{Random, Scratch, assert_code, cairnlog, feed, stdout_of};
 
 /// The small disks hold many segments of this size.
 const SEGMENTS: [&str; 2] = ["--segment-bytes", "256KiB"];
@@ -41,7 +41,7 @@ fn a_restore_fits_the_disk_of_its_source() {
     let orders = format!("{}\n", "order ".repeat(500)).repeat(1000);
     append_to(&node, "orders", &orders);
     append_to(&node, "debug", &noise(10_000));
-    answer(&mut node.client("stream delete debug"));
+    stdout_of(&mut node.client("stream delete debug"));
     append_to(&node, "oldest", "and grows\n");
     // The last copy of a stopping server has a time limit.
     node.wait_for_round("backup");
@@ -60,7 +60,7 @@ fn a_restore_fits_the_disk_of_its_source() {
     assert_eq!(read_from(&node, "oldest"), "stays\nand grows\nagain\n");
     assert!(read_from(&node, "orders") == orders);
     node.stop();
-    answer(&mut cairnlog("verify", directory));
+    stdout_of(&mut cairnlog("verify", directory));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::{back_up, refusal};
 use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
-use crate::common::{Scratch, answer, assert_code, cairnlog};
+use crate::common::{Scratch, assert_code, cairnlog, stdout_of};
 
 /// Small disks hold many of these segments, and compression does not change their number.
 const FIXED_FILES: [&str; 4] = ["--segment-bytes", "1MiB", "--pack", "off"];
@@ -106,7 +106,7 @@ fn temporary_files_leave_space_to_the_server_on_their_disk() {
 
     fs::remove_file(disk.folder().join("ballast")).unwrap();
     measured_status(&disk, &node);
-    answer(&mut restore);
+    stdout_of(&mut restore);
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn verify_notices_a_move_to_cold_storage() {
     back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
     object(moto.reached_by(&mut backup("verify", &url)), 0);
     assert_eq!(object(moto.reached_by(&mut backup("verify", &url)), 0)["read_bytes"], 0);
-    // S3 still answers HEAD for such an object, with the same version.
+    // S3 still responds to HEAD for such an object, with the same version.
     moto.decide(|head| {
         (head.starts_with("GET") && head.contains("/segments/")).then_some("InvalidObjectState")
     });

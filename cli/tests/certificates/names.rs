@@ -12,7 +12,7 @@ use super::wait_for_failed_handshake;
 use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve, text};
-use crate::common::{Running, Scratch, answer, assert_code, bare, complaint, feed};
+use crate::common::{Running, Scratch, assert_code, bare, complaint, feed, stdout_of};
 
 /// Connects with the certificate in `folder`: as a client, or as node 3 to the node `peer`.
 fn connect(folder: &Path, address: &str, peer: Option<usize>) -> Result<(), String> {
@@ -223,7 +223,7 @@ fn an_older_node_or_another_list_is_a_problem() {
     cluster.start(3);
     cluster.nodes[&3].wait_until_ready();
     wait_for_problem(&cluster.nodes[&1], "names_differ", false);
-    assert_eq!(answer(&mut cluster.client("read", &[1, 2, 3])), b"a\na\n");
+    assert_eq!(stdout_of(&mut cluster.client("read", &[1, 2, 3])), b"a\na\n");
     let other_list = NAMES.replace("cn:backup", "cn:printer");
     fs::write(cluster.certificates("node-2").join("names.toml"), other_list).unwrap();
     wait_for_problem(&cluster.nodes[&1], "names_differ", true);

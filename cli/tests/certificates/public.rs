@@ -12,7 +12,7 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use super::company::{Company, chain_in};
 use super::wait_for_failed_handshake;
 use crate::common::serving::{eventually, serve};
-use crate::common::{Scratch, answer, assert_code, bare, complaint};
+use crate::common::{Scratch, assert_code, bare, complaint, stdout_of};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -33,7 +33,7 @@ fn a_public_certificate_is_renewed_beside_that_of_the_node() {
     let company = Company::new("Example");
     let scratch = Scratch::new();
     let (tls, public) = (scratch.path().join("tls"), scratch.path().join("public"));
-    answer(bare("cert create --nodes 1 --out").arg(&tls));
+    stdout_of(bare("cert create --nodes 1 --out").arg(&tls));
     let first =
         company.issue_until("a", &["localhost"], &[ServerAuth], SystemTime::now() + 17 * DAY / 2);
     mount(&first, &public);
@@ -53,7 +53,7 @@ fn a_public_certificate_is_renewed_beside_that_of_the_node() {
     assert!(!node.status().contains("expires in"));
 
     // QUIC keeps the certificate of the node, and never trusts the public CA.
-    answer(node.client("status").arg("--tls-dir").arg(tls.join("client")));
+    stdout_of(node.client("status").arg("--tls-dir").arg(tls.join("client")));
     let stranger = company.issue("stranger", &["client.cairnlog"]);
     fs::copy(own.join("ca.pem"), stranger.join("ca.pem")).unwrap();
     let mut refused = node.client("status").arg("--tls-dir").arg(&stranger).spawn().unwrap();

@@ -26,7 +26,7 @@ use std::process::{Command, Stdio};
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{Random, Scratch, answer, bare, cairnlog, needs, take_turn};
+use crate::common::{Random, Scratch, bare, cairnlog, needs, stdout_of, take_turn};
 use axum::http::StatusCode;
 use ring::digest::{SHA256, digest};
 use routes::Site;
@@ -93,10 +93,10 @@ fn curl_reaches_a_protected_server() {
     let scratch = Scratch::new();
     let tls = scratch.path().join("tls");
     let tokens = scratch.path().join("tokens.toml");
-    answer(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
+    stdout_of(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
     let mut token = bare("token");
     token.args(["shop", "--manage", "orders/", "--append", "orders/", "--file"]).arg(&tokens);
-    let secret = String::from_utf8(answer(&mut token)).unwrap();
+    let secret = String::from_utf8(stdout_of(&mut token)).unwrap();
     let mut serve = cairnlog("serve", &scratch.log());
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--token-file"]).arg(tokens);
     let server = Node::start_ready(serve.arg("--tls-dir").arg(tls.join("node-1")));
@@ -105,7 +105,7 @@ fn curl_reaches_a_protected_server() {
     let mut curl = needs::program("curl", "curl");
     curl.args(["-s", "-X", "PUT", "-d", "an apple", "-H", "Content-Type: text/plain", &url]);
     curl.arg("--cacert").arg(tls.join("ca/ca.pem")).args(["-w", "%{http_version} %{http_code}"]);
-    let output = answer(curl.args(["--oauth2-bearer", secret.trim()]));
+    let output = stdout_of(curl.args(["--oauth2-bearer", secret.trim()]));
     assert_eq!(String::from_utf8(output).unwrap(), "2 201");
     server.stop();
 }
@@ -189,7 +189,7 @@ fn every_client_reads_20_mb() {
 /// Also if a proxy speaks HTTP/2 with the client.
 #[test]
 #[ignore = "needs curl, nginx and haproxy"]
-fn a_cut_answer_never_counts_as_whole() {
+fn a_cut_response_never_counts_as_whole() {
     let _turn = take_processors();
     let mut site = Site::new();
     let mut random = Random::new();
@@ -214,7 +214,7 @@ fn a_cut_answer_never_counts_as_whole() {
         let output = curl.wait_with_output().unwrap();
         let is_whole = output.stdout.len() + 1000 == whole;
         assert_eq!(output.status.success(), is_whole, "{name}: {} bytes", output.stdout.len());
-        // nginx may have stored the answer before.
+        // nginx may have stored the response before.
         assert!(!is_whole || name.starts_with("nginx, plain"), "{name}");
     }
 }

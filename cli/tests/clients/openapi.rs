@@ -9,7 +9,7 @@ use std::process::Command;
 use super::take_processors;
 use crate::common::http::{Response, exchange};
 use crate::common::serving::Node;
-use crate::common::{Scratch, answer, bare, cairnlog, needs};
+use crate::common::{Scratch, bare, cairnlog, needs, stdout_of};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/openapi");
 /// The number of random requests for each operation. The fuzzer adds about 1,000 requests with
@@ -32,7 +32,7 @@ impl Server {
         let mut token = bare("token");
         token.args(["all", "--read", "", "--append", "", "--manage", "", "--issue"]);
         token.arg("--file").arg(&tokens);
-        let token = String::from_utf8(answer(&mut token)).unwrap().trim().to_owned();
+        let token = String::from_utf8(stdout_of(&mut token)).unwrap().trim().to_owned();
 
         let mut serve = cairnlog("serve", &scratch.log());
         serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--token-file"]);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::{examples, page};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed, needs};
+use crate::common::{Scratch, assert_code, bare, cairnlog, feed, needs, stdout_of};
 
 /// What Debian's `haproxy.cfg` has.
 const HAPROXY_DEFAULTS: &str = "
@@ -69,10 +69,10 @@ impl Site {
         let mut certificates = bare("cert");
         certificates.args(["dev", "--nodes", "1", "--host", "logs.example.com", "--out", "tls"]);
         certificates.args(addresses.iter().flat_map(|address| ["--host", address]));
-        answer(certificates.current_dir(scratch.path()));
+        stdout_of(certificates.current_dir(scratch.path()));
         let mut token = bare("token");
         token.args(["all", "--read", "", "--append", "", "--manage", "", "--file", "tokens.toml"]);
-        let token = answer(token.current_dir(scratch.path()));
+        let token = stdout_of(token.current_dir(scratch.path()));
         let token = String::from_utf8(token).unwrap().trim().to_owned();
         let servers = Vec::new();
         let proxies = Vec::new();
@@ -115,12 +115,12 @@ impl Site {
         self.servers.drain(..).for_each(Node::stop);
     }
 
-    /// Ends both servers in the middle of their answers.
+    /// Ends both servers in the middle of their responses.
     pub(crate) fn kill(&mut self) {
         self.servers.drain(..).for_each(Node::kill);
     }
 
-    /// Asks both servers. Returns the bodies of the answers.
+    /// Asks both servers. Returns the bodies of the responses.
     pub(crate) fn ask(
         &self,
         method: &str,

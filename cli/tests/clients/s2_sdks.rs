@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node};
-use crate::common::{Scratch, answer, bare, cairnlog, needs};
+use crate::common::{Scratch, bare, cairnlog, needs, stdout_of};
 use crate::node;
 
 /// One topic, with a program for each SDK.
@@ -76,7 +76,7 @@ impl Topic {
         let file = scratch.path().join("tokens.toml").to_str().unwrap().to_owned();
         let mut token = bare("token");
         token.args(["app", "--read", "", "--append", "", "--manage", "", "--issue"]);
-        let secret = String::from_utf8(answer(token.args(["--file", &file]))).unwrap();
+        let secret = String::from_utf8(stdout_of(token.args(["--file", &file]))).unwrap();
         (vec!["--token-file".to_owned(), file], secret.trim().to_owned())
     }
 
@@ -89,7 +89,7 @@ impl Topic {
         python.args(["-c", self.python]);
         for mut test in [node(&scratch, programs, script), python] {
             test.env("SERVER_URL", format!("http://{}", server.http)).env("ISSUER", issuer);
-            assert_eq!(answer(&mut test), b"passed\n");
+            assert_eq!(stdout_of(&mut test), b"passed\n");
         }
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, assert_code, feed, needs, without_variables};
+use crate::common::{Scratch, assert_code, feed, needs, stdout_of, without_variables};
 use crate::node;
 
 /// A failure, and what the displays must say.
@@ -193,7 +193,7 @@ fn expect<T: PartialEq + Debug>(found: T, expected: T, output: &impl Debug) -> R
 
 fn check_json(stage: &Stage, row: &Row) -> Result<(), String> {
     let status: Value =
-        serde_json::from_slice(&answer(&mut stage.client("status --format json"))).unwrap();
+        serde_json::from_slice(&stdout_of(&mut stage.client("status --format json"))).unwrap();
     let verdict = &status["verdict"];
     expect(verdict["level"].as_str(), Some(row.level), verdict)?;
     let causes = verdict["causes"].as_array().unwrap().iter();
@@ -222,7 +222,7 @@ fn check_terminal(stage: &Stage, row: &Row) -> Result<(), String> {
     let words = std::iter::once(status.get_program()).chain(status.get_args());
     let words: Vec<String> = words.map(|word| format!("'{}'", word.to_str().unwrap())).collect();
     let mut script = without_variables("script");
-    check_text(&answer(script.args(["-qec", &words.join(" "), "/dev/null"])), row)
+    check_text(&stdout_of(script.args(["-qec", &words.join(" "), "/dev/null"])), row)
 }
 
 fn check_pipe(stage: &Stage, row: &Row) -> Result<(), String> {
@@ -304,7 +304,7 @@ fn check_web_ui(stage: &Stage, row: &Row) {
     let mut test = node(&packages, &needs::clients(), script);
     test.env("SERVER_URL", format!("http://{}", stage.asked().http));
     test.env("LEVEL", row.level).env("CAUSE", row.cause.unwrap_or_default());
-    answer(test.env("BACKUP", row.backup));
+    stdout_of(test.env("BACKUP", row.backup));
 }
 
 #[test]

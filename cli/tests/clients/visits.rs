@@ -1,5 +1,5 @@
 //! The clients that people use, and what they run: programs of the manual, and a program that reads
-//! long answers.
+//! long responses.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -128,7 +128,7 @@ impl Visit {
         fs::write(self.folder.join(self.program(name)), text).unwrap();
     }
 
-    /// Writes a program that reads these streams, each as one answer.
+    /// Writes a program that reads these streams, each as one response.
     pub(crate) fn write_reader(&self, streams: &[usize]) {
         let mut text = match self.client.language {
             Language::Shell => "",

@@ -2,7 +2,7 @@
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, serve};
-use crate::common::{Scratch, add_token, answer, needs};
+use crate::common::{Scratch, add_token, needs, stdout_of};
 use crate::{node, take_processors};
 
 #[test]
@@ -15,7 +15,7 @@ fn the_page_works() {
     let server = serve(&scratch, &[]);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page.test.mjs");
     let mut test = node(&packages, &programs, script);
-    answer(test.env("SERVER_URL", format!("http://{}", server.http)));
+    stdout_of(test.env("SERVER_URL", format!("http://{}", server.http)));
     server.stop();
 }
 
@@ -30,7 +30,7 @@ fn a_browser_runs_topics_and_groups() {
     let server = serve(&scratch, &["--kafka", "127.0.0.1:0"]);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-kafka.test.mjs");
     let mut test = node(&packages, &programs, script);
-    answer(test.env("SERVER_URL", format!("http://{}", server.http)));
+    stdout_of(test.env("SERVER_URL", format!("http://{}", server.http)));
     server.stop();
 }
 
@@ -52,7 +52,7 @@ fn a_browser_shows_the_cluster() {
     cluster.lead(2, 1);
     let mut create = cluster.client("stream create", &[1]);
     create.args(["eu/orders", "--content-type", "application/json", "--keep-for", "36h"]);
-    answer(create.args(["--keep-bytes", "1GiB", "--expire-idle", "7d"]));
+    stdout_of(create.args(["--keep-bytes", "1GiB", "--expire-idle", "7d"]));
     cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.kill(3);
 
@@ -60,5 +60,5 @@ fn a_browser_shows_the_cluster() {
         concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-cluster.test.mjs");
     let mut test = node(&scratch, &programs, script);
     test.env("SERVER_URL", format!("http://{}", cluster.nodes[&2].http));
-    answer(test.env("TOKEN", admin).env("NARROW_TOKEN", narrow));
+    stdout_of(test.env("TOKEN", admin).env("NARROW_TOKEN", narrow));
 }

@@ -5,7 +5,7 @@ use std::process::Output;
 use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{answer, assert_code, bare, complaint, feed};
+use crate::common::{assert_code, bare, complaint, feed, stdout_of};
 
 /// Repeats a command until it succeeds.
 fn succeed(cluster: &Cluster<Loopback>, command: &str) {
@@ -39,7 +39,7 @@ fn start(cluster: &mut Cluster<Loopback>, numbers: &[usize], flags: &[&str]) {
 
 /// Starts node 4 as a standby. The nodes that start later have it in `peer`.
 fn start_fourth(cluster: &mut Cluster<Loopback>) {
-    answer(bare("cert").args(["dev", "--nodes", "4", "--out"]).arg(cluster.certificates("")));
+    stdout_of(bare("cert").args(["dev", "--nodes", "4", "--out"]).arg(cluster.certificates("")));
     cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
     cluster.start(4);
     cluster.nodes[&4].wait_until_ready();
@@ -71,7 +71,7 @@ fn a_member_that_is_down_blocks_only_an_erasure() {
     start(&mut cluster, &[1, 3], &["--kafka-compact"]);
     assert_eq!(cluster.status(1)["format_level"], 3);
     text(append_with_key(&cluster));
-    answer(&mut cluster.client("topic create prices --set cleanup.policy=compact", &[1]));
+    stdout_of(&mut cluster.client("topic create prices --set cleanup.policy=compact", &[1]));
     let info = text(cluster.client("stream info prices --format json", &[1]).output().unwrap());
     assert!(info.contains("tombstone_seconds"), "{info}");
     let lines = unfinished_erasure(&cluster);

@@ -15,7 +15,7 @@ use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{Node, eventually, serve_directory};
-use crate::common::{Random, Running, Scratch, answer, assert_code, feed};
+use crate::common::{Random, Running, Scratch, assert_code, feed, stdout_of};
 
 const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
 /// For appends that wait for the followers on a busy machine.
@@ -37,7 +37,7 @@ fn cluster_on(disks: &[Mounted]) -> Cluster<Loopback> {
     cluster.start_all();
     cluster.promote(1);
     cluster.nodes.values().for_each(Node::wait_until_ready);
-    answer(cluster.client("stream create", &[1]).arg("big"));
+    stdout_of(cluster.client("stream create", &[1]).arg("big"));
     append(&cluster, &["--stream", "big"], "a pear\n");
     cluster.wait_until_equal(1);
     cluster
@@ -115,9 +115,9 @@ fn a_deletion_frees_full_followers() {
         status => Err(status.to_string()),
     });
     wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0&count=1", "a pear");
-    answer(cluster.client("stream delete", &[1]).arg("big"));
+    stdout_of(cluster.client("stream delete", &[1]).arg("big"));
     cluster.nodes[&1].wait_until_ready();
-    answer(cluster.client("stream create", &[1]).arg("next"));
+    stdout_of(cluster.client("stream create", &[1]).arg("next"));
     append(&cluster, &["--stream", "next"], &megabytes(2));
 }
 
@@ -172,7 +172,7 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
     fill_followers(&cluster, &scratches[0]);
     // The first record becomes due when the space for trims is used up.
     let seconds = appended_at.elapsed().as_secs() + 5;
-    answer(cluster.client("stream set", &[1]).args(["big", "--keep-for", &seconds.to_string()]));
+    stdout_of(cluster.client("stream set", &[1]).args(["big", "--keep-for", &seconds.to_string()]));
     let config =
         ClientConfig::new(&cluster.addresses).with_tls_folder(cluster.certificates("client"));
     Runtime::new().unwrap().block_on(async {
@@ -183,7 +183,7 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
     });
     std::thread::sleep(Duration::from_secs(seconds + 1).saturating_sub(appended_at.elapsed()));
 
-    answer(cluster.client("compact", &[1]).args(["--confirm", "--timeout", "60"]));
+    stdout_of(cluster.client("compact", &[1]).args(["--confirm", "--timeout", "60"]));
 }
 
 #[test]
@@ -215,8 +215,8 @@ fn a_lost_leader_is_replaced_beside_a_full_follower() {
     fs::remove_dir_all(cluster.directory(lost)).unwrap();
     cluster.start(lost);
     cluster.nodes[&survivor].wait_until_ready();
-    answer(cluster.client("stream delete", &[survivor]).arg("big"));
-    answer(cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
+    stdout_of(cluster.client("stream delete", &[survivor]).arg("big"));
+    stdout_of(cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
     cluster.nodes.values().for_each(Node::wait_until_ready);
     wait_until_all_nodes_serve(&cluster, "/v1/streams/small/records?seq_num=0", "a quince");
 }
@@ -282,7 +282,7 @@ fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 8 << 20);
     let node = serve_directory(&disk.folder().join("log"), &FIXED_FILES);
-    answer(&mut node.client("stream create empty"));
+    stdout_of(&mut node.client("stream create empty"));
     let input = scratch.path().join("input");
     fs::write(&input, megabytes(12)).unwrap();
     let mut command = node.client("append --stream big --create");
@@ -291,10 +291,10 @@ fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
     appending.kill().unwrap();
     appending.wait().unwrap();
 
-    answer(&mut node.client("stream delete empty"));
+    stdout_of(&mut node.client("stream delete empty"));
     let (code, body) = node.get("/readyz").unwrap();
     assert_eq!(code, 503, "{body}");
-    answer(&mut node.client("stream delete big"));
+    stdout_of(&mut node.client("stream delete big"));
     node.wait_until_ready();
 }
 
@@ -302,7 +302,7 @@ fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
 fn fill_stream(cluster: &Cluster<Loopback>, name: &str) {
     let mut random = Random::of(1);
     let is_full = || (1..=3).any(|number| cluster.status(number)["refuses_because"].is_string());
-    answer(cluster.client("stream create", &[1, 2, 3]).arg(name));
+    stdout_of(cluster.client("stream create", &[1, 2, 3]).arg(name));
     let config =
         ClientConfig::new(&cluster.addresses).with_tls_folder(cluster.certificates("client"));
     Runtime::new().unwrap().block_on(async {
@@ -348,11 +348,11 @@ impl SmallDisks {
 
     fn fill_and_delete(&self, name: &str) {
         fill_stream(&self.cluster, name);
-        answer(self.cluster.client("stream delete", &[1, 2, 3]).arg(name));
+        stdout_of(self.cluster.client("stream delete", &[1, 2, 3]).arg(name));
     }
 
     fn compact(&self) {
-        answer(self.cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
+        stdout_of(self.cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
     }
 
     fn fill_and_free(&self, names: &[&str]) {
@@ -410,8 +410,8 @@ fn a_deletion_in_one_log_lets_the_others_go_on() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 64 << 20);
     let node = serve_directory(&disk.folder().join("log"), &["--compact", "on"]);
-    answer(&mut node.client("log add --prefix a/ --confirm 2"));
-    answer(&mut node.client("log add --prefix b/ --confirm 3"));
+    stdout_of(&mut node.client("log add --prefix a/ --confirm 2"));
+    stdout_of(&mut node.client("log add --prefix b/ --confirm 3"));
     let mut random = Random::of(1);
     let mut stores = |stream: &str, seconds: &str| {
         let line: String = (0..12_500).map(|_| format!("{:016x}", random.next())).collect();
@@ -423,8 +423,8 @@ fn a_deletion_in_one_log_lets_the_others_go_on() {
         while stores(stream, "2") {}
     }
 
-    answer(&mut node.client("stream delete a/dump"));
-    answer(node.client("compact --confirm").args(PATIENT));
+    stdout_of(&mut node.client("stream delete a/dump"));
+    stdout_of(node.client("compact --confirm").args(PATIENT));
     for stream in ["a/more", "b/more", "more"] {
         assert!(stores(stream, "60"), "{stream}");
     }

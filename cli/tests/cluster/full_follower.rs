@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{Scratch, answer, assert_code, bare, feed};
+use crate::common::{Scratch, assert_code, bare, feed, stdout_of};
 
 fn append(cluster: &Cluster<Loopback>, stream: &str, lines: &str) {
     let mut command = cluster.client("append", &[1]);
@@ -41,10 +41,10 @@ fn comes_back(compact: &str, early: &str) {
     cluster.promote(1);
     let mut delete = bare("stream");
     delete.args(["delete", "bulk", "--server", &cluster.addresses[0], "--tls-dir"]);
-    answer(delete.arg(cluster.certificates("client")));
+    stdout_of(delete.arg(cluster.certificates("client")));
     cluster.wait_until_equal_within(1, Duration::from_secs(120));
 
-    let kept = answer(cluster.client("read", &[3]).args(["--stream", "kept"]));
+    let kept = stdout_of(cluster.client("read", &[3]).args(["--stream", "kept"]));
     assert_eq!(String::from_utf8(kept).unwrap(), format!("{early}late\n"));
     let leader = cluster.status(1);
     assert_eq!(leader["first_lsn"], 1, "the leader can still undo the deletion");

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::common::http::exchange;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{answer, assert_code, cairnlog, feed};
+use crate::common::{assert_code, cairnlog, feed, stdout_of};
 
 /// Node 3 continues alone. The directories of the others are empty.
 fn survivor() -> Cluster<Loopback> {
@@ -20,7 +20,7 @@ fn survivor() -> Cluster<Loopback> {
     for number in [1, 2] {
         std::fs::remove_dir_all(cluster.directory(number)).unwrap();
     }
-    answer(cairnlog("promote", &cluster.directory(3)).arg("--force"));
+    stdout_of(cairnlog("promote", &cluster.directory(3)).arg("--force"));
     cluster.start(3);
     assert_eq!(cluster.leader(), 3);
     cluster

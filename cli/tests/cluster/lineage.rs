@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
-use crate::common::{Running, Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{Running, Scratch, assert_code, bare, cairnlog, feed, stdout_of};
 use serde_json::Value;
 
 fn append(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
@@ -27,11 +27,11 @@ fn a_survivor_continues_and_old_nodes_join_it() {
     }
     let directory = cluster.directory(2);
     let scratch = Scratch::new();
-    answer(std::process::Command::new("cp").arg("-r").arg(&directory).arg(scratch.log()));
+    stdout_of(std::process::Command::new("cp").arg("-r").arg(&directory).arg(scratch.log()));
     let mut promote = cairnlog("promote", &directory);
     assert_code(&promote.output().unwrap(), 2);
     promote.args(["--force", "--format", "json"]);
-    let left: Value = serde_json::from_slice(&answer(&mut promote)).unwrap();
+    let left: Value = serde_json::from_slice(&stdout_of(&mut promote)).unwrap();
     assert_eq!((&left["node_id"], &left["end_lsn"]), (&2.into(), &3.into()));
     let commit_lsn = left["commit_lsn"].as_u64().unwrap();
     assert!((1..=3).contains(&commit_lsn), "{left}");
@@ -90,7 +90,7 @@ fn a_survivor_continues_and_old_nodes_join_it() {
 /// Another operator has continued a copy of the log. Both clusters stop when a client knows both.
 /// Then one of them goes on, with all its nodes and records.
 fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
-    answer(cairnlog("promote", copy).arg("--force"));
+    stdout_of(cairnlog("promote", copy).arg("--force"));
     let mut serve = cairnlog("serve", copy);
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node-id", "2"]);
     let other = Node::start_ready(serve.arg("--tls-dir").arg(cluster.certificates("node-2")));
@@ -156,7 +156,7 @@ fn an_appender_learns_of_lost_records() {
     cluster.kill(1);
     cluster.kill(2);
     let directory = cluster.directory(3);
-    let left = answer(cairnlog("promote", &directory).args(["--force", "--format", "json"]));
+    let left = stdout_of(cairnlog("promote", &directory).args(["--force", "--format", "json"]));
     let left: Value = serde_json::from_slice(&left).unwrap();
     assert_eq!(left["end_lsn"], 2);
     assert!(left["commit_lsn"].as_u64().unwrap() <= 2, "{left}");
@@ -179,7 +179,7 @@ fn an_appender_learns_of_lost_records() {
 fn a_continued_log_says_that_streams_do_not_expire() {
     let scratch = Scratch::new();
     let stream = |node: &Node, args: &[&str]| {
-        answer(bare("stream").args(args).args(["--server", &node.quic]));
+        stdout_of(bare("stream").args(args).args(["--server", &node.quic]));
     };
     let paused = |node: &Node| {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
@@ -193,7 +193,7 @@ fn a_continued_log_says_that_streams_do_not_expire() {
     });
     assert_eq!(paused(&node), Value::Null);
     node.stop();
-    answer(cairnlog("promote", &scratch.log()).arg("--force"));
+    stdout_of(cairnlog("promote", &scratch.log()).arg("--force"));
     let node = serve_directory(&scratch.log(), &[]);
     node.wait_for_log(&[" warn expiry_paused: ", "`cairnlog stream resume-expiry`"]);
     eventually("the status says it", || match paused(&node) {

@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 use crate::common::http::{Response, exchange};
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{TIMEOUT, eventually, text};
-use crate::common::{Running, Scratch, answer, assert_code, feed};
+use crate::common::{Running, Scratch, assert_code, feed, stdout_of};
 
 const GUARANTEES: &str = include_str!("../../docs/reference/guarantees.md");
 const ALL: [usize; NODES] = [1, 2, 3];
@@ -135,7 +135,7 @@ impl Commands {
 }
 
 fn read_log(cluster: &Cluster<Loopback>, node: usize, visibility: &str) -> String {
-    let log = answer(cluster.client("read", &[node]).args(["--visibility", visibility]));
+    let log = stdout_of(cluster.client("read", &[node]).args(["--visibility", visibility]));
     String::from_utf8_lossy(&log).into_owned()
 }
 
@@ -298,7 +298,7 @@ fn create_streams(cluster: &Cluster<Loopback>) {
             if response.status < 300 { Ok(()) } else { Err(format!("{response:?}")) }
         });
     }
-    answer(&mut cluster.client("topic create topic --partitions 2", &[1]));
+    stdout_of(&mut cluster.client("topic create topic --partitions 2", &[1]));
 }
 
 /// Runs `append --buffer` with one input, for the log and for a stream at the same time. The lines

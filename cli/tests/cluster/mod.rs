@@ -24,7 +24,7 @@ use std::process::Command;
 use crate::common::load::{Load, check};
 use crate::common::replicas::{Cluster, Loopback, NODES, by_lsn, newest_batches};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{NO_PACKING, SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, SEGMENT, Scratch, assert_code, bare, cairnlog, feed, stdout_of};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ fn a_file_is_on_every_node() {
     let mut expected = Vec::new();
     for ack in ["quorum", "all", "quorum", "local", "buffered"] {
         let mut command = cluster.client("append", &[1, 2, 3]);
-        answer(command.args(["--ack", ack, "--input"]).arg(&path));
+        stdout_of(command.args(["--ack", ack, "--input"]).arg(&path));
         expected.extend(std::fs::read(&path).unwrap());
     }
     // A client may connect to any node.
@@ -49,7 +49,7 @@ fn a_file_is_on_every_node() {
     expected.extend(b"the end\n");
     cluster.wait_until_equal(1);
     for number in 1..=NODES {
-        assert!(answer(&mut cluster.client("read", &[number])) == expected, "node {number}");
+        assert!(stdout_of(&mut cluster.client("read", &[number])) == expected, "node {number}");
     }
     let status = cluster.status(1);
     assert_eq!(status["followers"].as_array().map(Vec::len), Some(NODES - 1), "{status}");
@@ -175,12 +175,12 @@ fn records_only_on_the_old_leader_go_to_a_fork() {
     assert_eq!((&fork["lsn"], &fork["records"]), (&2.into(), &2.into()), "{list}");
     let shown = text(cairnlog("fork", &directory).args(["--lsn", "2"]).output().unwrap());
     assert_eq!(shown, "alone 1\nalone 2\n");
-    let log = answer(&mut cluster.client("read", &[1]));
+    let log = stdout_of(&mut cluster.client("read", &[1]));
     assert_eq!(log, b"kept\nof another\n");
 }
 
 #[test]
-fn a_second_signal_does_not_wait_for_answers() {
+fn a_second_signal_does_not_wait_for_responses() {
     let mut cluster = Cluster::manual(Loopback, &[]);
     cluster.kill(2);
     cluster.kill(3);
@@ -191,7 +191,7 @@ fn a_second_signal_does_not_wait_for_answers() {
         let waits = status["durable_lsn"].as_u64() > status["commit_lsn"].as_u64();
         if waits { Ok(()) } else { Err(status.to_string()) }
     });
-    // After the first signal the server waits up to 3 s for the answers to its clients.
+    // After the first signal the server waits up to 3 s for the responses to its clients.
     let node = cluster.nodes.remove(&1).unwrap();
     node.signal(Signal::TERM);
     // Two signals count as one within 500 ms, which begin when the server notices the first.
@@ -277,7 +277,7 @@ fn number(status: &Value, key: &str) -> u64 {
 }
 
 fn inspected(command: &mut Command) -> Value {
-    let text = String::from_utf8(answer(command.args(["--format", "json"]))).unwrap();
+    let text = String::from_utf8(stdout_of(command.args(["--format", "json"]))).unwrap();
     let mut found = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     found.find(|found| found["kind"] == "superblock").unwrap()
 }
@@ -347,7 +347,7 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
         node.stop();
     }
     for node in 1..=NODES {
-        answer(&mut cairnlog("verify", &cluster.directory(node)));
+        stdout_of(&mut cairnlog("verify", &cluster.directory(node)));
     }
     let superblock = inspected(&mut cairnlog("inspect", &cluster.directory(3)));
     assert!(number(&superblock["beginning"], "state_lsn") >= first_lsn, "{superblock}");
@@ -546,7 +546,7 @@ fn removed_records_wait_for_a_member() {
     let change = |cluster: &Cluster<Loopback>, what: &[&str]| {
         let mut change = bare("stream");
         change.args(what).args(["--server", &cluster.addresses[0]]).arg("--tls-dir");
-        answer(change.arg(cluster.certificates("client")));
+        stdout_of(change.arg(cluster.certificates("client")));
     };
     let first_lsn = |cluster: &Cluster<Loopback>, number: usize| {
         cluster.status(number)["first_lsn"].as_u64().unwrap()
@@ -626,7 +626,7 @@ fn streams_of_three_logs_survive_each_node() {
     for (log, stream) in places {
         for number in 1..=NODES {
             let mut read = cluster.client("read", &[number]);
-            let read = answer(read.args(["--log", log, "--stream", stream]));
+            let read = stdout_of(read.args(["--log", log, "--stream", stream]));
             assert_eq!(String::from_utf8(read).unwrap(), expected, "log {log}, node {number}");
         }
     }

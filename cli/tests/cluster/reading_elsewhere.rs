@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{NO_PACKING, Running, Scratch, answer, assert_code, bare, contents, feed};
+use crate::common::{NO_PACKING, Running, Scratch, assert_code, bare, contents, feed, stdout_of};
 
 fn create(cluster: &Cluster<Loopback>, stream: &str) {
     let mut command = bare("stream");
     command.args(["create", stream, "--server", &cluster.addresses[0], "--tls-dir"]);
-    answer(command.arg(cluster.certificates("client")));
+    stdout_of(command.arg(cluster.certificates("client")));
 }
 
 fn append(cluster: &Cluster<Loopback>, stream: &str, lines: &str) {

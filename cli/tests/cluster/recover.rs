@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve_directory, text};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{Scratch, assert_code, bare, cairnlog, feed, stdout_of};
 use crate::etcd::Etcd;
 
 fn recover(config: &Path, flags: &[&str]) -> Output {
@@ -46,11 +46,11 @@ fn wait_for_backup(node: &Node) {
 /// The names and contents of all files below a directory.
 fn fingerprint(directory: &Path) -> Vec<u8> {
     let script = "find . -type f -exec cksum {} + | sort";
-    answer(Command::new("sh").args(["-c", script]).current_dir(directory))
+    stdout_of(Command::new("sh").args(["-c", script]).current_dir(directory))
 }
 
 fn copy(from: &Path, to: &Path) {
-    answer(Command::new("cp").arg("-r").arg(from).arg(to));
+    stdout_of(Command::new("cp").arg("-r").arg(from).arg(to));
 }
 
 /// Writes the settings of a node of the cluster, with further lines.
@@ -120,7 +120,7 @@ impl Single {
     /// The stream `s`, as `restore` finds it at this path.
     fn restored(&self, backup: &str) -> String {
         let target = Scratch::new();
-        answer(cairnlog("restore", &target.log()).arg("--from").arg(self.path(backup)));
+        stdout_of(cairnlog("restore", &target.log()).arg("--from").arg(self.path(backup)));
         text(cairnlog("read", &target.log()).args(["--stream", "s"]).output().unwrap())
     }
 
@@ -180,7 +180,7 @@ fn an_interrupted_recovery_is_finished() {
     let single = Single::new();
     let directory = single.scratch.log();
     let node = single.serve();
-    answer(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
+    stdout_of(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
     assert_fails(&single.recover(&["--confirm"]), 1, "stop it first");
     node.stop();
     single.append(&["s", "b/s"], "one\n");
@@ -258,8 +258,8 @@ fn a_lost_quorum_takes_what_the_backup_has() {
     // The next leader has started empty, and finds the new folder and the older backup too.
     cluster.promote(1);
     append(&cluster, "quorum", "three\n");
-    answer(cairnlog("restore", &scratch.log()).args(["--from", &backup]));
-    assert_eq!(answer(&mut cairnlog("read", &scratch.log())), b"one\ntwo\nthree\n");
+    stdout_of(cairnlog("restore", &scratch.log()).args(["--from", &backup]));
+    assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), b"one\ntwo\nthree\n");
     let known = fs::read_to_string(cluster.directory(1).join("backups.json")).unwrap();
     assert!(known.contains("recovered/0"), "{known}");
 }
@@ -285,7 +285,7 @@ fn a_recovered_cluster_keeps_its_key_in_etcd() {
     text(feed(cluster.client("append", &[3]).args(["--ack", "all"]), b"two\n"));
     cluster.kill(3);
     text(feed(&mut cluster.client("append", &[1, 2]), b"three\n"));
-    assert_eq!(answer(&mut cluster.client("read", &[cluster.leader()])), b"one\ntwo\nthree\n");
+    assert_eq!(stdout_of(&mut cluster.client("read", &[cluster.leader()])), b"one\ntwo\nthree\n");
 }
 
 /// The second machine shares only the backup with the first.

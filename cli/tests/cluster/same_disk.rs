@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 
 use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::{Scratch, answer, assert_code, cairnlog, feed};
+use crate::common::{Scratch, assert_code, cairnlog, feed, stdout_of};
 
 const DISK_BYTES: u64 = 10 << 20;
 /// The streams of logs 1 and 2.
@@ -71,7 +71,7 @@ fn a_node_that_was_down_or_replaced_catches_up() {
 
     let expected: String = (0..ROUNDS).map(lines).collect();
     for stream in STREAMS {
-        let stored = answer(cairnlog("read", &cluster.directory(3)).args(["--stream", stream]));
+        let stored = stdout_of(cairnlog("read", &cluster.directory(3)).args(["--stream", stream]));
         assert!(stored == expected.as_bytes(), "{stream}");
     }
 }

@@ -10,7 +10,7 @@ use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::releases::{release_of_format_4, released};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{
-    Running, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
+    Running, Scratch, assert_code, bare, cairnlog, contents, feed, of_program, stdout_of,
 };
 
 /// The log itself, and a stream.
@@ -29,7 +29,7 @@ impl Target {
         let node = serve(&scratch, &[]);
         let target = Target { scratch, node, place };
         if !place.is_empty() {
-            answer(target.command("append").arg("--create"));
+            stdout_of(target.command("append").arg("--create"));
         }
         target
     }
@@ -69,7 +69,7 @@ impl Target {
     }
 
     fn stored(&self) -> String {
-        String::from_utf8(answer(&mut self.command("read"))).unwrap()
+        String::from_utf8(stdout_of(&mut self.command("read"))).unwrap()
     }
 }
 
@@ -93,7 +93,7 @@ fn long_lines(numbers: Range<u32>) -> String {
 }
 
 fn copy(from: &Path, to: &Path) {
-    answer(Command::new("cp").arg("-a").arg(from).arg(to));
+    stdout_of(Command::new("cp").arg("-a").arg(from).arg(to));
 }
 
 fn said(output: &Output) -> String {
@@ -219,7 +219,7 @@ fn damage_costs_only_the_damaged_lines() {
         destroy(&buffer, "line 000700");
         destroy(&buffer, "line 003100");
         if place.is_empty() {
-            answer(cairnlog("repair", &buffer).arg("--confirm"));
+            stdout_of(cairnlog("repair", &buffer).arg("--confirm"));
         }
         let output = feed(&mut target.append(&buffer), lines("line", 5000..5010).as_bytes());
         assert_only_reported_lines_are_lost(&output, &lines("line", 0..5010), &target.stored());
@@ -366,7 +366,7 @@ fn another_input_under_a_used_name_is_refused() {
         assert!(said(&refused).contains("line 700 of the input differs"), "{refused:?}");
         assert_code(&import(lines("monday", 0..710)), 0);
         let parts = [lines("monday", 0..700), lines("other", 0..3000), lines("monday", 700..710)];
-        assert!(answer(&mut command("read")) == parts.concat().as_bytes());
+        assert!(stdout_of(&mut command("read")) == parts.concat().as_bytes());
     }
     target.node.stop();
 }

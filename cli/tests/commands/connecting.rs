@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::{Scratch, assert_code, bare, complaint};
 
-/// Every command says after a second that a server does not answer, and goes on.
+/// Every command says after a second that a server does not respond, and goes on.
 #[test]
 fn a_silent_server_is_reported_early() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();

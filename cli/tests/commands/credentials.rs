@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::{Scratch, answer, assert_code, bare};
+use crate::common::{Scratch, assert_code, bare, stdout_of};
 
 /// The standard error of a command that must succeed in `directory`.
 fn remarks(directory: &Path, command: &str) -> String {
@@ -47,7 +47,7 @@ fn a_new_ca_is_reported_with_a_similar_one() {
 #[test]
 fn token_list_lists_unless_it_has_permissions() {
     let scratch = Scratch::new();
-    let run = |command: &str| answer(bare(command).current_dir(scratch.path()));
+    let run = |command: &str| stdout_of(bare(command).current_dir(scratch.path()));
     let said = remarks(scratch.path(), "token list --read a --file t.toml");
     assert_has(&said, &["created a token named \"list\""]);
     for format in ["text", "json"] {

@@ -11,7 +11,7 @@ use cairnlog_replication::events::now_ms;
 use serde_json::Value;
 
 use crate::common::serving::{serve_directory, text};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog};
+use crate::common::{Scratch, assert_code, bare, cairnlog, stdout_of};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -63,12 +63,12 @@ fn a_directory_and_its_backup_refuse_a_doubtful_time() {
     check_reads(|command| cairnlog(command, &log));
     let candidates = "from 4 (keeps none of them) to 6 (keeps all)";
     assert_refused(cairnlog("rollback", &log).args(["--to-time", "30m ago"]), 2, candidates);
-    answer(cairnlog("rollback --dry-run", &log).args(["--to-time", "3h ago"]));
+    stdout_of(cairnlog("rollback --dry-run", &log).args(["--to-time", "3h ago"]));
     assert_refused(&mut cairnlog("stream erase --dead-for 30m --confirm", &log), 2, "4..6");
 
     let backup = log.with_file_name("backup");
-    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
-    let listed = answer(bare("backup list --format json --from").arg(&backup));
+    stdout_of(cairnlog("backup", &log).arg("--to").arg(&backup));
+    let listed = stdout_of(bare("backup list --format json --from").arg(&backup));
     let listed: Value = serde_json::from_slice(&listed).unwrap();
     assert!(listed["complete_until_ms"].as_u64().unwrap() <= now_ms());
     let restore = |time: &str| {
@@ -77,7 +77,7 @@ fn a_directory_and_its_backup_refuse_a_doubtful_time() {
         restore
     };
     assert_refused(&mut restore("30m ago"), 1, candidates);
-    answer(&mut restore("3h ago"));
+    stdout_of(&mut restore("3h ago"));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_server_refuses_a_doubtful_time() {
     let log = scratch.log();
     fill(&log);
     let backup = log.with_file_name("backup");
-    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    stdout_of(cairnlog("backup", &log).arg("--to").arg(&backup));
     let node = serve_directory(&log, &[]);
     check_reads(|command| node.client(command));
     for trim in ["topic trim a", "topic trim a --dry-run"] {
@@ -101,7 +101,7 @@ fn a_server_refuses_a_doubtful_time() {
     assert_refused(&mut restore, 1, "from 4 (keeps none of them)");
 
     let status: Value =
-        serde_json::from_slice(&answer(&mut node.client("status --format json"))).unwrap();
+        serde_json::from_slice(&stdout_of(&mut node.client("status --format json"))).unwrap();
     assert!(status["dates_ahead_because"].as_str().unwrap().contains("use LSNs"), "{status}");
     assert_eq!(status["verdict"]["level"], "attention", "{status}");
     assert_eq!(status["verdict"]["causes"][0]["kind"], "dates_ahead", "{status}");

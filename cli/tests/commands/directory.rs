@@ -5,19 +5,19 @@ use std::path::Path;
 
 use crate::common::serving::eventually;
 use crate::common::{
-    Random, Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint,
-    contents, feed, lines_of,
+    Random, Running, SEGMENT, Scratch, append, assert_code, bare, cairnlog, complaint, contents,
+    feed, lines_of, stdout_of,
 };
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
 fn read(directory: &Path) -> Vec<u8> {
-    answer(&mut cairnlog("read", directory))
+    stdout_of(&mut cairnlog("read", directory))
 }
 
 fn read_with(directory: &Path, args: &[&str]) -> String {
-    String::from_utf8(answer(cairnlog("read", directory).args(args))).unwrap()
+    String::from_utf8(stdout_of(cairnlog("read", directory).args(args))).unwrap()
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn numbers_come_back() {
     let numbers = lines_of(1..100_001);
     assert_eq!(append(&scratch.log(), &numbers), numbers.as_bytes());
     assert_eq!(read(&scratch.log()), numbers.as_bytes());
-    answer(&mut cairnlog("verify", &scratch.log()));
+    stdout_of(&mut cairnlog("verify", &scratch.log()));
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn files_come_back() {
     let mut expected = Vec::new();
     for name in names {
         let path = here.join(name);
-        answer(cairnlog("append", &scratch.log()).args(SEGMENT).arg("--input").arg(&path));
+        stdout_of(cairnlog("append", &scratch.log()).args(SEGMENT).arg("--input").arg(&path));
         expected.extend(std::fs::read(path).unwrap());
     }
     assert_eq!(read(&scratch.log()), expected);
@@ -69,7 +69,7 @@ fn a_named_input_is_stored_once() {
         let file = scratch.path().join("input");
         std::fs::write(&file, input).unwrap();
         let producer = ["--producer", "import-7", "--input"];
-        answer(cairnlog("append", &scratch.log()).args(SEGMENT).args(producer).arg(&file));
+        stdout_of(cairnlog("append", &scratch.log()).args(SEGMENT).args(producer).arg(&file));
     }
     assert_eq!(read(&scratch.log()), all.as_bytes());
     // A producer that lost the printed LSNs gets the same ones again.
@@ -79,7 +79,7 @@ fn a_named_input_is_stored_once() {
     let mut again = cairnlog("append", &scratch.log());
     again.args(SEGMENT).args(["--producer", "import-7", "--print-lsn", "--input"]).arg(&file);
     let lsns = lines_of((1..6_001).chain([6_002, 6_003]));
-    assert!(answer(&mut again) == lsns.as_bytes());
+    assert!(stdout_of(&mut again) == lsns.as_bytes());
     // The same name with a shorter input: refused.
     std::fs::write(&file, lines_of(7..17)).unwrap();
     let output = again.output().unwrap();
@@ -218,7 +218,7 @@ fn a_second_writer_is_refused() {
     // Commands that only read are allowed.
     assert_eq!(read(&scratch.log()), b"one\n");
     for command in ["verify", "inspect", "doctor"] {
-        answer(&mut cairnlog(command, &scratch.log()));
+        stdout_of(&mut cairnlog(command, &scratch.log()));
     }
     first.write("three\n");
     assert_eq!(first.read_line(), "2\n");
@@ -313,7 +313,7 @@ fn retention_drops_the_oldest() {
     let output = cairnlog("read", &scratch.log()).args(["--from", "1"]).output().unwrap();
     assert_code(&output, 2);
     assert!(complaint(&output).contains("not including, 200001"));
-    answer(&mut cairnlog("verify", &scratch.log()));
+    stdout_of(&mut cairnlog("verify", &scratch.log()));
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn trim_drops_what_is_before_an_lsn() {
         complaint(&output).contains("nothing was deleted: trim deletes only whole segments"),
         "{output:?}"
     );
-    answer(&mut cairnlog("verify", &scratch.log()));
+    stdout_of(&mut cairnlog("verify", &scratch.log()));
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn trusted_networks_come_from_flags_variables_and_files() {
         config().env("CAIRNLOG_TRUST_NETWORK", "10.0.0.0/8,fd00::/8"),
         config().arg("--config").arg(&file),
     ] {
-        let shown = String::from_utf8(answer(command)).unwrap();
+        let shown = String::from_utf8(stdout_of(command)).unwrap();
         assert!(shown.contains("\ntrust_network = [\"10.0.0.0/8\", \"fd00::/8\"]"), "{shown}");
     }
 
@@ -563,7 +563,8 @@ fn directories_of_others_are_left_alone() {
 fn numbers_of_bytes_are_readable() {
     let scratch = Scratch::new();
     append(&scratch.log(), lines_of(1..30_001));
-    let text = |command| String::from_utf8(answer(&mut cairnlog(command, &scratch.log()))).unwrap();
+    let text =
+        |command| String::from_utf8(stdout_of(&mut cairnlog(command, &scratch.log()))).unwrap();
     let doctor = text("doctor");
     assert!(doctor.contains("a log with records 1 to 30000\n"), "{doctor}");
     let free = doctor.lines().find(|line| line.contains(" free ")).unwrap();
@@ -579,7 +580,7 @@ fn looking_changes_nothing() {
     append(&scratch.log(), lines_of(1..50_001));
     let before = contents(&scratch.log());
     for command in ["read", "verify", "inspect", "doctor"] {
-        answer(&mut cairnlog(command, &scratch.log()));
+        stdout_of(&mut cairnlog(command, &scratch.log()));
         assert_eq!(contents(&scratch.log()), before, "{command}");
     }
 }

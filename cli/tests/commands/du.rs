@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve_directory, serve_short_segments, text};
-use crate::common::{NO_PACKING, SEGMENT, Scratch, answer, assert_code, cairnlog, contents, feed};
+use crate::common::{
+    NO_PACKING, SEGMENT, Scratch, assert_code, cairnlog, contents, feed, stdout_of,
+};
 
 /// Appends records of 1,000 bytes.
 fn fill(append: &mut Command, stream: &str, records: usize) {
@@ -16,7 +18,7 @@ fn fill(append: &mut Command, stream: &str, records: usize) {
 }
 
 fn report(du: &mut Command) -> Value {
-    serde_json::from_slice(&answer(du.args(["--format", "json"]))).unwrap()
+    serde_json::from_slice(&stdout_of(du.args(["--format", "json"]))).unwrap()
 }
 
 #[test]
@@ -35,7 +37,7 @@ fn a_deletion_shows_at_once_with_its_holder_and_the_remedy() {
     assert_eq!(before["other_bytes"], 1000);
     assert_eq!(before["replicas"][0]["hold"], Value::Null);
 
-    answer(node.client("stream delete").arg("chat/a"));
+    stdout_of(node.client("stream delete").arg("chat/a"));
     let after = report(node.client("du").args(["--prefix", "chat/"]));
     assert_eq!(after["entries"][0]["name"], "chat/b");
     let replica = &after["replicas"][0];
@@ -50,7 +52,7 @@ fn a_deletion_shows_at_once_with_its_holder_and_the_remedy() {
         "{printed}"
     );
 
-    answer(node.client("stream commit-log").args(["--consumer", "old job", "--next", "1"]));
+    stdout_of(node.client("stream commit-log").args(["--consumer", "old job", "--next", "1"]));
     let printed = text(node.client("du").output().unwrap());
     assert!(printed.contains("stream remove-consumer --consumer 'old job' --server"), "{printed}");
     node.stop();
@@ -66,7 +68,7 @@ fn the_command_for_a_directory_frees_its_dead_records() {
     let segment = ["--segment-bytes", "1MiB"];
     fill(cairnlog("append", &log).args(segment), "audit", 1);
     fill(cairnlog("append", &log).args(segment), "chat", 4000);
-    answer(cairnlog("stream delete", &log).arg("chat"));
+    stdout_of(cairnlog("stream delete", &log).arg("chat"));
 
     let files = contents(&log);
     let before = report(&mut cairnlog("du", &log))["replicas"][0].clone();
@@ -79,7 +81,7 @@ fn the_command_for_a_directory_frees_its_dead_records() {
     );
 
     eventually("fewer dead bytes", || {
-        answer(cairnlog("compact", &log).args(["--undo-seconds", "0"]));
+        stdout_of(cairnlog("compact", &log).args(["--undo-seconds", "0"]));
         let after = report(&mut cairnlog("du", &log))["replicas"][0].clone();
         assert_eq!(after["living_bytes"], 1000);
         let dead_bytes = after["dead_bytes"].as_u64().unwrap();
@@ -93,7 +95,7 @@ fn one_address_shows_all_nodes_and_logs_also_without_a_quorum() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     fill(&mut cluster.client("append", &[1, 2, 3]), "shop/old", 1);
     fill(&mut cluster.client("append", &[1, 2, 3]), "gone", 200);
-    answer(cluster.client("stream delete", &[1, 2, 3]).arg("gone"));
+    stdout_of(cluster.client("stream delete", &[1, 2, 3]).arg("gone"));
     cluster.add_log(2, "shop/");
     fill(&mut cluster.client("append", &[1, 2, 3]), "shop/new", 2);
     cluster.wait_until_logs_are_equal(2);

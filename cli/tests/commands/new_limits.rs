@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_short_segments, text};
-use crate::common::{Scratch, answer, assert_code, cairnlog, feed, lines_of};
+use crate::common::{Scratch, assert_code, cairnlog, feed, lines_of, stdout_of};
 
 /// Fills several short segments.
 const RECORDS: u64 = 30_000;
@@ -23,7 +23,7 @@ fn fill(node: &Node, stream: &str, records: u64) {
 }
 
 fn first_offset(node: &Node, stream: &str) -> u64 {
-    let info = answer(&mut node.client(&format!("stream info {stream} --format json")));
+    let info = stdout_of(&mut node.client(&format!("stream info {stream} --format json")));
     serde_json::from_slice::<Value>(&info).unwrap()["first_sequence"].as_u64().unwrap()
 }
 
@@ -37,7 +37,7 @@ fn wait_for_deletion(node: &Node, stream: &str) {
 /// Waits until the dry run of `resume-expiry` has these values: due, of how many, estimated.
 fn wait_until_due(node: &Node, expected: &Value) {
     eventually("due records", || {
-        let preview = answer(&mut node.client("stream resume-expiry --dry-run --format json"));
+        let preview = stdout_of(&mut node.client("stream resume-expiry --dry-run --format json"));
         let preview: Value = serde_json::from_slice(&preview).unwrap();
         let found = json!([preview["records"], preview["records_before"], preview["estimated"]]);
         if found == *expected { Ok(()) } else { Err(preview.to_string()) }
@@ -54,15 +54,15 @@ fn refused_start(directory: &Path, limit: &str) -> String {
 fn resuming_expiry_needs_a_confirmation_if_records_are_due() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
-    answer(&mut node.client("stream create young --keep-for 1d"));
+    stdout_of(&mut node.client("stream create young --keep-for 1d"));
     fill(&node, "young", 7);
     fill(&node, "old", 50);
     node.stop();
-    answer(&mut cairnlog("promote --force", &scratch.log()));
+    stdout_of(&mut cairnlog("promote --force", &scratch.log()));
 
     let node = serve_short_segments(&scratch.log(), &[]);
     wait_until_due(&node, &json!([0, 57, false]));
-    answer(&mut node.client("stream set old --keep-for 1s"));
+    stdout_of(&mut node.client("stream set old --keep-for 1s"));
     wait_until_due(&node, &json!([50, 57, false]));
     let preview = said(node.client("stream set young --keep-for 1s --dry-run"), 0);
     assert!(preview.contains("expiry is paused"), "{preview}");
@@ -88,8 +88,8 @@ fn a_restore_to_a_time_before_the_limit_pauses_it() {
     let node = serve_short_segments(&scratch.log(), &[]);
     fill(&node, "audit", RECORDS);
     node.stop();
-    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(&backup));
-    answer(cairnlog("restore", &restored).arg("--from").arg(&backup));
+    stdout_of(cairnlog("backup", &scratch.log()).arg("--to").arg(&backup));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(&backup));
 
     let start = || {
         let node = serve_short_segments(&restored, &["--retain-seconds", "1s"]);
@@ -116,7 +116,7 @@ fn a_continued_log_without_streams_applies_its_age_limit() {
     let node = serve_short_segments(&scratch.log(), &[]);
     text(feed(&mut node.client("append"), lines_of(0..RECORDS).as_bytes()));
     node.stop();
-    answer(&mut cairnlog("promote --force", &scratch.log()));
+    stdout_of(&mut cairnlog("promote --force", &scratch.log()));
     let node = serve_short_segments(&scratch.log(), &["--retain-seconds", "1s"]);
     node.wait_for_log(&["records_dropped"]);
     node.stop();
@@ -127,7 +127,7 @@ fn a_continued_log_without_streams_applies_its_age_limit() {
 fn a_limit_that_may_be_unchanged_says_what_it_deletes() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
-    answer(&mut node.client("stream create orders --keep-for 7d"));
+    stdout_of(&mut node.client("stream create orders --keep-for 7d"));
     fill(&node, "orders", RECORDS);
     node.stop();
     std::fs::remove_file(scratch.log().join("limits")).unwrap();
@@ -141,10 +141,10 @@ fn a_limit_that_may_be_unchanged_says_what_it_deletes() {
 fn new_limits_name_each_partition_of_a_compacted_topic() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
-    answer(&mut node.client("log add --prefix far/ --confirm 2"));
+    stdout_of(&mut node.client("log add --prefix far/ --confirm 2"));
     for (topic, partition) in [("prices", "prices~1"), ("far.prices", "far/prices~1")] {
         let create = format!("topic create {topic} --partitions 2 --set cleanup.policy=compact");
-        answer(&mut node.client(&create));
+        stdout_of(&mut node.client(&create));
         text(feed(&mut node.client(&format!("append --stream {partition}")), b"1\n2\n3\n"));
     }
     let preview = said(node.client("topic trim prices --before end --dry-run"), 0);
@@ -162,7 +162,7 @@ fn a_new_limit_that_empties_a_compacted_stream_needs_a_flag() {
     let scratch = Scratch::new();
     let log = scratch.log();
     let node = serve_short_segments(&log, &[]);
-    answer(&mut node.client("stream create prices --keep-last-per-key"));
+    stdout_of(&mut node.client("stream create prices --keep-last-per-key"));
     fill(&node, "prices", 3);
     node.stop();
     for limit in ["--retain-seconds 30d", "--retain-bytes 1GB", "--retain-disk-bytes 1GB"] {
@@ -192,7 +192,7 @@ fn a_new_limit_says_what_it_deletes() {
     let scratch = Scratch::new();
     let log = scratch.log();
     let node = serve_short_segments(&log, &[]);
-    answer(&mut node.client("stream create orders --keep-for 7d"));
+    stdout_of(&mut node.client("stream create orders --keep-for 7d"));
     fill(&node, "orders", 10);
     fill(&node, "debug", RECORDS);
     node.stop();
@@ -202,7 +202,7 @@ fn a_new_limit_says_what_it_deletes() {
     // The limit is the only retention of the other stream, so the operator has named its records.
     let node = serve_short_segments(&log, &["--retain-bytes", "1GB"]);
     assert_eq!(first_offset(&node, "orders"), 0);
-    answer(&mut node.client("stream set orders --keep-for none"));
+    stdout_of(&mut node.client("stream set orders --keep-for none"));
     node.stop();
     let node = serve_short_segments(&log, &["--retain-bytes", "192KiB"]);
     node.wait_for_log(&["the new limit for the log deletes about ", " of 30010 records"]);
@@ -219,7 +219,7 @@ fn a_server_with_several_logs_says_that_the_disk_limit_covers_only_the_first() {
     let node = start();
     fill(&node, "orders", 1);
     assert_eq!(count(&node), 0);
-    answer(&mut node.client("log add --prefix far/ --confirm 2"));
+    stdout_of(&mut node.client("log add --prefix far/ --confirm 2"));
     node.wait_for_log(&[warning]);
     fill(&node, "far/orders", 1);
     assert_eq!(count(&node), 1);

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use crate::common::releases::release_of_format_8;
 use crate::common::serving::{Node, eventually, serve, text};
 use crate::common::{
-    Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed, lines_of,
-    of_program,
+    Scratch, append, assert_code, bare, cairnlog, complaint, contents, feed, lines_of, of_program,
+    stdout_of,
 };
 
 /// The standard error of a command that must end with this exit code.
@@ -28,7 +28,7 @@ fn assert_says(command: Command, code: i32, expected: &str) {
 }
 
 fn json_of(mut command: Command) -> Value {
-    serde_json::from_slice(&answer(command.args(["--format", "json"]))).unwrap()
+    serde_json::from_slice(&stdout_of(command.args(["--format", "json"]))).unwrap()
 }
 
 fn would_delete(mut command: Command) -> u64 {
@@ -41,7 +41,7 @@ fn would_delete(mut command: Command) -> u64 {
 /// The topic `a`, with 10 records of 10 bytes in partition 0, and 20 in partition 1. Their
 /// timestamps are 0, 1, 2 and so on seconds after 1970.
 fn fill_topic(node: &Node) {
-    answer(&mut node.client("topic create a --partitions 2"));
+    stdout_of(&mut node.client("topic create a --partitions 2"));
     for (stream, count) in [("a", 10), ("a~1", 20)] {
         let line = |second: u64| json!({"data": "0123456789", "timestamp": second * 1000});
         let lines: Vec<String> = (0..count).map(|second| line(second).to_string()).collect();
@@ -108,12 +108,12 @@ fn a_released_server_executes_no_dry_run() {
 fn a_dry_run_counts_late_records_as_the_trim_does() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
-    answer(&mut node.client("topic create a --partitions 1"));
+    stdout_of(&mut node.client("topic create a --partitions 1"));
     // The first record raises the stream time of the others.
     let lines = [now_ms(), 1000, 2000, now_ms()].map(|ms| json!({"data": "x", "timestamp": ms}));
     let lines = lines.map(|line| line.to_string()).join("\n");
     text(feed(&mut node.client("append --input-format json --stream a"), lines.as_bytes()));
-    answer(&mut node.client("topic trim a --before 1"));
+    stdout_of(&mut node.client("topic trim a --before 1"));
 
     for source in ["--stream", "--topic"] {
         assert_says(node.client(&format!("read {source} a --until 2001-01-01")), 0, "timestamps");
@@ -145,7 +145,7 @@ fn a_stream_says_what_it_loses() {
     ] {
         assert_eq!(would_delete(cairnlog(&format!("stream {flags}"), &log)), records, "{flags}");
     }
-    let preview = answer(&mut cairnlog("stream set a --keep-for 1w --dry-run", &log));
+    let preview = stdout_of(&mut cairnlog("stream set a --keep-for 1w --dry-run", &log));
     let expected = "would delete 30 of 100 records (about 300 B) from the stream \"a\" now\n";
     assert!(preview.starts_with(expected.as_bytes()));
     assert_says(cairnlog("stream trim a --before 101 --dry-run", &log), 1, "ends at offset 100");
@@ -179,7 +179,7 @@ fn dry_runs_of_erasures_and_offsets_change_no_file() {
     let scratch = Scratch::new();
     let log = scratch.log();
     text(feed(&mut cairnlog("append --stream a --create", &log), b"1\n2\n3\n"));
-    answer(&mut cairnlog("stream commit a --consumer mailer --next 2", &log));
+    stdout_of(&mut cairnlog("stream commit a --consumer mailer --next 2", &log));
     let before = contents(&log);
     for (command, expected) in [
         ("stream remove-consumer a --consumer mailer", "would delete offset 2 "),

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve, serve_short_segments};
 use crate::common::{
-    NO_PACKING, SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, lines_of,
+    NO_PACKING, SEGMENT, Scratch, assert_code, bare, cairnlog, complaint, feed, lines_of, stdout_of,
 };
 use serde_json::Value;
 
@@ -74,7 +74,7 @@ fn consumers_hear_what_they_miss(place: &[&str]) {
     let again = String::from_utf8(again.stderr).unwrap();
     assert!(again.contains(": offsets 7 to 2990"), "{again}");
     assert_eq!(text(read("mailer").output().unwrap()), lines_of(2991..3000));
-    answer(&mut at("commit", "orders/eu", "--consumer mailer --next 2995 --forward"));
+    stdout_of(&mut at("commit", "orders/eu", "--consumer mailer --next 2995 --forward"));
 
     let new = said(&mut at("commit-log", "", "--consumer archive --next 9"));
     assert!(new.contains("is new"), "{new}");
@@ -87,7 +87,7 @@ fn consumers_hear_what_they_miss(place: &[&str]) {
         unknown.contains("no committed offset to delete; other consumers: \"archive\""),
         "{unknown}"
     );
-    answer(&mut at("remove-consumer", "", "--consumer archive"));
+    stdout_of(&mut at("remove-consumer", "", "--consumer archive"));
     assert_eq!(listed(), "");
 }
 
@@ -96,18 +96,21 @@ fn settings_stay_unless_they_are_named(place: &[&str]) {
     let set = |name: &str, args: &[&str]| stream("set", name, &[place, args].concat());
     let settings = || {
         let info =
-            answer(&mut stream("info", "orders/eu", &[place, &["--format", "json"]].concat()));
+            stdout_of(&mut stream("info", "orders/eu", &[place, &["--format", "json"]].concat()));
         serde_json::from_slice::<Value>(&info).unwrap()["settings"].to_string()
     };
     assert_eq!(set("orders/eu", &[]).output().unwrap().status.code(), Some(2));
-    answer(&mut set("orders/eu", &["--content-type", "application/json", "--keep-bytes", "1GB"]));
-    answer(&mut set("orders/eu", &["--keep-for", "8d", "--expire-at", "2999-01-01"]));
-    answer(&mut set("orders/eu", &["--keep-bytes", "none", "--expire-at", "none"]));
+    stdout_of(&mut set(
+        "orders/eu",
+        &["--content-type", "application/json", "--keep-bytes", "1GB"],
+    ));
+    stdout_of(&mut set("orders/eu", &["--keep-for", "8d", "--expire-at", "2999-01-01"]));
+    stdout_of(&mut set("orders/eu", &["--keep-bytes", "none", "--expire-at", "none"]));
     assert_eq!(settings(), r#"{"content_type":"application/json","retain_seconds":691200}"#);
     let unfit = refused(&mut set("orders/us", &["--content-type", "application/json"]), 1);
     assert!(unfit.contains("the record at offset 0 is not valid JSON"), "{unfit}");
-    answer(&mut set("orders/us", &["--content-type", "text/plain"]));
-    answer(&mut set("orders/eu", &["--content-type", "none", "--keep-for", "7d"]));
+    stdout_of(&mut set("orders/us", &["--content-type", "text/plain"]));
+    stdout_of(&mut set("orders/eu", &["--content-type", "none", "--keep-for", "7d"]));
     assert_eq!(settings(), r#"{"retain_seconds":604800}"#);
 }
 
@@ -121,7 +124,7 @@ fn streams_work(place: &[&str]) {
     };
     let said = refused(&mut to("orders/eu"), 1);
     assert!(said.contains("there is no stream \"orders/eu\""), "{said}");
-    answer(&mut stream("create", "orders/eu", &[place, &["--keep-for", "7d"]].concat()));
+    stdout_of(&mut stream("create", "orders/eu", &[place, &["--keep-for", "7d"]].concat()));
     assert!(refused(&mut stream("create", "orders/eu", place), 1).contains("already exists"));
     text(feed(&mut to("orders/eu"), lines.as_bytes()));
     // The second time, it exists.
@@ -141,10 +144,11 @@ fn streams_work(place: &[&str]) {
 
     let listed = text(stream("list", "", place).output().unwrap());
     assert!(listed.starts_with("orders/eu 0..3000 ") && listed.contains("\norders/us 0..2 6\n"));
-    answer(&mut stream("trim", "orders/eu", &[place, &["--before", "2990"]].concat()));
+    stdout_of(&mut stream("trim", "orders/eu", &[place, &["--before", "2990"]].concat()));
     let commit = ["--consumer", "mailer", "--next", "2995"];
-    answer(&mut stream("commit", "orders/eu", &[place, &commit].concat()));
-    let info = answer(&mut stream("info", "orders/eu", &[place, &["--format", "json"]].concat()));
+    stdout_of(&mut stream("commit", "orders/eu", &[place, &commit].concat()));
+    let info =
+        stdout_of(&mut stream("info", "orders/eu", &[place, &["--format", "json"]].concat()));
     let info: Value = serde_json::from_slice(&info).unwrap();
     assert_eq!((&info["first_sequence"], &info["consumers"][0]["lag"]), (&2990.into(), &5.into()));
     assert_eq!(info["settings"]["retain_seconds"], 7 * 24 * 3600);
@@ -153,18 +157,18 @@ fn streams_work(place: &[&str]) {
     consumers_hear_what_they_miss(place);
     settings_stay_unless_they_are_named(place);
     let remove = [place, &["--consumer", "mailer"]].concat();
-    answer(&mut stream("remove-consumer", "orders/eu", &remove));
+    stdout_of(&mut stream("remove-consumer", "orders/eu", &remove));
     assert_eq!(read(&["--stream", "orders/eu", "--consumer", "mailer"]), lines_of(2991..3000));
     let gone = refused(on("read", place).args(["--stream", "orders/eu", "--from", "1"]), 1);
     assert!(gone.contains("from 2991 up to"), "{gone}");
 
-    answer(&mut stream("close", "orders/us", place));
+    stdout_of(&mut stream("close", "orders/us", place));
     // A closed stream ends also for readers that follow it.
     assert_eq!(read(&["--stream", "orders/us", "--follow"]), "one\ntwo\n");
     let output = feed(&mut to("orders/us"), b"three\n");
     assert_code(&output, 1);
     assert!(complaint(&output).contains("is closed"));
-    answer(&mut stream("delete", "orders/us", place));
+    stdout_of(&mut stream("delete", "orders/us", place));
     assert!(refused(&mut stream("info", "orders/us", place), 1).contains("was deleted"));
     let past = [place, &["--expire-at", "2000-01-01"]].concat();
     let output = stream("create", "old", &past).output().unwrap();
@@ -178,7 +182,7 @@ fn streams_work(place: &[&str]) {
 fn a_bad_line_costs_no_other_one(place: &[&str]) {
     let scratch = Scratch::new();
     let rejected = scratch.path().join("rejected");
-    answer(&mut stream(
+    stdout_of(&mut stream(
         "create",
         "app",
         &[place, &["--content-type", "application/json"]].concat(),
@@ -197,12 +201,12 @@ fn a_bad_line_costs_no_other_one(place: &[&str]) {
         "line 10 is skipped: it is not valid JSON (expected value): \"plain \\u{1b}[31mtext\"\n";
     assert!(said.contains(first) && said.contains("line 702 is skipped"), "{said}");
     assert!(said.ends_with("2 lines were skipped; lines stored: 700\n"), "{said}");
-    assert_eq!(answer(on("read", place).args(["--stream", "app"])), good.concat().as_bytes());
+    assert_eq!(stdout_of(on("read", place).args(["--stream", "app"])), good.concat().as_bytes());
     // The next run adds to the file.
     assert_code(&feed(&mut append, b"{}\n{\n[]"), 1);
     assert_eq!(std::fs::read(&rejected).unwrap(), b"plain \x1b[31mtext\n\n{\n");
-    assert!(answer(on("read", place).args(["--stream", "app"])).ends_with(b"\n{}\n[]\n"));
-    answer(&mut stream("delete", "app", place));
+    assert!(stdout_of(on("read", place).args(["--stream", "app"])).ends_with(b"\n{}\n[]\n"));
+    stdout_of(&mut stream("delete", "app", place));
 }
 
 /// PIPELINE-1. Many batches are in flight when the stream refuses a line.
@@ -212,7 +216,7 @@ fn a_late_bad_line_keeps_the_order() {
     // Short segments limit the size of a batch.
     let node = serve_short_segments(&scratch.log(), &[]);
     let place = ["--server", &node.quic];
-    answer(stream("create", "app", &place).args(["--content-type", "application/json"]));
+    stdout_of(stream("create", "app", &place).args(["--content-type", "application/json"]));
 
     let too_long = "1".repeat(17 << 20);
     let input = format!(
@@ -230,7 +234,7 @@ fn a_late_bad_line_keeps_the_order() {
     assert!(said.contains("line 20001 is skipped") && said.contains("line 40003 is"), "{said}");
     assert!(said.ends_with("3 lines were skipped; lines stored: 40000\n"), "{said}");
     assert!(std::fs::read_to_string(&rejected).unwrap() == format!("bad\n{too_long}\nworse\n"));
-    let stored = answer(on("read", &place).args(["--stream", "app"]));
+    let stored = stdout_of(on("read", &place).args(["--stream", "app"]));
     assert!(stored == lines_of(0..40_000).as_bytes());
 }
 
@@ -243,14 +247,14 @@ fn bench_appends_to_a_stream() {
     let node = serve(&scratch, &[]);
     let place = ["--server", &node.quic];
     assert_code(&on("bench", &place).args(flags).output().unwrap(), 0);
-    let first = answer(on("read", &place).args(["--stream", "load", "--count", "1"]));
+    let first = stdout_of(on("read", &place).args(["--stream", "load", "--count", "1"]));
     assert_eq!(first.len(), "123456789\n".len());
 }
 
 #[test]
 fn a_directory_has_streams() {
     let scratch = Scratch::new();
-    answer(&mut cairnlog("append", &scratch.log()));
+    stdout_of(&mut cairnlog("append", &scratch.log()));
     let directory = scratch.log();
     let typo = scratch.path().join("typo");
     for command in ["close", "delete"] {
@@ -259,7 +263,7 @@ fn a_directory_has_streams() {
     }
     streams_work(&["--dir", directory.to_str().unwrap()]);
     a_bad_line_costs_no_other_one(&["--dir", directory.to_str().unwrap()]);
-    answer(&mut cairnlog("verify", &scratch.log()));
+    stdout_of(&mut cairnlog("verify", &scratch.log()));
 }
 
 #[test]
@@ -271,14 +275,14 @@ fn a_server_has_streams_and_gets_some_back() {
     // An empty range needs no answer.
     for range in [["--to", "1"], ["--count", "0"]] {
         let mut read = on("read", &["--server", &node.quic, "--stream", "orders/eu"]);
-        assert_eq!(answer(read.args(["--from", "1"]).args(range)), b"");
+        assert_eq!(stdout_of(read.args(["--from", "1"]).args(range)), b"");
     }
     a_bad_line_costs_no_other_one(&["--server", &node.quic]);
     let backup = scratch.path().join("backup");
     let copy = scratch.path().join("copy");
     let backup = backup.to_str().unwrap();
-    answer(on("backup", &["--server", &node.quic]).args(["--to", backup]));
-    answer(&mut stream("delete", "orders/eu", &["--server", &node.quic]));
+    stdout_of(on("backup", &["--server", &node.quic]).args(["--to", backup]));
+    stdout_of(&mut stream("delete", "orders/eu", &["--server", &node.quic]));
     node.kill();
     let node = start();
     let restore = |new: &str| {
@@ -290,7 +294,7 @@ fn a_server_has_streams_and_gets_some_back() {
     for new in ["back/", "again/"] {
         text(restore(new).output().unwrap());
         let name = format!("{new}eu");
-        let read = answer(on("read", &["--server", &node.quic]).args(["--stream", &name]));
+        let read = stdout_of(on("read", &["--server", &node.quic]).args(["--stream", &name]));
         assert_eq!(read, lines_of(2991..3000).as_bytes());
     }
     let said = refused(&mut restore("back/"), 1);
@@ -310,7 +314,7 @@ fn exactly_one_stream_comes_back() {
     let place = ["--server", &node.quic];
     let backup_to = |name: &str| {
         let url = scratch.path().join(name);
-        answer(on("backup", &place).arg("--to").arg(&url));
+        stdout_of(on("backup", &place).arg("--to").arg(&url));
         url
     };
     let restore = |from: &Path, copy: &str, stream: &str, new: &str| {
@@ -323,20 +327,20 @@ fn exactly_one_stream_comes_back() {
         text(feed(append.args(["--stream", name, "--create"]), format!("of {name}\n").as_bytes()));
     }
     let first = backup_to("first");
-    answer(&mut stream("delete", "logs/a", &place));
+    stdout_of(&mut stream("delete", "logs/a", &place));
     let second = backup_to("second");
 
     let said = refused(&mut restore(&second, "new", "logs/a", "logs/a"), 1);
     assert!(said.contains("\"logs/a\" was deleted") && said.contains("--to-time"), "{said}");
-    answer(&mut restore(&first, "old", "logs/a", "logs/a"));
-    assert_eq!(answer(on("read", &place).args(["--stream", "logs/a"])), b"of logs/a\n");
+    stdout_of(&mut restore(&first, "old", "logs/a", "logs/a"));
+    assert_eq!(stdout_of(on("read", &place).args(["--stream", "logs/a"])), b"of logs/a\n");
     // `log` is the log of the server.
     for other in ["old", "log"] {
         let said = refused(&mut restore(&second, other, "logs/ab", "logs/b"), 2);
         assert!(said.contains("was not restored from"), "{said}");
     }
-    answer(&mut restore(&second, "new", "logs/", "more/"));
-    assert_eq!(answer(on("read", &place).args(["--stream", "more/ab"])), b"of logs/ab\n");
+    stdout_of(&mut restore(&second, "new", "logs/", "more/"));
+    assert_eq!(stdout_of(on("read", &place).args(["--stream", "more/ab"])), b"of logs/ab\n");
     node.stop();
 }
 
@@ -349,7 +353,7 @@ fn a_limit_on_disk_is_named_when_it_removes_records() {
     serve.env("CAIRNLOG_RETAIN_DISK_BYTES", "512KiB").args(NO_PACKING);
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT));
     let place = ["--server", &*node.quic];
-    answer(&mut stream("create", "books", &[&place[..], &["--keep-for", "2d"]].concat()));
+    stdout_of(&mut stream("create", "books", &[&place[..], &["--keep-for", "2d"]].concat()));
     let lines = lines_of(0..99_999);
     text(feed(on("append", &place).args(["--stream", "books"]), lines.as_bytes()));
     node.wait_for_log(&["records_dropped", "retain_disk_bytes"]);
@@ -366,14 +370,14 @@ fn a_server_warns_of_records_that_are_removed_early() {
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT).args(limits));
     let place = ["--server", &*node.quic];
     for (name, seconds) in [("short", "59"), ("books", "2d")] {
-        answer(&mut stream("create", name, &[&place[..], &["--keep-for", seconds]].concat()));
+        stdout_of(&mut stream("create", name, &[&place[..], &["--keep-for", seconds]].concat()));
     }
     text(feed(on("append", &place).args(["--stream", "short"]), b"a\nb\nc\n"));
     let commit = ["--consumer", "slow", "--next", "1"];
-    answer(&mut stream("commit", "short", &[&place[..], &commit].concat()));
-    answer(&mut stream("trim", "short", &[&place[..], &["--before", "3"]].concat()));
+    stdout_of(&mut stream("commit", "short", &[&place[..], &commit].concat()));
+    stdout_of(&mut stream("trim", "short", &[&place[..], &["--before", "3"]].concat()));
     let commit = ["--consumer", "archive", "--next", "2"];
-    answer(&mut stream("commit-log", "", &[&place[..], &commit].concat()));
+    stdout_of(&mut stream("commit-log", "", &[&place[..], &commit].concat()));
     let lines = lines_of(0..99_999);
     text(feed(on("append", &place).args(["--stream", "bulk", "--create"]), lines.as_bytes()));
     let warnings = [
@@ -421,7 +425,7 @@ fn a_reader_of_a_directory_ends_with_its_stream() {
     let mut line = String::new();
     let mut lines = BufReader::new(reader.stdout.take().unwrap());
     lines.read_line(&mut line).unwrap();
-    answer(&mut stream("delete", "a", &place));
+    stdout_of(&mut stream("delete", "a", &place));
     append(b"new\nnew\nnew\n");
     let output = reader.wait_with_output().unwrap();
     assert_code(&output, 1);
@@ -435,13 +439,13 @@ fn a_reader_of_a_directory_ends_if_nothing_can_come() {
     let log = scratch.log();
     let place = ["--dir", log.to_str().unwrap()];
     text(feed(on("append", &place).args(["--stream", "a", "--create"]), b"0\n1\n2\n3\n"));
-    answer(stream("commit", "a", &place).args(["--consumer", "slow", "--next", "1"]));
+    stdout_of(stream("commit", "a", &place).args(["--consumer", "slow", "--next", "1"]));
     let trim = |before: &str| {
         let both = scratch.path().join("both");
         let file = File::create(&both).unwrap();
         let mut trim = stream("trim", "a", &place);
         trim.args(["--before", before, "--format", "json"]).stdout(file.try_clone().unwrap());
-        answer(trim.stderr(file));
+        stdout_of(trim.stderr(file));
         std::fs::read_to_string(both).unwrap()
     };
     let shown = trim("2");
@@ -468,18 +472,18 @@ fn an_offset_belongs_to_one_stream() {
     let append = || {
         text(feed(on("append", &place).args(["--stream", "a", "--create"]), b"x\n"));
         let info = stream("info", "a", &[&place[..], &["--format", "json"]].concat());
-        let info: Value = serde_json::from_slice(&answer(&mut { info })).unwrap();
+        let info: Value = serde_json::from_slice(&stdout_of(&mut { info })).unwrap();
         let [next, last_lsn] =
             ["next_sequence", "last_lsn"].map(|name| info[name].as_u64().unwrap());
         format!("{next:016}_{last_lsn:016}")
     };
     let old = append();
-    answer(&mut stream("delete", "a", &place));
+    stdout_of(&mut stream("delete", "a", &place));
     let new = append();
     append();
     let status = |offset: &str| node.get(&format!("/v1/stream/a?offset={offset}")).unwrap().0;
     assert_eq!((status(&old), status(&new)), (410, 200));
-    answer(&mut stream("trim", "a", &[&place[..], &["--before", "1"]].concat()));
+    stdout_of(&mut stream("trim", "a", &[&place[..], &["--before", "1"]].concat()));
     assert_eq!((status(&old), status(&new)), (410, 200));
     node.stop();
 }
@@ -492,7 +496,7 @@ fn a_trim_keeps_what_a_consumer_of_the_log_needs() {
     crate::common::append(&log, lines_of(1..50_001));
     let commit = |next: &str| {
         let args = [&place[..], &["--consumer", "archive", "--next", next]].concat();
-        answer(&mut stream("commit-log", "", &args));
+        stdout_of(&mut stream("commit-log", "", &args));
     };
     commit("20000");
     let trim = || {
@@ -510,7 +514,11 @@ fn a_trim_keeps_what_a_consumer_of_the_log_needs() {
         (10_000..=30_000).contains(&first) && said.contains("\"archive\" has not processed them"),
         "{said}"
     );
-    answer(&mut stream("remove-consumer", "", &[&place[..], &["--consumer", "archive"]].concat()));
+    stdout_of(&mut stream(
+        "remove-consumer",
+        "",
+        &[&place[..], &["--consumer", "archive"]].concat(),
+    ));
     assert!(trim().0 > 30_000);
 }
 
@@ -524,12 +532,13 @@ fn a_trim_writes_its_checkpoints_on_request() {
     let mut trim = cairnlog("trim", &log);
     assert!(refused(trim.args(["--before", "40000"]), 2).contains("--checkpoint"));
 
-    answer(trim.arg("--checkpoint"));
-    let rest = String::from_utf8(answer(cairnlog("read", &log).args(["--stream", "a"]))).unwrap();
+    stdout_of(trim.arg("--checkpoint"));
+    let rest =
+        String::from_utf8(stdout_of(cairnlog("read", &log).args(["--stream", "a"]))).unwrap();
     let first: u64 = rest.lines().next().unwrap().parse().unwrap();
     assert!((20_000..40_000).contains(&first), "{first}");
     assert_eq!(rest, lines_of(first..50_000));
-    answer(&mut cairnlog("verify", &log));
+    stdout_of(&mut cairnlog("verify", &log));
 }
 
 #[test]
@@ -540,7 +549,7 @@ fn expired_chats_free_their_space() {
     // Only sealed segments are dropped.
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT).args(["--undo-seconds", "1"]));
     let place = ["--server", &node.quic];
-    answer(&mut stream("create", "clock", &place));
+    stdout_of(&mut stream("create", "clock", &place));
     let lines = format!("{}\n", "z".repeat(9000)).repeat(50);
     let mut append = on("append", &place);
     text(feed(append.args(["--stream", "chat", "--create"]), lines.as_bytes()));
@@ -548,7 +557,7 @@ fn expired_chats_free_their_space() {
     stream("set", "chat", &place).args(["--expire-idle", "1s"]).output().unwrap();
     eventually("a short log", || {
         // Two checkpoints stay, so the log has to go on.
-        answer(stream("set", "clock", &place).args(["--keep-for", "1h"]));
+        stdout_of(stream("set", "clock", &place).args(["--keep-for", "1h"]));
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         let first_lsn = status["first_lsn"].as_u64().unwrap();
         if first_lsn > 40 { Ok(()) } else { Err(first_lsn.to_string()) }
@@ -585,7 +594,7 @@ fn a_folder_gets_a_log_of_its_own() {
     assert_eq!(listed(&node).lines().count(), 2);
     // The second time, it is there.
     for _ in 0..2 {
-        assert_eq!(answer(&mut log(&node, &[&add[..], &["--confirm", "2"]].concat())), b"");
+        assert_eq!(stdout_of(&mut log(&node, &[&add[..], &["--confirm", "2"]].concat())), b"");
     }
     let lines = listed(&node);
     assert!(lines.contains("everything else") && lines.contains("30 days"), "{lines}");
@@ -594,7 +603,7 @@ fn a_folder_gets_a_log_of_its_own() {
     let set = ["set", "2", "--retain-seconds", "7d", "--retain-bytes", "8GB"];
     let told = text(log(&node, &set).output().unwrap());
     assert!(told.starts_with("log 2 would keep its records for 7 days, up to 8 GB\n"), "{told}");
-    answer(&mut log(&node, &[&set[..], &["--confirm"]].concat()));
+    stdout_of(&mut log(&node, &[&set[..], &["--confirm"]].concat()));
     assert!(listed(&node).contains("7 days, 8 GB"), "{}", listed(&node));
 
     append("debug/new", &[], b"after\n");
@@ -604,7 +613,7 @@ fn a_folder_gets_a_log_of_its_own() {
         let is_told = metrics.contains("\ncairnlog_streams{log=\"2\"} 1\n");
         is_told.then_some(()).ok_or(metrics)
     });
-    let status = answer(on("status", &["--server", &node.quic]).args(["--format", "json"]));
+    let status = stdout_of(on("status", &["--server", &node.quic]).args(["--format", "json"]));
     let status: Value = serde_json::from_slice(&status).unwrap();
     assert_eq!(
         (&status["logs"][0]["log"], &status["logs"][0]["folder"]),
@@ -618,8 +627,8 @@ fn a_folder_gets_a_log_of_its_own() {
         read.args(["--log", log, "--stream", stream]);
         read
     };
-    assert_eq!(answer(&mut read("2", "debug/new")), b"after\n");
-    assert_eq!(answer(&mut read("1", "debug/old")), b"before\nstill here\n");
+    assert_eq!(stdout_of(&mut read("2", "debug/new")), b"after\n");
+    assert_eq!(stdout_of(&mut read("1", "debug/old")), b"before\nstill here\n");
     let missing = read("3", "debug/new").output().unwrap();
     assert_code(&missing, 2);
     assert!(String::from_utf8_lossy(&missing.stderr).contains("log 3 does not exist in"));

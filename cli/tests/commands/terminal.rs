@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::common::processes::{send_signal, wait_until_idle};
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
-    SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed, in_front, lines_of,
+    SEGMENT, Scratch, assert_code, bare, cairnlog, feed, in_front, lines_of, stdout_of,
     without_variables,
 };
 use rustix::fs::{Mode, OFlags, open};
@@ -87,7 +87,7 @@ fn told_records(said: &str, front: &str) -> usize {
 }
 
 fn records_in(directory: &Path) -> usize {
-    answer(&mut cairnlog("read", directory)).split(|byte| *byte == b'\n').count() - 1
+    stdout_of(&mut cairnlog("read", directory)).split(|byte| *byte == b'\n').count() - 1
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn ctrl_c_counts_on_servers_too() {
     let (status, said) = typing.end();
     assert_eq!(status.signal(), Some(Signal::INT.as_raw()));
     assert!(said.ends_with("cairnlog: interrupted: 1 record stored, LSN 3\r\n"), "{said}");
-    // A server that does not answer delays the end by 2 s.
+    // A server that does not respond delays the end by 2 s.
     let mut typing = Typing::start(append());
     typing.read_until("Ctrl-D to finish");
     node.signal(Signal::STOP);
@@ -321,7 +321,7 @@ const PLACES: [&[&str]; 2] = [&[], &["--stream", "audit"]];
 fn serve(log: &Path, listen: &str) -> Node {
     let mut serve = cairnlog("serve", log);
     let node = Node::start_ready(serve.args(["--listen", listen, "--http", "127.0.0.1:0"]));
-    answer(to(&node.quic, "append", PLACES[1]).arg("--create"));
+    stdout_of(to(&node.quic, "append", PLACES[1]).arg("--create"));
     node
 }
 
@@ -338,7 +338,7 @@ fn lines_for(place: &[&str], numbers: Range<u64>) -> String {
 }
 
 fn lines_at(place: &[&str], address: &str) -> String {
-    let all = String::from_utf8(answer(&mut to(address, "read", place))).unwrap();
+    let all = String::from_utf8(stdout_of(&mut to(address, "read", place))).unwrap();
     let is_own = |line: &&str| line.starts_with(&format!("{} ", place.len()));
     all.split_inclusive('\n').filter(is_own).collect()
 }
@@ -467,10 +467,10 @@ fn a_lasting_error_ends_a_command_with_a_buffer() {
         said
     };
     ends(Piped::start(&append("adit"), "x\n", || true), "there is no stream \"adit\"");
-    let read = || answer(&mut to(&node.quic, "read", PLACES[1]));
+    let read = || stdout_of(&mut to(&node.quic, "read", PLACES[1]));
     let mut piped = Piped::start(&append("audit"), "one\n", || read() == b"one\n");
     let mut close = bare("stream");
-    answer(close.args(["close", "audit", "--server", &node.quic]));
+    stdout_of(close.args(["close", "audit", "--server", &node.quic]));
     piped.write("two\n");
     let said = ends(piped, "is closed after 1 records");
     assert!(said.contains("1 unsent lines remain in the buffer"), "{said}");
@@ -490,7 +490,7 @@ fn kept_lines_stay_with_their_stream() {
     let bills = ["--stream", "bills", "--create"];
     let mails = ["--stream", "mails", "--create"];
     assert_code(&append(&bills, "one\n"), 0);
-    answer(bare("stream").args(["close", "bills", "--server", &address]));
+    stdout_of(bare("stream").args(["close", "bills", "--server", &address]));
     assert_code(&append(&bills, "two\n"), 1);
     let refused = |output: std::process::Output, place: &str| {
         let said = String::from_utf8(output.stderr).unwrap();
@@ -512,8 +512,8 @@ fn a_line_over_the_limit_of_the_servers_is_skipped() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT));
-    answer(to(&node.quic, "append", PLACES[1]).arg("--create"));
-    let status = answer(&mut to(&node.quic, "status", &["--format", "json"]));
+    stdout_of(to(&node.quic, "append", PLACES[1]).arg("--create"));
+    let status = stdout_of(&mut to(&node.quic, "status", &["--format", "json"]));
     let status: serde_json::Value = serde_json::from_slice(&status).unwrap();
     let most = usize::try_from(status["record_bytes_max"].as_u64().unwrap()).unwrap();
     for (place, is_buffered) in PLACES.into_iter().flat_map(|place| [(place, false), (place, true)])
@@ -540,7 +540,7 @@ fn a_line_over_the_limit_of_the_servers_is_skipped() {
         assert!(skipped.ends_with(&line(2 << 20)), "{said}");
         // The next start skips none of them again.
         assert_code(&feed(&mut append, format!("{name} last").as_bytes()), 0);
-        let all = String::from_utf8(answer(&mut to(&node.quic, "read", place))).unwrap();
+        let all = String::from_utf8(stdout_of(&mut to(&node.quic, "read", place))).unwrap();
         let stored: Vec<&str> = all.lines().filter(|line| line.starts_with(&name)).collect();
         let last = format!("{name} last");
         let is_stored = |line: &&str| !skipped.lines().any(|skipped| skipped == *line);
@@ -556,7 +556,7 @@ fn a_skipped_line_leaves_the_buffer() {
     let node = serve(&scratch.log(), "127.0.0.1:0");
     let mut create = bare("stream");
     create.args(["create", "app", "--content-type", "application/json", "--server", &node.quic]);
-    answer(&mut create);
+    stdout_of(&mut create);
     let mut append = to(&node.quic, "append", &["--stream", "app"]);
     append.arg("--buffer").arg(scratch.path().join("buffer"));
     for bad in ["stack\ntrace\n", "{\"a\": 1}\n{\n"] {
@@ -564,7 +564,7 @@ fn a_skipped_line_leaves_the_buffer() {
         assert_code(&feed(&mut append, b""), 0);
     }
     assert_code(&feed(&mut append, b"[2]\n"), 0);
-    let read = answer(&mut to(&node.quic, "read", &["--stream", "app"]));
+    let read = stdout_of(&mut to(&node.quic, "read", &["--stream", "app"]));
     assert_eq!(String::from_utf8(read).unwrap(), "{\"a\": 1}\n[2]\n");
     node.stop();
 }
@@ -588,7 +588,7 @@ fn names_and_keys_cannot_control_a_terminal() {
     ] {
         let (_, shown) = Typing::start(run(words)).end();
         assert!(!shown.contains(dangerous) && shown.contains("\\u2067"), "{words}: {shown:?}");
-        let piped = String::from_utf8(answer(&mut run(words))).unwrap();
+        let piped = String::from_utf8(stdout_of(&mut run(words))).unwrap();
         assert!(piped.contains('\u{2067}'), "{words}: {piped:?}");
         if words.ends_with("json") {
             let parse = |text| serde_json::from_str::<serde_json::Value>(text).unwrap();
@@ -620,9 +620,9 @@ fn only_a_terminal_gets_heads_units_and_times() {
     };
     let line = format!("{{\"key\":\"k\",\"data\":\"{}\"}}", "x".repeat(2048));
     assert_code(&feed(&mut run("append --stream audit --input-format json"), line.as_bytes()), 0);
-    answer(&mut run("stream set audit --keep-for 90d --expire-at 2099-01-02"));
-    answer(&mut run("stream commit audit --consumer mailer --next 0"));
-    answer(&mut run("stream commit-log --consumer all --next 1"));
+    stdout_of(&mut run("stream set audit --keep-for 90d --expire-at 2099-01-02"));
+    stdout_of(&mut run("stream commit audit --consumer mailer --next 0"));
+    stdout_of(&mut run("stream commit-log --consumer all --next 1"));
 
     for (words, for_person, for_script) in [
         ("stream list", "name first next size keeps created state audit 0 1 2.", "audit 0..1 2"),
@@ -634,7 +634,7 @@ fn only_a_terminal_gets_heads_units_and_times() {
     ] {
         let text = shown(run(words));
         assert!(text.contains(for_person), "{words}: {text}");
-        let piped = String::from_utf8(answer(&mut run(words))).unwrap();
+        let piped = String::from_utf8(stdout_of(&mut run(words))).unwrap();
         assert!(piped.contains(for_script) && !piped.contains("consumer  "), "{words}: {piped}");
     }
     let (_, overview) = Typing::start(run("status")).end();
@@ -644,14 +644,14 @@ fn only_a_terminal_gets_heads_units_and_times() {
     assert!(lines[2].starts_with("No node may fail now: appends could stop, "), "{overview}");
     let verbose = shown(run("status --verbose"));
     assert!(verbose.starts_with("ok: ") && verbose.contains(" epoch durable "), "{verbose}");
-    assert!(answer(&mut run("status")).starts_with(b"node  role"));
+    assert!(stdout_of(&mut run("status")).starts_with(b"node  role"));
     node.stop();
 }
 
 #[test]
 fn the_name_of_a_topic_leads_to_its_stream() {
     let scratch = Scratch::new();
-    answer(&mut cairnlog("stream create orders/eu", &scratch.log()));
+    stdout_of(&mut cairnlog("stream create orders/eu", &scratch.log()));
     for (words, advice) in [
         ("stream info orders.eu", "the stream \"orders/eu\""),
         ("stream close orders.eu", "the stream \"orders/eu\""),

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
+use crate::common::{SEGMENT, Scratch, assert_code, bare, cairnlog, complaint, feed, stdout_of};
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{
     Command as StreamCommand, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamSettings,
@@ -125,7 +125,10 @@ fn json_shows_commands_and_raw_output_skips_them() {
         let whole_log = place.objects("read");
         assert!(whole_log.iter().any(|record| record["key"] == "k"), "{whole_log:?}");
 
-        assert_eq!(answer(&mut place.command("read --stream orders")), b"a\n\xff\n\ntwo\nlines\n");
+        assert_eq!(
+            stdout_of(&mut place.command("read --stream orders")),
+            b"a\n\xff\n\ntwo\nlines\n"
+        );
         assert_eq!(place.print("read --stream orders --count 1"), "a\n");
         let first_lsn = &printed[0]["lsn"];
         assert_eq!(place.print(&format!("read --from {first_lsn} --count 1")), "a\n");
@@ -335,12 +338,12 @@ fn a_restored_stream_keeps_envelopes_and_options() {
     assert_eq!((&listed["options"], &listed["fencing_token"]), (&options, &json!("writer-1")));
 
     let backup = scratch.path().join("backup");
-    answer(cairnlog("backup", &directory).arg("--to").arg(&backup));
+    stdout_of(cairnlog("backup", &directory).arg("--to").arg(&backup));
     let node = serve_directory(&scratch.path().join("served"), &[]);
     let place = Place::server(&node);
     let mut restore = place.command("restore --as old/");
     restore.args(["--stream", ""]).arg("--from").arg(&backup);
-    answer(restore.arg("--dir").arg(scratch.path().join("restored")));
+    stdout_of(restore.arg("--dir").arg(scratch.path().join("restored")));
 
     let listed = place.objects("stream list");
     let names: Vec<&Value> = listed.iter().map(|info| &info["name"]).collect();
@@ -364,7 +367,7 @@ fn a_worker_gets_envelopes_and_a_dead_letter_keeps_them() {
     assert_eq!((lines.lines().count(), place.contents("copy")), (4, orders().to_vec()));
 
     let mut work = place.command("work --once --stream orders --consumer failing --count 1");
-    answer(work.args(["--failed", "dead", "--attempts", "1", "--", "false"]));
+    stdout_of(work.args(["--failed", "dead", "--attempts", "1", "--", "false"]));
     assert_eq!(place.contents("dead"), orders());
     node.stop();
 }
@@ -390,7 +393,7 @@ fn a_digest_at_a_witness_covers_envelopes() {
     let [at_witness, at_leader] = [3, leader].map(|node| {
         let file = files.path().join(format!("digests-{node}"));
         let mut digest = cluster.client("digest", &[node]);
-        answer(digest.args(["--stream", "pay", "--file"]).arg(&file));
+        stdout_of(digest.args(["--stream", "pay", "--file"]).arg(&file));
         assert!(fs::read_to_string(&file).unwrap().starts_with("cairnlog-digests 2 "), "{node}");
         file
     });
@@ -418,7 +421,7 @@ fn commands_leave_out_reserved_streams() {
     let place = Place::directory(&directory);
     check(place);
     let digests = scratch.path().join("digests.txt");
-    answer(place.command("digest").arg("--file").arg(&digests));
+    stdout_of(place.command("digest").arg("--file").arg(&digests));
     let verdict = text(place.command("verify").arg("--against").arg(&digests).output().unwrap());
     assert!(verdict.contains("1 of 1 digests match") && !verdict.contains(RESERVED), "{verdict}");
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Output;
 
 use crate::common::serving::Node;
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
+use crate::common::{Scratch, assert_code, bare, cairnlog, complaint, feed, stdout_of};
 
 /// Runs `config check` with a file of this content as the value of `flag`.
 fn check(flag: &str, content: impl AsRef<[u8]>) -> Output {
@@ -102,7 +102,7 @@ fn a_new_token_keeps_the_link_to_its_file_and_the_mode() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
     symlink(&file, &link).unwrap();
 
-    answer(bare("token vans --read fleet/ --file").arg(&link));
+    stdout_of(bare("token vans --read fleet/ --file").arg(&link));
     assert!(link.is_symlink());
     assert!(fs::read_to_string(&file).unwrap().contains("vans"));
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o640);
@@ -119,5 +119,5 @@ fn only_fences_and_trims_are_skipped_in_silence() {
         let line = format!(r#"{{"command":{command},"data":"other"}}"#);
         assert_reports(&append_json(&scratch, line.as_bytes()), 1, "line 1 is skipped");
     }
-    assert_eq!(answer(&mut cairnlog("read --stream jobs", &scratch.log())), b"kept\n");
+    assert_eq!(stdout_of(&mut cairnlog("read --stream jobs", &scratch.log())), b"kept\n");
 }

@@ -116,7 +116,7 @@ pub(crate) fn feed(command: &mut Command, input: &[u8]) -> Output {
 }
 
 /// Runs a command that must succeed. Returns its standard output.
-pub(crate) fn answer(command: &mut Command) -> Vec<u8> {
+pub(crate) fn stdout_of(command: &mut Command) -> Vec<u8> {
     let output = command.output().unwrap();
     assert_code(&output, 0);
     output.stdout
@@ -132,7 +132,7 @@ pub(crate) fn append(directory: &Path, input: impl AsRef<[u8]>) -> Vec<u8> {
 
 /// Adds a token to a file with `cairnlog token ARGUMENTS`. Returns its secret.
 pub(crate) fn add_token(file: &Path, arguments: &[&str]) -> String {
-    let secret = answer(bare("token").args(arguments).arg("--file").arg(file));
+    let secret = stdout_of(bare("token").args(arguments).arg("--file").arg(file));
     String::from_utf8(secret).unwrap().trim().to_owned()
 }
 

@@ -126,7 +126,7 @@ impl Relay {
     }
 }
 
-/// Forwards a request and its answer, unless the rule refuses it.
+/// Forwards a request and its response, unless the rule refuses it.
 fn forward(mut client: TcpStream, target: SocketAddr, rule: &Mutex<Rule>) -> std::io::Result<()> {
     let mut reader = BufReader::new(client.try_clone()?);
     let mut head = String::new();

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::common::serving::{Node, TIMEOUT, eventually, text, within};
-use crate::common::{Scratch, answer, bare, cairnlog, of_program};
+use crate::common::{Scratch, bare, cairnlog, of_program, stdout_of};
 
 pub(crate) const NODES: usize = 3;
 /// Port of the next cluster of this process, below the ports that the system gives to clients.
@@ -84,7 +84,7 @@ impl<G: Placement> Cluster<G> {
         let scratch = Scratch::new();
         let certificates = scratch.path().join("certificates");
         let mut command = bare("cert");
-        answer(command.args(["dev", "--nodes", "3", "--out"]).arg(&certificates));
+        stdout_of(command.args(["dev", "--nodes", "3", "--out"]).arg(&certificates));
         let addresses = placement.addresses();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let nodes = BTreeMap::new();
@@ -251,9 +251,9 @@ impl<G: Placement> Cluster<G> {
         let sealed: Vec<_> = (1..=NODES)
             .map(|number| {
                 let directory = self.directory(number);
-                answer(&mut cairnlog("verify", &directory));
+                stdout_of(&mut cairnlog("verify", &directory));
                 // Each node compresses its segments at a time of its own.
-                answer(&mut cairnlog("unpack", &directory));
+                stdout_of(&mut cairnlog("unpack", &directory));
                 sealed_segments(&directory)
             })
             .collect();
@@ -291,7 +291,7 @@ pub(crate) fn logs_of(status: &Value) -> impl Iterator<Item = &Value> {
 
 /// Names and contents of the sealed segments.
 fn sealed_segments(directory: &Path) -> BTreeMap<String, Vec<u8>> {
-    let inspected = answer(cairnlog("inspect", directory).args(["--format", "json"]));
+    let inspected = stdout_of(cairnlog("inspect", directory).args(["--format", "json"]));
     let found = String::from_utf8(inspected).unwrap();
     let found = found.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     found
@@ -315,7 +315,7 @@ pub(crate) fn by_lsn(records: &str) -> BTreeMap<u64, String> {
 
 /// The newest segment file of a directory, and the offsets of its batches.
 pub(crate) fn newest_batches(directory: &Path) -> (PathBuf, Vec<u64>) {
-    let inspected = answer(cairnlog("inspect", directory).args(["--format", "json"]));
+    let inspected = stdout_of(cairnlog("inspect", directory).args(["--format", "json"]));
     let mut segment = 0;
     let mut offsets = Vec::new();
     for line in String::from_utf8(inspected).unwrap().lines() {

@@ -37,7 +37,7 @@ pub(crate) fn within<T>(
     let start = Instant::now();
     for look in 1.. {
         match ask() {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(reason) => {
                 assert!(start.elapsed() < most || look < ATTEMPTS_MIN, "{what}: {reason}")
             }

@@ -10,7 +10,7 @@ use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, interleave, printed, read
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve, serve_short_segments};
-use crate::common::{NO_PACKING, Scratch, answer, assert_code, cairnlog, complaint, feed};
+use crate::common::{NO_PACKING, Scratch, assert_code, cairnlog, complaint, feed, stdout_of};
 
 /// For tests that count freed bytes. They need sealed segments that compression has not shrunk.
 const SHRINKABLE: [[&str; 2]; 2] = [["--segment-bytes", "256KiB"], NO_PACKING];
@@ -26,7 +26,7 @@ fn compact_keeps_the_undo_window_and_then_frees_space() {
         append.args(["--segment-bytes", "1MiB"]);
         append_to(append, stream, lines);
     }
-    answer(cairnlog("stream delete", log).arg(CUSTOMER));
+    stdout_of(cairnlog("stream delete", log).arg(CUSTOMER));
 
     let first = cairnlog("compact", log).output().unwrap();
     assert_code(&first, 0);
@@ -94,7 +94,7 @@ fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
     append_to(cluster.client("append", &ALL), "orders", &orders);
     let doomed = records(MARKER, 15_000);
     append_to(cluster.client("append", &ALL), CUSTOMER, &doomed);
-    answer(cluster.client("stream delete", &ALL).arg(CUSTOMER));
+    stdout_of(cluster.client("stream delete", &ALL).arg(CUSTOMER));
     cluster.wait_until_equal(cluster.leader());
 
     let cost = printed(&mut cluster.client("compact", &ALL), 1);
@@ -111,7 +111,7 @@ fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
     assert!(read(cluster.client("read", &ALL), "orders") == orders);
 
     let restored = scratch.path().join("restored");
-    answer(cairnlog("restore", &restored).arg("--from").arg(&backup).args(["--to-lsn", "8000"]));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(&backup).args(["--to-lsn", "8000"]));
     let earlier = read(cairnlog("read", &restored), CUSTOMER);
     assert!(!earlier.is_empty() && doomed.starts_with(&earlier));
 
@@ -176,14 +176,14 @@ fn compact_covers_all_logs_and_those_that_are_added_later() {
             if on == expected { Ok(()) } else { Err(status.to_string()) }
         });
     };
-    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    stdout_of(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
     for (kept, doomed) in [("kept", "doomed"), ("eu/kept", "eu/doomed")] {
         append_to(node.client("append"), kept, "living\n");
         append_to(node.client("append"), doomed, &records(MARKER, 6000));
-        answer(node.client("stream delete").arg(doomed));
+        stdout_of(node.client("stream delete").arg(doomed));
     }
     printed(node.client("compact").args(PATIENT).args(["--log", "1"]), 0);
-    answer(node.client("log add").args(["--prefix", "us/", "--confirm", "3"]));
+    stdout_of(node.client("log add").args(["--prefix", "us/", "--confirm", "3"]));
     wait_for_compaction(&[true, false, true]);
 
     let report = printed(node.client("compact").args(PATIENT).args(["--format", "json"]), 0);
@@ -225,7 +225,7 @@ fn compact_frees_full_disks_of_unequal_size() {
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         if said.contains("disk is full") { Ok(()) } else { Err(said) }
     });
-    answer(cluster.client("stream delete", &[1]).arg("doomed"));
+    stdout_of(cluster.client("stream delete", &[1]).arg("doomed"));
 
     printed(cluster.client("compact", &[1]).args(PATIENT), 0);
     cluster.nodes.values().for_each(Node::wait_until_ready);

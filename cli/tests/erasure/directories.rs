@@ -11,7 +11,7 @@ use super::{
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve_short_segments};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint};
+use crate::common::{SEGMENT, Scratch, assert_code, cairnlog, complaint, stdout_of};
 
 pub(super) fn append(directory: &Path) -> Command {
     let mut append = cairnlog("append", directory);
@@ -31,7 +31,7 @@ fn a_directory_and_its_backup_are_erased() {
     let log = &*scratch.log();
     let backup = &*scratch.path().join("backup");
     let orders = interleave(|| append(log), CUSTOMER, "orders");
-    answer(cairnlog("backup", log).arg("--to").arg(backup));
+    stdout_of(cairnlog("backup", log).arg("--to").arg(backup));
     assert_code(&erase(log).arg("ann-smiht").output().unwrap(), 1);
 
     // A mistyped address must not count as an erased backup.
@@ -44,7 +44,7 @@ fn a_directory_and_its_backup_are_erased() {
     let lines = printed(erase(log).arg("--backup").arg(backup), 0);
     assert!(lines.starts_with("dir      erased\nbackup   erased; restorable from "), "{lines}");
     let restored = scratch.path().join("restored");
-    answer(cairnlog("restore", &restored).arg("--from").arg(backup));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(backup));
     assert_erased(scratch.path());
     assert!(read(cairnlog("read", log), "orders") == orders);
     assert!(read(cairnlog("read", &restored), "orders") == orders);
@@ -75,12 +75,12 @@ fn a_consumer_of_a_directory_is_named() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     append_to(append(log), CUSTOMER, MARKER);
-    answer(cairnlog("stream commit-log", log).args(["--consumer", "audit", "--next", "1"]));
+    stdout_of(cairnlog("stream commit-log", log).args(["--consumer", "audit", "--next", "1"]));
     let lines = printed(erase(log).arg(CUSTOMER), 1);
     assert!(lines.starts_with("dir      waiting: consumer audit has not read"), "{lines}");
     assert_ne!(search(log, MARKER), []);
 
-    answer(cairnlog("stream remove-consumer", log).args(["--consumer", "audit"]));
+    stdout_of(cairnlog("stream remove-consumer", log).args(["--consumer", "audit"]));
     let unknown = erase(log).args(["--resume", "1=1000"]).output().unwrap();
     assert!(complaint(&unknown).contains("no erasure up to LSN 1000"), "{unknown:?}");
     let lines = printed(&mut next_command(&lines), 0);
@@ -94,13 +94,13 @@ fn dead_for_erases_only_after_that_time() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     interleave(|| append(log), CUSTOMER, "orders");
-    answer(cairnlog("stream delete", log).arg(CUSTOMER));
+    stdout_of(cairnlog("stream delete", log).arg(CUSTOMER));
     let lines = printed(erase(log).args(["--dead-for", "1h"]), 0);
     assert_eq!(lines, "log 1    no record is old enough\n");
     assert_ne!(search(log, MARKER), []);
 
     eventually("records that have been dead for a second", || {
-        answer(erase(log).args(["--dead-for", "1s"]));
+        stdout_of(erase(log).args(["--dead-for", "1s"]));
         let hits = search(log, MARKER);
         if hits.is_empty() { Ok(()) } else { Err(format!("{hits:?}")) }
     });
@@ -114,11 +114,11 @@ fn a_stopped_server_is_erased_in_all_logs() {
     let backup = scratch.path().join("backup");
     let flags = ["--node-id", "2", "--backup-to", backup.to_str().unwrap()];
     let node = serve_short_segments(log, &flags);
-    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    stdout_of(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
     let customer = format!("eu/{CUSTOMER}");
     let orders = interleave(|| node.client("append"), &customer, "eu/orders");
     append_to(node.client("append"), CUSTOMER, MARKER);
-    answer(node.client("stream delete").arg(CUSTOMER));
+    stdout_of(node.client("stream delete").arg(CUSTOMER));
     eventually("a backup of both logs", || {
         let paths = [log.join("backups.json"), backup.join("logs/2/manifest.json")];
         if paths.iter().all(|path| path.exists()) { Ok(()) } else { Err(format!("{paths:?}")) }
@@ -134,7 +134,7 @@ fn a_stopped_server_is_erased_in_all_logs() {
     assert_erased(&log.join("logs/2"));
     assert_ne!(search(log, MARKER), []);
 
-    answer(erase(log).arg("--backup").arg(&backup));
+    stdout_of(erase(log).arg("--backup").arg(&backup));
     assert_erased(scratch.path());
     let node = serve_short_segments(log, &flags);
     assert!(read(node.client("read"), "eu/orders") == orders);

@@ -15,7 +15,7 @@ use super::{
     printed, read, records, wait_for_compaction,
 };
 use crate::common::serving::{Node, eventually, serve, serve_directory};
-use crate::common::{Running, SEGMENT, Scratch, answer, assert_code, cairnlog};
+use crate::common::{Running, SEGMENT, Scratch, assert_code, cairnlog, stdout_of};
 
 /// Appends pairs of another key's record and the customer's, and returns the bodies of the former.
 fn fill(mut append: Command, stream: &str, pairs: usize) -> String {
@@ -40,7 +40,7 @@ fn a_key_leaves_a_directory_and_its_backup() {
     let log = &*scratch.log();
     let backup = &*scratch.path().join("backup");
     let kept = fill(append(log), "shop", 300);
-    answer(cairnlog("backup", log).arg("--to").arg(backup));
+    stdout_of(cairnlog("backup", log).arg("--to").arg(backup));
     let erase = || cairnlog("stream erase", log);
     let key = ["shop", "--key", CUSTOMER];
     assert_refused(erase().args(key), "removes the records with this key (300 now)");
@@ -51,7 +51,7 @@ fn a_key_leaves_a_directory_and_its_backup() {
     let lines = printed(erase().args(key).args(PATIENT).arg("--backup").arg(backup), 0);
     assert!(lines.starts_with("key      records removed: 300\ndir      erased\n"), "{lines}");
     let restored = scratch.path().join("restored");
-    answer(cairnlog("restore", &restored).arg("--from").arg(backup));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(backup));
     assert_erased(scratch.path());
     assert!(read(cairnlog("read", &restored), "shop") == kept);
 
@@ -76,7 +76,7 @@ fn a_key_that_only_the_backup_has_fails_the_erasure() {
     for _ in 0..3 {
         append_to(append(log), "filler", &records("after", 400));
     }
-    answer(cairnlog("backup", log).arg("--to").arg(backup));
+    stdout_of(cairnlog("backup", log).arg("--to").arg(backup));
 
     // Without checkpoints, nothing tells that the stream had this record.
     for entry in std::fs::read_dir(log).unwrap().map(Result::unwrap) {
@@ -86,8 +86,8 @@ fn a_key_that_only_the_backup_has_fails_the_erasure() {
             std::fs::remove_file(entry.path()).unwrap();
         }
     }
-    answer(cairnlog("repair", log).arg("--confirm"));
-    answer(&mut cairnlog("stream accept-loss", log));
+    stdout_of(cairnlog("repair", log).arg("--confirm"));
+    stdout_of(&mut cairnlog("stream accept-loss", log));
     let mut erase = cairnlog("stream erase", log);
     erase.args(["shop", "--key", CUSTOMER, FORKS_TOO]).args(PATIENT).arg("--backup").arg(backup);
     assert_refused(&mut erase, "still has 1 records with the key");
@@ -104,7 +104,7 @@ fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
     let cluster = compacting_cluster(&[&flags[..], &SEGMENT].concat());
     cluster.add_log(2, "eu/");
     wait_for_compaction(&cluster, 2);
-    answer(cluster.client("topic create", &ALL).args(["eu.shop", "--partitions", "3"]));
+    stdout_of(cluster.client("topic create", &ALL).args(["eu.shop", "--partitions", "3"]));
     let kept = fill(cluster.client("append", &ALL), "eu/shop", 1000);
     fill(cluster.client("append", &ALL), "eu/shop~2", 1000);
     let folders = [cluster.directory(1), cluster.directory(2), cluster.directory(3), backup];
@@ -168,12 +168,12 @@ fn the_next_command_needs_no_key() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &["--compact", "on"]);
     fill(node.client("append"), "shop", 10);
-    answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
+    stdout_of(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
     let flags = ["shop", "--key", CUSTOMER, "--confirm", "--timeout", "1"];
     let report = printed(node.client("stream erase").args(flags), 1);
     assert!(!report.contains(CUSTOMER), "{report}");
 
-    answer(node.client("stream remove-consumer").args(["--consumer", "audit"]));
+    stdout_of(node.client("stream remove-consumer").args(["--consumer", "audit"]));
     printed(&mut next_command(&report), 0);
     assert_erased(&scratch.log());
 }
@@ -183,10 +183,10 @@ fn the_preview_of_a_directory_counts_in_all_partitions() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     let node = serve_directory(log, &[]);
-    answer(node.client("topic create shop").args(["--partitions", "2"]));
+    stdout_of(node.client("topic create shop").args(["--partitions", "2"]));
     fill(node.client("append"), "shop", 3);
     fill(node.client("append"), "shop~1", 4);
-    answer(node.client("stream trim shop").args(["--before", "2"]));
+    stdout_of(node.client("stream trim shop").args(["--before", "2"]));
     let erase = || cairnlog("stream erase", log);
     eventually("the count", || {
         let text = printed(erase().args(["shop", "--key", CUSTOMER]), 1);
@@ -231,7 +231,7 @@ fn the_key_in_a_new_partition_fails_the_erasure() {
 fn a_new_record_that_is_trimmed_unchecked_fails_the_erasure() {
     assert_fails_after("trimmed before their keys were checked", |node| {
         fill(node.client("append"), "shop~1", 1);
-        answer(node.client("stream trim shop~1").args(["--before", "2"]));
+        stdout_of(node.client("stream trim shop~1").args(["--before", "2"]));
     });
 }
 
@@ -241,16 +241,16 @@ fn assert_fails_after(expected: &str, change: impl FnOnce(&Node)) {
     let node = serve(&scratch, &["--compact", "on"]);
     let kept = fill(node.client("append"), "shop", 10);
     // The erasure waits for this consumer.
-    answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
+    stdout_of(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
     let mut erase = node.client("stream erase shop");
     let mut erase = Running::start(erase.args(["--key", CUSTOMER]).args(PATIENT));
     eventually("the removal", || {
         let found = read(node.client("read"), "shop");
         if found == kept { Ok(()) } else { Err(found) }
     });
-    answer(node.client("topic grow shop").args(["--add", "1"]));
+    stdout_of(node.client("topic grow shop").args(["--add", "1"]));
     change(&node);
-    answer(node.client("stream remove-consumer").args(["--consumer", "audit"]));
+    stdout_of(node.client("stream remove-consumer").args(["--consumer", "audit"]));
     let report = erase.read_all();
     assert!(report.contains(expected) && !report.contains("\nnext"), "{report}");
     assert_eq!(erase.end(), Some(1));

@@ -15,7 +15,7 @@ use super::search::search;
 use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, printed, read};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve, serve_directory};
-use crate::common::{Scratch, answer, assert_code, cairnlog};
+use crate::common::{Scratch, assert_code, cairnlog, stdout_of};
 
 /// A log that commands reach through its server, if it has one.
 struct Target {
@@ -73,7 +73,7 @@ fn other_partitions_are_listed_until_they_are_deleted() {
             lines = printed(&mut next_command(&lines), 1);
             assert!(lines.contains(&format!("the partition {partition} keeps")), "{lines}");
             assert_eq!(read(log.command("read"), partition).trim_end(), MARKER);
-            answer(log.command("stream delete").arg(partition));
+            stdout_of(log.command("stream delete").arg(partition));
         }
         printed(&mut next_command(&lines), 0);
         assert_erased(&log.directory);
@@ -85,7 +85,7 @@ fn other_partitions_are_listed_until_they_are_deleted() {
 #[ignore = "slow"]
 fn partitions_are_listed_after_the_first_is_gone() {
     without_and_with_a_server(write_topic, |log| {
-        answer(&mut log.command("stream delete visits~4"));
+        stdout_of(&mut log.command("stream delete visits~4"));
         printed(log.command("stream erase visits").args(PATIENT), 1);
         let report = printed(log.command("stream erase visits~2 --format json").args(PATIENT), 1);
         let report: Value = serde_json::from_str(&report).unwrap();
@@ -134,7 +134,7 @@ fn remembered_backups_are_listed_until_they_are_named() {
         let scratch = Scratch::new();
         let [spring, summer] = ["spring", "summer"].map(|name| serve_with_backup(&scratch, name));
         let node = serve(&scratch, &[]);
-        answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+        stdout_of(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
         let mut erase = node.client("stream erase");
         if !is_running {
             node.stop();
@@ -159,7 +159,7 @@ fn remembered_backups_are_listed_until_they_are_named() {
 fn a_backup_from_before_a_rollback_is_listed() {
     let scratch = Scratch::new();
     let backup = serve_with_backup(&scratch, "earlier");
-    answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", "1"]));
+    stdout_of(cairnlog("rollback", &scratch.log()).args(["--to-lsn", "1"]));
     let lines = printed(cairnlog("stream erase --delete-copies", &scratch.log()).args(PATIENT), 1);
     assert!(lines.contains(&format!("add --backup {backup} ")), "{lines}");
     let lines = printed(next_command(&lines).args(["--backup", &backup]), 1);
@@ -198,12 +198,12 @@ fn a_backup_that_only_a_follower_remembers_is_listed() {
 fn a_server_trims_before_it_erases() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
-    answer(&mut node.client("stream create clicks --keep-for 1s"));
+    stdout_of(&mut node.client("stream create clicks --keep-for 1s"));
     for _ in 0..3 {
         append_to(node.client("append"), "clicks", MARKER);
         // The record expires by time alone.
         std::thread::sleep(std::time::Duration::from_millis(1010));
-        answer(node.client("stream erase").args(PATIENT));
+        stdout_of(node.client("stream erase").args(PATIENT));
         assert_erased(&scratch.log());
     }
 }
@@ -266,7 +266,7 @@ fn write_expired_streams(directory: &Path) {
 #[ignore = "slow"]
 fn records_that_expired_in_a_closed_log_are_erased() {
     without_and_with_a_server(write_expired_streams, |log| {
-        answer(log.command("stream erase").args(PATIENT));
+        stdout_of(log.command("stream erase").args(PATIENT));
         assert_erased(&log.directory);
         assert_eq!(read(log.command("read"), "monthly"), "stays\n");
     });
@@ -278,13 +278,13 @@ fn an_erasure_trims_nothing_by_age_while_expiry_is_paused() {
     let scratch = Scratch::new();
     let [backup, restored] = ["backup", "restored"].map(|name| scratch.path().join(name));
     write_expired_streams(&scratch.log());
-    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(&backup));
-    answer(cairnlog("restore", &restored).arg("--from").arg(&backup));
-    answer(cairnlog("stream erase", &restored).args(PATIENT));
+    stdout_of(cairnlog("backup", &scratch.log()).arg("--to").arg(&backup));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(&backup));
+    stdout_of(cairnlog("stream erase", &restored).args(PATIENT));
     assert_eq!(read(cairnlog("read", &restored), "sessions/7").trim_end(), MARKER);
 
     assert_code(&cairnlog("stream resume-expiry", &restored).output().unwrap(), 1);
-    answer(&mut cairnlog("stream resume-expiry --confirm", &restored));
-    answer(cairnlog("stream erase", &restored).args(PATIENT));
+    stdout_of(&mut cairnlog("stream resume-expiry --confirm", &restored));
+    stdout_of(cairnlog("stream erase", &restored).args(PATIENT));
     assert_erased(&restored);
 }

@@ -28,7 +28,9 @@ use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{
     Node, eventually, serve, serve_directory, serve_short_segments, text,
 };
-use crate::common::{NO_PACKING, SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed};
+use crate::common::{
+    NO_PACKING, SEGMENT, Scratch, assert_code, cairnlog, complaint, feed, stdout_of,
+};
 
 /// In every record of the customer.
 const MARKER: &str = "MARKER-7f3a-Ann-Smith";
@@ -146,7 +148,7 @@ fn wait_for_compaction(cluster: &Cluster<Loopback>, logs: usize) {
 fn reuse_files(cluster: &Cluster<Loopback>) -> String {
     let stream = format!("sessions/{CUSTOMER}");
     append_to(cluster.client("append", &ALL), &stream, &records(MARKER, 3000));
-    answer(cluster.client("stream delete", &ALL).arg(&stream));
+    stdout_of(cluster.client("stream delete", &ALL).arg(&stream));
     let mut orders = String::new();
     let mut append = |count| {
         let lines = records("an early order", count);
@@ -235,7 +237,7 @@ fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
         hits => Err(format!("{hits:?}")),
     });
 
-    answer(cluster.client("stream delete", &ALL).arg(&cart));
+    stdout_of(cluster.client("stream delete", &ALL).arg(&cart));
     let erase = || cluster.client("stream erase", &ALL);
     let first = printed(erase().arg(&customer).args(PATIENT), 1);
     let lines: Vec<&str> = first.lines().collect();
@@ -254,7 +256,7 @@ fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
     folders.iter().for_each(|folder| assert_erased(folder));
 
     let restored = scratch.path().join("restored");
-    answer(cairnlog("restore", &restored).arg("--from").arg(backup));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(backup));
     assert_erased(&restored);
     for (stream, expected) in [("orders", &orders), ("eu/orders", &eu_orders)] {
         assert!(read(cairnlog("read", &restored), stream) == *expected, "restored {stream}");
@@ -308,7 +310,12 @@ fn a_witness_is_not_asked() {
 fn an_erasure_waits_for_a_consumer_across_a_failover() {
     let mut cluster = compacting_cluster(&[]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
-    answer(cluster.client("stream commit-log", &ALL).args(["--consumer", "audit", "--next", "1"]));
+    stdout_of(cluster.client("stream commit-log", &ALL).args([
+        "--consumer",
+        "audit",
+        "--next",
+        "1",
+    ]));
 
     let mut erase = cluster.client("stream erase", &ALL);
     let mut erase = erase.arg(CUSTOMER).args(PATIENT).arg(FORKS_TOO).spawn().unwrap();
@@ -320,7 +327,7 @@ fn an_erasure_waits_for_a_consumer_across_a_failover() {
     cluster.kill(leader);
     cluster.leader();
     cluster.start(leader);
-    answer(cluster.client("stream remove-consumer", &ALL).args(["--consumer", "audit"]));
+    stdout_of(cluster.client("stream remove-consumer", &ALL).args(["--consumer", "audit"]));
     let lines = text(erase.wait_with_output().unwrap());
     assert_eq!(lines, "node 1   erased\nnode 2   erased\nnode 3   erased\n");
     ALL.into_iter().for_each(|number| assert_erased(&cluster.directory(number)));
@@ -330,7 +337,7 @@ fn an_erasure_waits_for_a_consumer_across_a_failover() {
 fn a_mistyped_name_erases_nothing() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
-    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    stdout_of(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
     append_to(node.client("append"), CUSTOMER, MARKER);
     let erase = |args: &[&str]| node.client("stream erase").args(args).output().unwrap();
 
@@ -388,7 +395,7 @@ fn a_branch_is_named_until_it_is_deleted() {
             client.append_to_streams(&create, AppendOptions::default()).await.unwrap();
         }
     });
-    answer(node.client("stream delete").arg("draft"));
+    stdout_of(node.client("stream delete").arg("draft"));
 
     let mut erase = node.client("stream erase");
     let report = printed(erase.args([CUSTOMER, "--format", "json"]).args(PATIENT), 1);
@@ -397,7 +404,7 @@ fn a_branch_is_named_until_it_is_deleted() {
     assert_eq!(report["results"][0]["state"], "erased", "{report}");
     assert_eq!(read(node.client("read"), "copy").trim_end(), MARKER);
 
-    answer(node.client("stream erase").arg("copy").args(PATIENT));
+    stdout_of(node.client("stream erase").arg("copy").args(PATIENT));
     assert_erased(&scratch.log());
 }
 
@@ -425,7 +432,7 @@ fn copies_stay_without_an_erasure() {
     append_to(node.client("append"), "orders", "one");
     append_to(node.client("append"), "orders", MARKER);
     node.stop();
-    answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", "3"]));
+    stdout_of(cairnlog("rollback", &scratch.log()).args(["--to-lsn", "3"]));
 
     let node = serve(&scratch, &[]);
     append_to(node.client("append"), "orders", "two");

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::search::search;
 use super::{CUSTOMER, MARKER, PATIENT, append_to, assert_erased, interleave, printed, read};
 use crate::common::serving::{eventually, serve, serve_short_segments};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog};
+use crate::common::{Scratch, assert_code, bare, cairnlog, stdout_of};
 
 /// The command in the last line of a report, with time for a slow machine.
 pub(super) fn next_command(report: &str) -> Command {
@@ -28,11 +28,11 @@ fn next_command_within(report: &str, seconds: &str) -> Command {
 fn the_next_command_confirms_an_erasure_in_a_busy_log() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
-    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    stdout_of(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
     append_to(node.client("append"), "eu/orders", "one");
     append_to(node.client("append"), CUSTOMER, MARKER);
     let commit = |next: &str| {
-        answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", next]));
+        stdout_of(node.client("stream commit-log").args(["--consumer", "audit", "--next", next]));
     };
     commit("1");
     let erase = || node.client("stream erase");
@@ -48,7 +48,7 @@ fn the_next_command_confirms_an_erasure_in_a_busy_log() {
     let status: Value = serde_json::from_str(&node.status()).unwrap();
     commit(&status["commit_lsn"].to_string());
     append_to(node.client("append"), "later", "text of a later customer");
-    answer(node.client("stream delete").arg("later"));
+    stdout_of(node.client("stream delete").arg("later"));
     let second = printed(&mut next_command(&first), 0);
     assert!(second.starts_with("node 1   erased\nresumed  covers only what "), "{second}");
     assert_erased(&scratch.log());
@@ -97,7 +97,7 @@ fn the_next_command_fails_while_a_branch_keeps_records() {
         assert!(accepted.contains(branch), "{accepted}");
         assert_eq!(read(command("read"), "copy").trim_end(), MARKER);
 
-        answer(command("stream delete").arg("copy"));
+        stdout_of(command("stream delete").arg("copy"));
         printed(&mut next_command(&second), 0);
         assert_erased(&scratch.log());
     }
@@ -109,8 +109,9 @@ fn dead_for_erases_on_a_server_only_after_that_time() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
     let orders = interleave(|| node.client("append"), CUSTOMER, "orders");
-    answer(node.client("stream delete").arg(CUSTOMER));
-    let erase = |age| answer(node.client("stream erase").args(PATIENT).args(["--dead-for", age]));
+    stdout_of(node.client("stream delete").arg(CUSTOMER));
+    let erase =
+        |age| stdout_of(node.client("stream erase").args(PATIENT).args(["--dead-for", age]));
     erase("1h");
     assert_ne!(search(&scratch.log(), MARKER), []);
 

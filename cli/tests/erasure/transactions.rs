@@ -3,7 +3,7 @@
 use super::search::search;
 use super::{CUSTOMER, MARKER, PATIENT, assert_erased, printed};
 use crate::common::serving::{Node, serve};
-use crate::common::{Scratch, answer, assert_code};
+use crate::common::{Scratch, assert_code, stdout_of};
 use crate::kafka::client::Connection;
 use crate::kafka::transactions::producer::{Producer, read_committed};
 
@@ -52,7 +52,7 @@ fn aborted_records_leave_the_disk_and_the_backup() {
     producer.send("a", 0, Some(CUSTOMER), MARKER);
     producer.abort();
     producer.send("a", 0, Some("other"), "open");
-    answer(node.client("backup").arg("--to").arg(&backup));
+    stdout_of(node.client("backup").arg("--to").arg(&backup));
     let said = erase_key(&node, 1);
     assert!(said.contains("no record has the key") && said.contains("aborted"), "{said}");
     assert_ne!(search(&backup, MARKER), []);
@@ -60,7 +60,7 @@ fn aborted_records_leave_the_disk_and_the_backup() {
     printed(node.client("stream erase").args(PATIENT).arg("--backup").arg(&backup), 0);
     // Only the backup's checkpoint still tells that the transaction is open.
     let mut restore = node.client("restore --topic a --as copy");
-    answer(restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("spool")));
+    stdout_of(restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("spool")));
     assert!(read_committed(&node, "copy", 0).is_empty());
     producer.commit();
     assert_eq!(read_committed(&node, "a", 0), ["open"]);

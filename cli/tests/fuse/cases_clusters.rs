@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::common::load::{Load, check, rate};
 use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
-use crate::common::{NO_PACKING, SEGMENT, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, SEGMENT, assert_code, bare, cairnlog, feed, stdout_of};
 use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Faults, Unreadable};
 use crate::fuse::filesystem::Way;
@@ -82,7 +82,7 @@ fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
         cluster.nodes[&1].wait_for_log(&[" error storage_refuses: "]);
         let end = cluster.status(1)["end_lsn"].to_string();
         let mut reader = cluster.client("read", &[1]);
-        let lines = answer(reader.args(["--follow", "--count", "2000", "--from", &end]));
+        let lines = stdout_of(reader.args(["--follow", "--count", "2000", "--from", &end]));
         assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 2000);
         let acknowledged = load.end();
         mount.device.faults(Faults::lift);
@@ -212,7 +212,7 @@ fn a_second_disk_doubles_the_rate() {
             client
         };
         let mut add = client("log add");
-        answer(add.args(["--folder", "two/", "--retain-bytes", "64MiB", "--confirm", "2"]));
+        stdout_of(add.args(["--folder", "two/", "--retain-bytes", "64MiB", "--confirm", "2"]));
         for disk in &disks {
             disk.device.faults(|faults| faults.bytes_per_second = Some(20e6));
         }

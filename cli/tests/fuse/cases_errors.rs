@@ -6,7 +6,7 @@ use cairnlog_engine::errors::{AppendError, OpenError, ReadError, is_of_the_mediu
 use cairnlog_engine::{Log, LogReader, Lsn, Record, Verdict};
 use fuser::Errno;
 
-use crate::common::{Random, answer, assert_code, cairnlog};
+use crate::common::{Random, assert_code, cairnlog, stdout_of};
 use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Effect, Faults, Operation};
 use crate::fuse::filesystem::Way;
@@ -225,7 +225,7 @@ fn d4_eio_on_read_of_a_sealed_segment() {
         let records = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         assert_eq!(records.count() as u64, starts[1].since(starts[0]));
         let from = starts[2].to_string();
-        answer(cairnlog("read", &mount.log()).args(["--from", &from]));
+        stdout_of(cairnlog("read", &mount.log()).args(["--from", &from]));
         let output = cairnlog("verify", &mount.log()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         assert_eq!(output.status.code(), Some(1), "{said}");
@@ -269,7 +269,7 @@ fn d20_read_only_remount() {
             model.check_open(&log);
             assert!(matches!(log.close(), Err(AppendError::Poisoned(_))));
             for command in ["verify", "inspect", "read"] {
-                answer(&mut cairnlog(command, &mount.log()));
+                stdout_of(&mut cairnlog(command, &mount.log()));
             }
             let opened = Log::open(mount.log(), config.clone());
             assert!(matches!(opened, Err(OpenError::Io(_))), "{opened:?}");

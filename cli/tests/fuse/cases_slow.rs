@@ -1,7 +1,7 @@
 //! Slow and hung disks.
 //!
 //! While a disk hangs, nothing is acknowledged, and records in memory can be read. Everything
-//! continues when the disk answers. After `stall_deadline_ms` the log is poisoned instead, and
+//! continues when the disk responds. After `stall_deadline_ms` the log is poisoned instead, and
 //! every waiting caller gets the error, except for the thread that is blocked in the system call.
 //! The tests hang the disk for a short time only.
 
@@ -22,7 +22,7 @@ use crate::fuse::program::{append, lines_in};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, config};
 
-/// An answer that has not come by then does not come while the disk hangs.
+/// A response that has not come by then does not come while the disk hangs.
 const A_WHILE: Duration = Duration::from_millis(250);
 
 #[test]
@@ -59,7 +59,7 @@ fn d18_slow_disk_stays_bounded() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
+fn d19_a_hung_disk_acknowledges_nothing_until_it_responds() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let config = config(backend, DurableWrite::WriteThenSync);
@@ -69,7 +69,7 @@ fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
         for held in [Operation::Write, Operation::Sync] {
             let durable_lsn = log.durable_lsn();
             mount.device.faults(|faults| faults.held.push(held));
-            let (appended, answer) = channel();
+            let (appended, response) = channel();
             std::thread::scope(|scope| {
                 let log = &log;
                 let model = &mut model;
@@ -77,12 +77,12 @@ fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
                     let result = model.append_together(log, 2).and_then(|()| model.append(log));
                     appended.send(result).unwrap();
                 });
-                let waited = answer.recv_timeout(A_WHILE);
+                let waited = response.recv_timeout(A_WHILE);
                 assert!(matches!(waited, Err(RecvTimeoutError::Timeout)), "{waited:?}");
                 assert_eq!(log.durable_lsn(), durable_lsn);
                 assert_eq!(log.read(Lsn::FIRST).unwrap().lsn, Lsn::FIRST);
                 mount.device.faults(Faults::lift);
-                answer.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+                response.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
             });
             assert!(log.durable_lsn() > durable_lsn);
         }
@@ -136,9 +136,9 @@ fn d19_a_log_on_a_hung_disk_can_be_closed() {
         log.append(b"one").unwrap();
         mount.device.faults(|faults| faults.held.extend([Operation::Write, Operation::Sync]));
         let ticket = log.submit(b"in doubt").unwrap();
-        let (closed, answer) = channel();
+        let (closed, response) = channel();
         let closing = std::thread::spawn(move || closed.send(log.close()).unwrap());
-        let ended = answer.recv_timeout(Duration::from_secs(20)).unwrap();
+        let ended = response.recv_timeout(Duration::from_secs(20)).unwrap();
         assert!(matches!(ended, Err(AppendError::Poisoned(_))), "{ended:?}");
         closing.join().unwrap();
         assert!(ticket.wait().is_err());
@@ -216,13 +216,13 @@ fn d19_hung_disk_under_the_program() {
         assert_eq!(running.read_line(), "1\n");
         mount.device.faults(|faults| faults.held.push(Operation::Write));
         running.write("two\n");
-        let (heard, answer) = channel();
+        let (heard, response) = channel();
         let hearing = std::thread::spawn(move || {
             let line = running.read_line();
             heard.send(()).unwrap();
             (line, running)
         });
-        assert_eq!(answer.recv_timeout(A_WHILE), Err(RecvTimeoutError::Timeout), "no LSN");
+        assert_eq!(response.recv_timeout(A_WHILE), Err(RecvTimeoutError::Timeout), "no LSN");
         mount.device.cut();
         let (line, mut running) = hearing.join().unwrap();
         assert_eq!(line, "", "an LSN that is not durable");
@@ -232,8 +232,8 @@ fn d19_hung_disk_under_the_program() {
     });
 }
 
-/// Records of a client wait for a segment that cannot be prepared. The server answers other
-/// requests meanwhile, and stores the records when the disk answers.
+/// Records of a client wait for a segment that cannot be prepared. The server responds to other
+/// requests meanwhile, and stores the records when the disk responds.
 #[test]
 #[ignore = "needs root and FUSE"]
 fn d19_a_server_on_a_hung_disk_goes_on() {
@@ -313,11 +313,11 @@ fn d19_a_hung_second_disk_stops_one_log() {
     });
 }
 
-/// An orchestrator kills a node that does not answer its probes, so that it would never finish its
-/// recovery.
+/// An orchestrator kills a node that does not respond to its probes, so that it would never finish
+/// its recovery.
 #[test]
 #[ignore = "needs root and FUSE"]
-fn d19_probes_answer_while_the_log_opens() {
+fn d19_probes_respond_while_the_log_opens() {
     let _guard = guarded();
     let mount = Mount::that_hangs(Way::Direct);
     // An address that no other test uses.

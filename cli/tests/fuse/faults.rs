@@ -70,7 +70,7 @@ pub(crate) struct Unreadable {
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     armed: Vec<Fault>,
-    /// Operations of these kinds get no answer.
+    /// Operations of these kinds get no response.
     pub(crate) held: Vec<Operation>,
     /// The shortest time for each operation that changes something.
     pub(crate) delay: Option<Duration>,

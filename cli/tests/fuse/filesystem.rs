@@ -100,9 +100,9 @@ impl Device {
 
     /// Reads or changes the faults. Held requests are checked again.
     pub(crate) fn faults<T>(&self, change: impl FnOnce(&mut Faults) -> T) -> T {
-        let answer = change(&mut self.lock().faults);
+        let response = change(&mut self.lock().faults);
         self.changed.notify_all();
-        answer
+        response
     }
 
     /// Cuts the power: from now on every operation fails.
@@ -158,7 +158,7 @@ impl Device {
         let half = (bytes.len() / 2).next_multiple_of(512).min(bytes.len());
         // File systems reserve space for whole blocks.
         let reserved = bytes.len().saturating_sub(1) / 2 / 4096 * 4096;
-        let (written, answer) = match effect {
+        let (written, response) = match effect {
             None => (bytes.len(), Ok(bytes.len())),
             Some(Effect::Short) => (half, Ok(half)),
             Some(Effect::Fail(Errno::ENOSPC)) => (reserved, Err(Errno::ENOSPC)),
@@ -171,13 +171,13 @@ impl Device {
         }
         let dsync_counts = self.cached_dsync == CachedDsync::ByFlag || self.way == Way::Direct;
         if mode == WriteMode::Dsync
-            && answer.is_ok()
+            && response.is_ok()
             && dsync_counts
             && !self.ignores_dsync.load(Ordering::Relaxed)
         {
             state.store.sync_range(ino, offset, written);
         }
-        answer
+        response
     }
 
     fn sync(&self, ino: Ino, operation: Operation) -> Result<(), Errno> {
@@ -301,7 +301,7 @@ impl Served {
     }
 }
 
-fn answer(reply: ReplyEmpty, result: Result<(), Errno>) {
+fn respond(reply: ReplyEmpty, result: Result<(), Errno>) {
     match result {
         Ok(()) => reply.ok(),
         Err(errno) => reply.error(errno),
@@ -386,7 +386,7 @@ impl Filesystem for Served {
             let mut state = self.0.pass(Operation::Unlink, name)?;
             state.store.unlink(parent.0, name).ok_or(Errno::ENOENT)
         });
-        answer(reply, unlinked);
+        respond(reply, unlinked);
     }
 
     fn rename(
@@ -406,7 +406,7 @@ impl Filesystem for Served {
             let mut state = self.0.pass(Operation::Rename, from)?;
             state.store.rename(parent.0, from, utf8(new_name)?).ok_or(Errno::ENOENT)
         });
-        answer(reply, renamed);
+        respond(reply, renamed);
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -463,11 +463,11 @@ impl Filesystem for Served {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        answer(reply, self.0.sync(ino.0, Operation::Sync));
+        respond(reply, self.0.sync(ino.0, Operation::Sync));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        answer(reply, self.0.sync(ino.0, Operation::SyncDirectory));
+        respond(reply, self.0.sync(ino.0, Operation::SyncDirectory));
     }
 
     fn fallocate(
@@ -483,7 +483,7 @@ impl Filesystem for Served {
         if mode != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        answer(reply, self.0.allocate(ino.0, offset + length));
+        respond(reply, self.0.allocate(ino.0, offset + length));
     }
 
     fn readdir(

@@ -34,7 +34,7 @@ use crate::fuse::store::{Lost, Store};
 
 /// For one disk driver. On an idle machine no test needs a fifth of it.
 const CASE_MAX: Duration = Duration::from_secs(120);
-/// Enough if every request is answered soon.
+/// Enough if every request gets a response soon.
 const SERVERS: usize = 4;
 /// More than the requests in flight of one log, held ones included.
 const SERVERS_OF_HUNG: usize = 12;
@@ -58,7 +58,7 @@ impl Mount {
         Mount::with_servers(store, way, SERVERS)
     }
 
-    /// A file system that answers other requests while some are held.
+    /// A file system that responds to other requests while some are held.
     pub(crate) fn that_hangs(way: Way) -> Mount {
         Mount::with_servers(Store::default(), way, SERVERS_OF_HUNG)
     }

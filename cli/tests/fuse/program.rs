@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::common::{SEGMENT, answer, assert_code, cairnlog, feed};
+use crate::common::{SEGMENT, assert_code, cairnlog, feed, stdout_of};
 use crate::fuse::backend::Backend;
 
 /// `cairnlog append --print-lsn` with short segments and this disk driver.
@@ -31,9 +31,9 @@ pub(crate) fn lsns(printed: &[u8]) -> Vec<usize> {
 
 /// All lines of the log, after `verify` and `inspect` have succeeded.
 pub(crate) fn lines_in(log: &Path) -> Vec<String> {
-    answer(&mut cairnlog("verify", log));
-    answer(&mut cairnlog("inspect", log));
-    let shown = String::from_utf8(answer(&mut cairnlog("read", log))).unwrap();
+    stdout_of(&mut cairnlog("verify", log));
+    stdout_of(&mut cairnlog("inspect", log));
+    let shown = String::from_utf8(stdout_of(&mut cairnlog("read", log))).unwrap();
     shown.lines().map(str::to_owned).collect()
 }
 

@@ -8,7 +8,7 @@ use crate::common::releases::{release_of_format_7, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory, text};
 use crate::common::{
-    SEGMENT, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
+    SEGMENT, Scratch, assert_code, bare, cairnlog, contents, feed, of_program, stdout_of,
 };
 
 fn checkpoint_files(directory: &Path) -> Vec<PathBuf> {
@@ -111,7 +111,7 @@ fn a_node_without_tables_supplies_the_records_that_only_it_has() {
     cluster.start(3);
     cluster.nodes[&2].wait_until_ready();
     cluster.wait_until_equal(cluster.leader());
-    assert_eq!(answer(&mut cluster.client("read --stream late", &[2, 3])), b"newest\n");
+    assert_eq!(stdout_of(&mut cluster.client("read --stream late", &[2, 3])), b"newest\n");
 }
 
 #[test]
@@ -190,9 +190,9 @@ fn assert_erases_parity(released: &Path) {
     let parity_header = &file[file.len() - 4096..];
     assert!(cairnlog_engine::format::parity::ParityHeader::decode(parity_header).is_ok());
 
-    answer(&mut of_program(released, &cairnlog("verify", &log)));
+    stdout_of(&mut of_program(released, &cairnlog("verify", &log)));
     let mut erase = bare("stream erase customer-17 --confirm");
-    answer(&mut of_program(released, erase.arg("--dir").arg(&log)));
+    stdout_of(&mut of_program(released, erase.arg("--dir").arg(&log)));
     assert!(protected.iter().all(|path| !path.exists()));
     for (path, bytes) in contents(&log) {
         assert!(!has(&bytes, b"customer-17") && !has(&bytes, parity_header), "{path:?}");

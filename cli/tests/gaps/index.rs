@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{KEPT_RECORDS, append_to, open, write_streams};
 use crate::common::releases::{release_of_format_7, released};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program};
+use crate::common::{Scratch, assert_code, bare, cairnlog, contents, feed, of_program, stdout_of};
 
 /// Whether an index file has the format with checksums of records.
 fn has_checksums(directory: &Path) -> bool {
@@ -30,8 +30,8 @@ fn use_in_turn(released: &Path, check_after_erasure: fn(&Path)) {
     let assert_both_read = |expected: &str| {
         let mut read = cairnlog("read", &directory);
         read.args(["--stream", "kept"]);
-        assert_eq!(answer(&mut of_program(released, &read)), expected.as_bytes());
-        assert_eq!(answer(&mut read), expected.as_bytes());
+        assert_eq!(stdout_of(&mut of_program(released, &read)), expected.as_bytes());
+        assert_eq!(stdout_of(&mut read), expected.as_bytes());
     };
     let lines: Vec<String> = (0..KEPT_RECORDS).map(|number| format!("kept {number}\n")).collect();
     let kept = lines.concat();
@@ -44,7 +44,7 @@ fn use_in_turn(released: &Path, check_after_erasure: fn(&Path)) {
     assert_both_read(&kept);
 
     let mut erase = bare("stream erase customer-17 --confirm");
-    answer(&mut of_program(released, erase.arg("--dir").arg(&directory)));
+    stdout_of(&mut of_program(released, erase.arg("--dir").arg(&directory)));
     check_after_erasure(&directory);
     assert_both_read(&kept);
 
@@ -55,7 +55,7 @@ fn use_in_turn(released: &Path, check_after_erasure: fn(&Path)) {
     log.close().unwrap();
     assert!(has_checksums(&directory));
 
-    answer(&mut of_program(released, cairnlog("rollback", &directory).args(["--to-lsn", &lsn])));
+    stdout_of(&mut of_program(released, cairnlog("rollback", &directory).args(["--to-lsn", &lsn])));
     assert_both_read(&format!("{kept}stays\n"));
     let mut append = cairnlog("append", &directory);
     append.args(["--stream", "kept"]);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{compact, open};
 use crate::common::serving::{serve, serve_directory, serve_short_segments, text};
-use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
+use crate::common::{Scratch, assert_code, cairnlog, complaint, feed, stdout_of};
 
 const CREATE: &str = "stream create prices --keep-last-per-key --key-lag 0";
 
@@ -55,7 +55,7 @@ fn a_flag_changes_only_its_part_of_compaction_by_key() {
 fn concurrent_changes_of_different_settings_all_stay() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
-    answer(&mut node.client(CREATE));
+    stdout_of(&mut node.client(CREATE));
     let fields = [
         ("--keep-for", "/settings/retain_seconds"),
         ("--keep-bytes", "/settings/retain_bytes"),
@@ -67,7 +67,7 @@ fn concurrent_changes_of_different_settings_all_stay() {
         std::thread::scope(|scope| {
             for (flag, _) in fields {
                 let mut set = node.client(&format!("stream set prices {flag} {value}"));
-                scope.spawn(move || answer(&mut set));
+                scope.spawn(move || stdout_of(&mut set));
             }
         });
         let info = json_lines(node.client("stream info prices")).remove(0);
@@ -82,9 +82,9 @@ fn a_line_that_covers_a_hole_is_partly_kept() {
     let scratch = Scratch::new();
     let log = scratch.log();
     let file = scratch.path().join("digests");
-    let digest = || answer(cairnlog("digest --stream prices", &log).arg("--file").arg(&file));
+    let digest = || stdout_of(cairnlog("digest --stream prices", &log).arg("--file").arg(&file));
     let verify = |mut command: Command| command.arg("--against").arg(&file).output().unwrap();
-    answer(&mut cairnlog(CREATE, &log));
+    stdout_of(&mut cairnlog(CREATE, &log));
     for keys in [[1, 2], [3, 4]] {
         append_keys(&log, keys);
         digest();
@@ -116,12 +116,12 @@ fn a_restored_copy_has_the_option_and_the_holes() {
     let scratch = Scratch::new();
     let log = scratch.log();
     let backup = scratch.path().join("backup");
-    answer(&mut cairnlog(CREATE, &log));
+    stdout_of(&mut cairnlog(CREATE, &log));
     // The runs of the 2,000 kept records do not fit into one short segment of the server.
     append_keys(&log, (0..4000).map(|offset| offset / 2));
     clean(&log);
-    answer(&mut cairnlog("stream commit prices --consumer reader --next 3998", &log));
-    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    stdout_of(&mut cairnlog("stream commit prices --consumer reader --next 3998", &log));
+    stdout_of(cairnlog("backup", &log).arg("--to").arg(&backup));
 
     let node = serve_short_segments(&scratch.path().join("server"), &[]);
     let restore = |flags: &str| {
@@ -150,14 +150,14 @@ fn a_restored_copy_has_the_option_and_the_holes() {
     node.stop();
 
     let server = scratch.path().join("server");
-    answer(&mut cairnlog("verify", &server));
+    stdout_of(&mut cairnlog("verify", &server));
 }
 
 #[test]
 fn a_copy_tries_the_option_first_and_gets_it_last() {
     let scratch = Scratch::new();
     let log = scratch.log();
-    answer(&mut cairnlog(CREATE, &log));
+    stdout_of(&mut cairnlog(CREATE, &log));
     // The last record fits into no segment of the server, so each copy ends before it.
     let lines = format!("a\nb\n{}\n", "x".repeat(100_000));
     text(feed(&mut cairnlog("append --stream prices", &log), lines.as_bytes()));
@@ -165,7 +165,7 @@ fn a_copy_tries_the_option_first_and_gets_it_last() {
     let node = serve_short_segments(&scratch.path().join("server"), &["--retain-seconds", "1d"]);
     let restore = |name: &str, flags: &str| {
         let backup = scratch.path().join(format!("backup-{name}"));
-        answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+        stdout_of(cairnlog("backup", &log).arg("--to").arg(&backup));
         let mut restore = node.client(&format!("restore --stream prices --as {name} {flags}"));
         restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join(name));
         String::from_utf8(restore.output().unwrap().stderr).unwrap()
@@ -175,7 +175,7 @@ fn a_copy_tries_the_option_first_and_gets_it_last() {
     }
     assert!(json_lines(node.client("stream list")).is_empty());
 
-    answer(&mut cairnlog("stream set prices --keep-for 1h", &log));
+    stdout_of(&mut cairnlog("stream set prices --keep-for 1h", &log));
     let said = restore("aging", "--confirm --keep-offsets");
     assert!(said.contains("the copy is unfinished"), "{said}");
     let info = json_lines(node.client("stream info aging")).remove(0);
@@ -195,7 +195,7 @@ fn du_counts_removed_records_as_dead() {
         [&report["entries"][0]["bytes"], &replica["living_bytes"], &replica["dead_bytes"]]
             .map(|bytes| bytes.as_u64().unwrap())
     };
-    answer(&mut cairnlog(CREATE, &log));
+    stdout_of(&mut cairnlog(CREATE, &log));
     append_keys(&log, (0..1000).chain(0..1000));
     let [bytes, ..] = sizes();
     clean(&log);
@@ -209,9 +209,9 @@ fn du_counts_removed_records_as_dead() {
 fn compact_runs_the_passes_of_a_directory() {
     let scratch = Scratch::new();
     let log = scratch.log();
-    answer(&mut cairnlog(CREATE, &log));
+    stdout_of(&mut cairnlog(CREATE, &log));
     append_keys(&log, [1, 2, 1, 1]);
-    answer(&mut cairnlog("compact", &log));
+    stdout_of(&mut cairnlog("compact", &log));
     let records = json_lines(cairnlog("read --stream prices", &log));
     let offsets: Vec<_> = records.iter().map(|record| record["sequence"].as_u64()).collect();
     assert_eq!(offsets, [Some(1), Some(3)]);

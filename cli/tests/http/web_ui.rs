@@ -8,7 +8,7 @@ use crate::common::http::exchange;
 use crate::common::releases::release_of_format_4;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, add_token, answer, bare};
+use crate::common::{Scratch, add_token, bare, stdout_of};
 
 /// An HTTP client of one node.
 pub(super) struct Browser<'a> {
@@ -241,7 +241,7 @@ fn a_token_sees_only_its_prefixes() {
     }
     let mut commit = bare("stream");
     commit.args(["commit-log", "--consumer", "archiver", "--next", "1", "--server", &node.quic]);
-    answer(&mut commit);
+    stdout_of(&mut commit);
     assert_eq!(admin.consumers("archiver", "stream"), json!([null]));
 
     let narrow = Browser { node: &node, token: Some(&narrow) };

@@ -8,7 +8,7 @@ use kafka_protocol::error::ResponseError as Error;
 use super::client::{batch_of, log_in, produce_request, record};
 use super::start;
 use crate::common::serving::eventually;
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, bare, stdout_of};
 
 /// KAFKACONN-2.
 #[test]
@@ -18,7 +18,7 @@ fn a_connection_has_the_present_permissions_of_its_token() {
     let file = scratch.path().join("tokens.toml");
     let add_token = |name: &str| {
         let arguments = [name, "--manage", "", "--read", "", "--append", "north", "--file"];
-        String::from_utf8(answer(bare("token").args(arguments).arg(&file))).unwrap()
+        String::from_utf8(stdout_of(bare("token").args(arguments).arg(&file))).unwrap()
     };
     let kept = add_token("mill");
     let edited =

@@ -15,7 +15,7 @@ use super::{run, start};
 use crate::common::http::exchange;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{Scratch, add_token, answer, assert_code, feed};
+use crate::common::{Scratch, add_token, assert_code, feed, stdout_of};
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
@@ -148,7 +148,7 @@ fn every_protocol_logs_its_changes() {
 fn only_the_node_of_the_client_logs_a_change() {
     let cluster = Cluster::manual(Loopback, &[]);
     create_through(&cluster, 1, "a");
-    answer(&mut cluster.client("stream create s", &[1]));
+    stdout_of(&mut cluster.client("stream create s", &[1]));
     let (leader, follower) = (&cluster.nodes[&1], &cluster.nodes[&2]);
     assert_eq!(send(follower, "DELETE /v1/stream/s", "", ""), 204);
     // The follower passes this request to the leader, with its client.

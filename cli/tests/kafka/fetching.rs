@@ -130,7 +130,7 @@ fn long_and_short_records_share_a_response() {
     }
 }
 
-/// KAFKAAHEAD-1. The server has prepared the third of three consecutive answers.
+/// KAFKAAHEAD-1. The server has prepared the third of three consecutive responses.
 #[test]
 fn a_replay_notices_seeks_and_removals() {
     let scratch = Scratch::new();

@@ -19,7 +19,7 @@ use super::{json_of, messages, run, start};
 use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Scratch, answer};
+use crate::common::{Scratch, stdout_of};
 
 const FLAG: &str = "--kafka-compact";
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
@@ -156,7 +156,7 @@ fn beside_an_older_node_a_topic_gets_a_warning_instead_of_the_option_keys() {
         create_through(&cluster, 2, "a");
         let said = messages(cluster.client("topic set a --set cleanup.policy=compact", &[2]), 0);
         assert!(said.contains("keeps all records of each key"), "{said}");
-        answer(&mut cluster.client("topic set a --set cleanup.policy=delete", &[2]));
+        stdout_of(&mut cluster.client("topic set a --set cleanup.policy=delete", &[2]));
     }
 }
 
@@ -227,7 +227,7 @@ fn a_restored_topic_has_its_holes_and_the_option_keys() {
     let options = || ["a", "a~1"].map(|name| info(&node, name)["options"].clone());
     let before = options();
     delete(&mut kafka, "a");
-    answer(node.client("backup").arg("--to").arg(&backup));
+    stdout_of(node.client("backup").arg("--to").arg(&backup));
 
     let mut restore = node.client("restore --topic a");
     restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored"));
@@ -351,9 +351,9 @@ fn all_readers_get_past_the_marker_of_an_erased_key() {
     }
     run(&node, "topic erase a --key goes --confirm --timeout 120", &[]);
     let backup = scratch.path().join("backup");
-    answer(node.client("backup").arg("--to").arg(&backup));
+    stdout_of(node.client("backup").arg("--to").arg(&backup));
     let mut restore = node.client("restore --topic a --as copy --confirm");
-    answer(restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored")));
+    stdout_of(restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored")));
 
     for topic in ["a", "copy"] {
         for (from, expected) in [(0, &[(0, false), (2, true)][..]), (1, &[(2, true)][..])] {
@@ -369,7 +369,7 @@ fn all_readers_get_past_the_marker_of_an_erased_key() {
     assert_eq!(batch["records"][0]["seq_num"], 2);
     assert_eq!(batch["records"][0]["headers"], json!([["", "trim"]]));
     let mut work = node.client("work --stream a --consumer worker --once");
-    assert_eq!(answer(work.args(["--", "cat"])), b"stays\n");
+    assert_eq!(stdout_of(work.args(["--", "cat"])), b"stays\n");
     assert_eq!(info(&node, "a")["consumers"][0]["next"], 3);
 
     for (offset, lag) in [(0, 3), (1, 0)] {

@@ -48,7 +48,7 @@ use self::client::{
     Connection, batch_of, fetch_request, numbered, produce_request, record, records_in, text, topic,
 };
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{NO_PACKING, Scratch, answer, assert_code, bare, cairnlog, contents, feed};
+use crate::common::{NO_PACKING, Scratch, assert_code, bare, cairnlog, contents, feed, stdout_of};
 
 const KAFKA: [&str; 2] = ["--kafka", "127.0.0.1:0"];
 
@@ -58,12 +58,12 @@ fn start(scratch: &Scratch, flags: &[&str]) -> Node {
 
 /// Runs a command such as `stream create NAME` against the node.
 fn run(node: &Node, command: &str, arguments: &[&str]) -> String {
-    let output = answer(bare(command).args(arguments).args(["--server", &node.quic]));
+    let output = stdout_of(bare(command).args(arguments).args(["--server", &node.quic]));
     String::from_utf8(output).unwrap()
 }
 
 fn json_of(mut command: Command) -> Value {
-    serde_json::from_slice(&answer(command.args(["--format", "json"]))).unwrap()
+    serde_json::from_slice(&stdout_of(command.args(["--format", "json"]))).unwrap()
 }
 
 /// The standard error of a command that must end with this exit code.
@@ -443,7 +443,7 @@ fn bad_frames_close_only_their_connection() {
 fn requests_are_small_before_a_login() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
-    answer(bare("token").args(["admin", "--append", "", "--file"]).arg(&file));
+    stdout_of(bare("token").args(["admin", "--append", "", "--file"]).arg(&file));
     let node = start(&scratch, &["--token-file", file.to_str().unwrap()]);
 
     let mut kafka = Connection::to(&node);
@@ -451,10 +451,10 @@ fn requests_are_small_before_a_login() {
     assert_eq!(kafka.produced(), None);
     node.wait_for_log(&["exceeds the limit of 65536 bytes for a client without access"]);
 
-    for (partitions, is_answered) in [(100, true), (200, false)] {
+    for (partitions, has_response) in [(100, true), (200, false)] {
         let mut kafka = Connection::to(&node);
         kafka.send(12, &[fetch_request("a", &vec![0; partitions], 1)]);
-        assert_eq!(kafka.receive::<FetchRequest>().is_some(), is_answered, "{partitions}");
+        assert_eq!(kafka.receive::<FetchRequest>().is_some(), has_response, "{partitions}");
     }
 }
 
@@ -463,7 +463,7 @@ fn a_token_limits_a_client() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
     let token = |arguments: &[&str]| {
-        let secret = answer(bare("token").args(arguments).arg("--file").arg(&file));
+        let secret = stdout_of(bare("token").args(arguments).arg("--file").arg(&file));
         String::from_utf8(secret).unwrap().trim().to_owned()
     };
     let admin = token(&["admin", "--manage", "", "--append", ""]);

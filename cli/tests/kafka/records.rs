@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::transactions::producer::Producer;
 use super::{messages, run, start};
 use crate::common::serving::Node;
-use crate::common::{Running, Scratch, answer, assert_code, cairnlog, feed, lines_of};
+use crate::common::{Running, Scratch, assert_code, cairnlog, feed, lines_of, stdout_of};
 
 /// Returns the standard error of an append that succeeds.
 fn append(mut command: Command, input: &[u8]) -> String {
@@ -49,7 +49,11 @@ fn a_topic_is_written_by_key_and_read_in_the_order_of_its_appends() {
             ("--topic shop.orders --key k0 --last 1", "6\n".to_owned()),
             ("--prefix shop/ --last 3", lines_of(9..12)),
         ] {
-            assert_eq!(answer(&mut read(&format!("read {flags}"))), expected.as_bytes(), "{flags}");
+            assert_eq!(
+                stdout_of(&mut read(&format!("read {flags}"))),
+                expected.as_bytes(),
+                "{flags}"
+            );
         }
         assert!(messages(read("read --topic shop.order"), 1).contains("there is no topic"));
         assert!(messages(read("read --prefix other/"), 1).contains("no stream starts"));
@@ -108,8 +112,8 @@ fn a_read_of_a_compacted_topic_up_to_a_time_warns_of_missing_keys() {
     append(cairnlog("append --create --stream prices --key k", &log), b"1\n2\n");
     let said = || messages(cairnlog("read --topic prices --until 2100-01-01T00:00:00Z", &log), 0);
     assert!(!said().contains("keys can be missing"));
-    answer(&mut cairnlog("stream set prices --keep-last-per-key --key-lag 0", &log));
-    answer(&mut cairnlog("compact", &log));
+    stdout_of(&mut cairnlog("stream set prices --keep-last-per-key --key-lag 0", &log));
+    stdout_of(&mut cairnlog("compact", &log));
     assert!(said().contains("keys can be missing"));
 }
 
@@ -133,11 +137,11 @@ fn the_last_records_do_not_depend_on_older_damaged_ones() {
             std::fs::remove_file(entry.path()).unwrap();
         }
     }
-    answer(&mut cairnlog("repair --confirm", &log));
-    answer(&mut cairnlog("stream accept-loss", &log));
+    stdout_of(&mut cairnlog("repair --confirm", &log));
+    stdout_of(&mut cairnlog("stream accept-loss", &log));
 
     for place in ["--stream a", "--topic a"] {
-        assert_eq!(answer(&mut cairnlog(&format!("read {place} --last 2"), &log)), b"1\n2\n");
+        assert_eq!(stdout_of(&mut cairnlog(&format!("read {place} --last 2"), &log)), b"1\n2\n");
         messages(cairnlog(&format!("read {place} --last 3"), &log), 1);
     }
 }
@@ -181,7 +185,7 @@ fn append_keeps_each_byte_and_warns_once_of_an_encoding() {
         let scratch = Scratch::new();
         let said = append(cairnlog("append", &scratch.log()), input);
         assert!(said.contains(warning) && said.lines().count() == 1, "{said}");
-        assert_eq!(answer(&mut cairnlog("read", &scratch.log())), input);
+        assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), input);
     }
 }
 

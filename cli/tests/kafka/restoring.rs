@@ -15,11 +15,12 @@ use serde_json::Value;
 use super::client::{Connection, fetch_request, record, records_in, topic};
 use super::{messages, run, start};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{Scratch, answer, bare, feed};
+use crate::common::{Scratch, bare, feed, stdout_of};
 
 fn back_up(node: &Node, scratch: &Scratch) -> Value {
-    let report =
-        answer(node.client("backup --format json").arg("--to").arg(scratch.path().join("backup")));
+    let report = stdout_of(
+        node.client("backup --format json").arg("--to").arg(scratch.path().join("backup")),
+    );
     serde_json::from_slice(&report).unwrap()
 }
 

@@ -12,7 +12,7 @@ use super::{KAFKA, create_topic, json_of, run, start};
 use crate::common::http::{Response, exchange, open};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Running, Scratch, answer, cairnlog};
+use crate::common::{Running, Scratch, cairnlog, stdout_of};
 
 /// Writes the topic `a`, and returns the producer of its open transaction. A hole reaches the
 /// stable end, and more follow it.
@@ -36,7 +36,7 @@ fn interleave(node: &Node) -> Producer {
 }
 
 fn read(mut command: Command, flags: &[&str]) -> String {
-    String::from_utf8(answer(command.args(["--stream", "a"]).args(flags))).unwrap()
+    String::from_utf8(stdout_of(command.args(["--stream", "a"]).args(flags))).unwrap()
 }
 
 fn follow(mut command: Command) -> Running {
@@ -250,7 +250,7 @@ fn workers_get_only_committed_records() {
     let node = start(&scratch, &[]);
     let mut producer = interleave(&node);
     let work = || node.client("work --stream a --consumer c");
-    assert_eq!(answer(work().args(["--once", "--", "cat"])), b"one\ntwo\n");
+    assert_eq!(stdout_of(work().args(["--once", "--", "cat"])), b"one\ntwo\n");
 
     let mut worker = Running::start(work().args(["--", "cat"]));
     producer.commit();

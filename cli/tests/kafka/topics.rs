@@ -15,7 +15,7 @@ use super::{json_of, messages, run, start};
 use crate::common::releases::{release_of_format_7, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{NO_PACKING, Scratch, add_token, answer, assert_code, contents, feed};
+use crate::common::{NO_PACKING, Scratch, add_token, assert_code, contents, feed, stdout_of};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -247,7 +247,7 @@ fn a_follower_passes_the_change_of_a_topic_to_the_leader() {
     let cluster = Cluster::manual(Loopback, &[]);
     create_through(&cluster, 2, "a");
     assert_eq!(json_of(cluster.client("topic list", &[3]))["partitions"], 2);
-    answer(&mut cluster.client("topic delete a", &[3, 2]));
+    stdout_of(&mut cluster.client("topic delete a", &[3, 2]));
     cluster.nodes[&1].wait_for_log(&["topic_deleted"]);
 }
 
@@ -271,6 +271,6 @@ fn manage_topics_under(leader: PathBuf) {
     cluster.nodes.values().for_each(Node::wait_until_ready);
     create_through(&cluster, 1, "a");
     assert_eq!(json_of(cluster.client("topic set a --keep-for 1h", &[2]))["retain_seconds"], 3600);
-    answer(&mut cluster.client("topic delete a", &[1]));
-    assert!(answer(&mut cluster.client("stream list", &[1])).is_empty());
+    stdout_of(&mut cluster.client("topic delete a", &[1]));
+    assert!(stdout_of(&mut cluster.client("stream list", &[1])).is_empty());
 }

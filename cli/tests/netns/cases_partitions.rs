@@ -39,7 +39,7 @@ fn wait_until_it_follows(cluster: &Cluster<Network>, number: usize, leader: usiz
     });
 }
 
-/// The answer of a node to `/readyz`.
+/// The response of a node to `/readyz`.
 fn readiness(cluster: &Cluster<Network>, number: usize) -> (u16, String) {
     cluster.placement.at(Host::Node(number), || cluster.nodes[&number].get("/readyz")).unwrap()
 }

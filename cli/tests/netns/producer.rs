@@ -58,8 +58,13 @@ impl Journal {
         })
     }
 
-    fn note(&mut self, number: usize, answer: Result<Appended, ClientError>, replicas_min: usize) {
-        match answer {
+    fn note(
+        &mut self,
+        number: usize,
+        response: Result<Appended, ClientError>,
+        replicas_min: usize,
+    ) {
+        match response {
             Ok(appended) => {
                 assert_eq!(appended.ack, Ack::Quorum, "the requested level");
                 assert!(appended.replicas.len() >= replicas_min, "{appended:?}");
@@ -245,11 +250,11 @@ impl Shared {
                     tokio::time::sleep(self.pause).await;
                 }
             }
-            let Some(answer) = appender.next().await else { break };
+            let Some(response) = appender.next().await else { break };
             let (number, since) = on_the_way.pop_front().unwrap();
             self.took(since);
-            failed |= answer.is_err();
-            self.journal.lock().unwrap().note(number, answer, self.replicas_min);
+            failed |= response.is_err();
+            self.journal.lock().unwrap().note(number, response, self.replicas_min);
         }
         assert!(on_the_way.is_empty(), "every append has ended");
     }

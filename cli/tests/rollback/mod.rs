@@ -10,15 +10,15 @@ use std::time::Duration;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
-    SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
-    lines_of, needs,
+    SEGMENT, Scratch, append, assert_code, bare, cairnlog, complaint, contents, feed, lines_of,
+    needs, stdout_of,
 };
 use serde_json::Value;
 
 /// `cairnlog rollback` with these flags. Must succeed.
 fn roll_back(directory: &Path, flags: &[&str]) -> Value {
     let mut command = cairnlog("rollback", directory);
-    serde_json::from_slice(&answer(command.args(["--format", "json"]).args(flags))).unwrap()
+    serde_json::from_slice(&stdout_of(command.args(["--format", "json"]).args(flags))).unwrap()
 }
 
 /// The message of a refused rollback.
@@ -55,7 +55,7 @@ fn a_directory_goes_back() {
     assert_eq!(roll_back(log, &["--to-lsn", "3"])["removed_records"], 3);
     assert_eq!(read(log), lines_of(1..3));
     for (lsn, expected) in [("6", lines_of(6..10)), ("3", lines_of(3..6))] {
-        let removed = answer(cairnlog("fork", log).args(["--lsn", lsn]));
+        let removed = stdout_of(cairnlog("fork", log).args(["--lsn", lsn]));
         assert_eq!(String::from_utf8(removed.clone()).unwrap(), expected);
         if lsn == "3" {
             append(log, removed);
@@ -72,7 +72,7 @@ fn a_trimmed_log_says_how_far_it_goes_back() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     append(log, lines_of(1..30_001));
-    answer(cairnlog("trim", log).args(["--before", "20000"]));
+    stdout_of(cairnlog("trim", log).args(["--before", "20000"]));
     let said = refusal(log, &["--to-lsn", "2"]);
     assert!(
         said.contains("LSN 2: the log begins with LSN") && said.contains("were trimmed"),
@@ -88,7 +88,7 @@ fn digest(place: &[&str], stream: &str, file: &Path) -> String {
     let mut digest = bare("digest");
     digest.args(place).arg("--file").arg(file);
     let named = (!stream.is_empty()).then_some(["--stream", stream]);
-    let printed = answer(digest.args(named.into_iter().flatten()));
+    let printed = stdout_of(digest.args(named.into_iter().flatten()));
     assert_eq!(printed, std::fs::read(file).unwrap());
     String::from_utf8(printed).unwrap()
 }
@@ -106,7 +106,7 @@ fn checked(log: &Path, stream: &str, file: &Path) -> Vec<String> {
     let program = manual.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
     let mut read = cairnlog("read", log);
     let named = (!stream.is_empty()).then_some(["--stream", stream]);
-    let records = answer(read.args(["--format", "json"]).args(named.into_iter().flatten()));
+    let records = stdout_of(read.args(["--format", "json"]).args(named.into_iter().flatten()));
     let mut python = needs::program("python3", "python3");
     python.args(["-c", program]).arg(file).stdout(std::process::Stdio::piped());
     let said = text(feed(&mut python, &records));
@@ -143,7 +143,7 @@ fn digests_show_replaced_records() {
     std::fs::write(&payments, format!("\u{feff}{}", saved.trim_end())).unwrap();
     let mut again = bare("digest");
     again.args(place).args(["--stream", "payments", "--file"]).arg(&payments);
-    let clean = answer(&mut again);
+    let clean = stdout_of(&mut again);
     assert_eq!(clean.iter().filter(|byte| **byte == b'\n').count(), 3);
     digest(&place, "", &plain);
     let files = [&*payments, &*plain, &*chat];
@@ -155,7 +155,7 @@ fn digests_show_replaced_records() {
     }
 
     // The second payment gets another content.
-    let read = answer(cairnlog("read", log).args(["--format", "json"]));
+    let read = stdout_of(cairnlog("read", log).args(["--format", "json"]));
     let records = read.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let records: Vec<Value> = records.map(|line| serde_json::from_slice(line).unwrap()).collect();
     let second = records.iter().find(|record| record["data"] == "2: 100 to Ada").unwrap();
@@ -197,7 +197,7 @@ fn digests_of_a_server_are_those_of_its_directory() {
     assert!(digest(&place, "a/é b", &stream).contains("\n0 2999 20"));
     assert_eq!(compare(&place, &[&stream], &[]).0, 0);
     let mut trim = bare("stream");
-    answer(trim.args(["trim", "a/é b", "--before", "2000"]).args(place));
+    stdout_of(trim.args(["trim", "a/é b", "--before", "2000"]).args(place));
     let (code, said) = compare(&place, &[&stream], &[]);
     assert!(code == 0 && said.contains("1 not checked (records partly kept)"), "{said}");
     assert_eq!(compare(&place, &[&stream], &["--since", "yesterday"]).0, 1);
@@ -271,7 +271,7 @@ fn a_rollback_is_undone_with_its_streams() {
     };
     to("visits", "ada\nbob\ncarl\n");
     append(log, "plain\n");
-    answer(bare("stream").args(["set", "visits", "--keep-for", "30d", "--dir"]).arg(log));
+    stdout_of(bare("stream").args(["set", "visits", "--keep-for", "30d", "--dir"]).arg(log));
     std::thread::sleep(Duration::from_millis(5));
     to("visits", "dora\n");
     to("orders", "one\ntwo\n");
@@ -280,9 +280,12 @@ fn a_rollback_is_undone_with_its_streams() {
     // Record 1 creates the stream. The next three were appended together.
     let plan = roll_back(log, &["--to-lsn", "3", "--dry-run"]);
     let done = roll_back(log, &["--to-lsn", "3"]);
-    for answer in [&plan, &done] {
+    for response in [&plan, &done] {
         let removed = before.len() - 1;
-        assert_eq!((&answer["end_lsn"], &answer["removed_records"]), (&2.into(), &removed.into()));
+        assert_eq!(
+            (&response["end_lsn"], &response["removed_records"]),
+            (&2.into(), &removed.into())
+        );
     }
     assert_eq!(records_of(log), before[..1]);
     append(log, "newer\n");
@@ -304,7 +307,7 @@ fn a_rollback_is_undone_with_its_streams() {
         (read("visits"), read("orders")),
         ("ada\nbob\ncarl\ndora\nemil\n".into(), "one\ntwo\n".into())
     );
-    answer(&mut cairnlog("verify", log));
+    stdout_of(&mut cairnlog("verify", log));
 }
 
 #[test]

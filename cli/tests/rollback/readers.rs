@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::common::http::{Response, exchange};
 use crate::common::serving::{Node, eventually, serve, serve_directory, serve_short_segments};
-use crate::common::{Running, Scratch, answer, assert_code, cairnlog, feed};
+use crate::common::{Running, Scratch, assert_code, cairnlog, feed, stdout_of};
 
 fn get(node: &Node, path: &str, headers: &str) -> Response {
     exchange(&node.http, &format!("GET /v1/{path}"), headers, "").unwrap()
@@ -69,7 +69,7 @@ fn words(response: &Response) -> Vec<&'static str> {
 }
 
 fn restore(backup: &Path, directory: &Path) -> Node {
-    answer(cairnlog("restore", directory).arg("--from").arg(backup));
+    stdout_of(cairnlog("restore", directory).arg("--from").arg(backup));
     serve_directory(directory, &[])
 }
 
@@ -81,7 +81,7 @@ fn http_readers_are_told_where_to_resume() {
     let backup = scratch.path().join("backup");
     let node = serve(&scratch, &[]);
     append(&node, &["kept!"]);
-    answer(node.client("backup").arg("--to").arg(&backup));
+    stdout_of(node.client("backup").arg("--to").arg(&backup));
     append(&node, &["lost!"]);
     let original = Positions::at_end(&node);
     node.stop();
@@ -131,15 +131,15 @@ fn an_event_id_is_refused_after_the_log_has_forgotten_its_lineage() {
     let node = start(&scratch.log());
     append(&node, &["kept!"]);
     let kept_id = Positions::at_end(&node).event_id;
-    answer(node.client("backup").arg("--to").arg(&backup));
+    stdout_of(node.client("backup").arg("--to").arg(&backup));
     append(&node, &["lost!"]);
     let lost_id = Positions::at_end(&node).event_id;
     node.stop();
-    answer(cairnlog("restore", &restored).arg("--from").arg(&backup));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(&backup));
     start(&restored).stop();
 
     let node = start(&restored);
-    answer(&mut node.client("stream trim a --before 1"));
+    stdout_of(&mut node.client("stream trim a --before 1"));
     eventually("a trim of the log", || {
         let lines = format!("{}\n", "x".repeat(9999)).repeat(100);
         assert_code(&feed(&mut node.client("append"), lines.as_bytes()), 0);
@@ -166,7 +166,7 @@ fn a_reader_of_a_directory_stops_only_beyond_a_rollback() {
         assert_code(&feed(&mut command, lines.as_bytes()), 0);
     };
     for stream in ["quiet", "a"] {
-        answer(cairnlog("stream create", log).arg(stream));
+        stdout_of(cairnlog("stream create", log).arg(stream));
         append(stream, "0\n");
     }
     let cut_lsn = cairnlog_engine::LogReader::open(log).unwrap().range().end;
@@ -182,7 +182,7 @@ fn a_reader_of_a_directory_stops_only_beyond_a_rollback() {
         kill_process(Pid::from_child(&reader), Signal::STOP).unwrap();
         reader
     });
-    answer(cairnlog("rollback", log).args(["--to-lsn", &cut_lsn.to_string()]));
+    stdout_of(cairnlog("rollback", log).args(["--to-lsn", &cut_lsn.to_string()]));
     append("a", "x\ny\nz\n");
     append("quiet", "new\n");
 
@@ -202,9 +202,9 @@ fn a_reader_of_a_directory_notices_a_restore_in_its_place() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     let backup = scratch.path().join("backup");
-    answer(cairnlog("stream create", log).arg("a"));
+    stdout_of(cairnlog("stream create", log).arg("a"));
     assert_code(&feed(cairnlog("append", log).args(["--stream", "a"]), b"kept\n"), 0);
-    answer(cairnlog("backup", log).arg("--to").arg(&backup));
+    stdout_of(cairnlog("backup", log).arg("--to").arg(&backup));
 
     let readers = ["read --follow", "read --follow --stream a"].map(|command| {
         let mut reader = Running::start(&mut cairnlog(command, log));
@@ -212,7 +212,7 @@ fn a_reader_of_a_directory_notices_a_restore_in_its_place() {
         reader
     });
     std::fs::rename(log, scratch.path().join("old")).unwrap();
-    answer(cairnlog("restore", log).arg("--from").arg(&backup));
+    stdout_of(cairnlog("restore", log).arg("--from").arg(&backup));
     assert_eq!(readers.map(Running::end), [Some(1), Some(1)]);
 }
 
@@ -228,7 +228,7 @@ fn an_etag_holds_in_each_history_that_has_the_last_record() {
         exchange(&node.http, request, &headers, "text").unwrap()
     };
     write(&node, "PUT /v1/stream/a", "");
-    answer(node.client("backup").arg("--to").arg(&backup));
+    stdout_of(node.client("backup").arg("--to").arg(&backup));
     node.stop();
 
     let node = restore(&backup, &scratch.path().join("restored"));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::eventually;
-use crate::common::{Scratch, answer, assert_code, bare, feed};
+use crate::common::{Scratch, assert_code, bare, feed, stdout_of};
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
 use cairnlog_replication::events::EventKind;
@@ -169,7 +169,7 @@ fn every_field_and_metric_is_on_the_page() {
     let mut commit = bare("stream");
     commit.args(["commit", "orders", "--consumer", "mailer", "--next", "0"]);
     commit.args(["--server", &cluster.addresses.join(",")]);
-    answer(commit.arg("--tls-dir").arg(cluster.certificates("client")));
+    stdout_of(commit.arg("--tls-dir").arg(cluster.certificates("client")));
     // The leader may change between the two requests.
     let (status, text) = eventually("a leader that knows how long a failover takes", || {
         let leader = cluster.leader();

@@ -3,7 +3,7 @@
 use cairnlog_replication::transport::{ClientConnection, Endpoint, Limits, Security};
 
 use crate::common::serving::{eventually, serve};
-use crate::common::{Scratch, answer};
+use crate::common::{Scratch, stdout_of};
 
 /// Connects until the server refuses a client.
 async fn fill(endpoint: &Endpoint, address: &str) -> Vec<ClientConnection> {
@@ -30,7 +30,7 @@ fn an_operator_gets_in_beside_a_crowd_of_clients() {
     let endpoint = Endpoint::client(&Security::without_certificate(), &Limits::default()).unwrap();
     let crowd = runtime.block_on(fill(&endpoint, &node.quic));
 
-    let status = String::from_utf8(answer(&mut node.client("status"))).unwrap();
+    let status = String::from_utf8(stdout_of(&mut node.client("status"))).unwrap();
     assert!(status.contains("clients were refused at the limit of 25 connections"), "{status}");
     node.wait_for_log(&["clients were refused", "client_memory_bytes"]);
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
 use crate::common::{
-    Scratch, answer, append, assert_code, bare, cairnlog, complaint, lines_of, needs,
+    Scratch, append, assert_code, bare, cairnlog, complaint, lines_of, needs, stdout_of,
 };
 
 fn packaged(name: &str) -> (PathBuf, String) {
@@ -20,7 +20,7 @@ fn packaged(name: &str) -> (PathBuf, String) {
 
 /// The directory of the log, as `cairnlog config` prints it for these arguments of `serve`.
 fn directory(arguments: &[&str]) -> PathBuf {
-    let printed = String::from_utf8(answer(bare("config").args(arguments))).unwrap();
+    let printed = String::from_utf8(stdout_of(bare("config").args(arguments))).unwrap();
     printed.parse::<toml::Table>().unwrap()["dir"].as_str().unwrap().into()
 }
 
@@ -35,7 +35,7 @@ fn the_unit_starts_the_packaged_configuration() {
     let (file, text) = packaged("serve.toml");
     let command = command.replace("/etc/cairnlog/serve.toml", file.to_str().unwrap());
     let arguments: Vec<&str> = command.split(' ').collect();
-    answer(bare("config").arg("check").args(&arguments));
+    stdout_of(bare("config").arg("check").args(&arguments));
     assert_eq!(value("Environment"), "CAIRNLOG_COMPACT_NEW=on");
     // Half of the files may be connections over HTTP, of which the server accepts 16,384.
     assert!(value("LimitNOFILE").parse::<u32>().unwrap() >= 2 * 16_384);
@@ -52,7 +52,7 @@ fn the_unit_starts_the_packaged_configuration() {
     let uncommented: Vec<&str> =
         text.lines().map(|line| if is_setting(line) { &line[2..] } else { line }).collect();
     fs::write(&all, uncommented.join("\n")).unwrap();
-    let printed = answer(bare("config").arg("--config").arg(&all));
+    let printed = stdout_of(bare("config").arg("--config").arg(&all));
     let from_file = String::from_utf8(printed).unwrap().matches("# from the file").count();
     assert_eq!(from_file, 6, "{uncommented:#?}");
 }
@@ -157,7 +157,7 @@ fn the_chart_accepts_every_setting() {
     of_chart.extend(["dir", "http", "listen", "node_id", "peer", "token_file"]);
     of_chart.extend(["tls_dir", "public_tls_dir"]);
 
-    let printed = String::from_utf8(answer(bare("config").args(["--dir", "unused"]))).unwrap();
+    let printed = String::from_utf8(stdout_of(bare("config").args(["--dir", "unused"]))).unwrap();
     let lines = printed.lines().filter_map(|line| line.trim_start_matches("# ").split_once(" ="));
     let of_server: BTreeSet<&str> =
         lines.map(|(key, _)| key).filter(|key| !key.contains(' ')).collect();
@@ -168,7 +168,7 @@ fn the_chart_accepts_every_setting() {
 fn every_command_has_a_manual_page() {
     let scratch = Scratch::new();
     let out = scratch.path().join("share/man1");
-    answer(bare("man").arg("--out").arg(&out));
+    stdout_of(bare("man").arg("--out").arg(&out));
     let page = |name: &str| fs::read_to_string(out.join(format!("{name}.1"))).unwrap();
     let overview = page("cairnlog");
     let commands = overview.lines().filter_map(|line| line.strip_suffix("(1)"));
@@ -206,7 +206,7 @@ fn ready_needs_no_certificate() {
 
     // Two of three nodes are missing.
     let tls = scratch.path().join("tls");
-    answer(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
+    stdout_of(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
     let mut command = cairnlog("serve", &scratch.path().join("node-1"));
     command.args(ANY_PORTS).arg("--tls-dir").arg(tls.join("node-1"));
     let waits = Node::start(command.args(["--peer", "1=127.0.0.1:1 2=127.0.0.1:2 3=127.0.0.1:3"]));
@@ -239,21 +239,21 @@ fn files_of_root_belong_to_the_user_of_the_server() {
     chown(&state, Some(SERVER.0), Some(SERVER.1)).unwrap();
     let log = state.join("log");
     append(&log, lines_of(1..30_001));
-    answer(bare("stream").args(["create", "orders", "--dir"]).arg(&log));
+    stdout_of(bare("stream").args(["create", "orders", "--dir"]).arg(&log));
     // Only root can read the backup.
     let backup = scratch.path().join("backup");
-    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    stdout_of(cairnlog("backup", &log).arg("--to").arg(&backup));
     fs::set_permissions(&backup, Permissions::from_mode(0o700)).unwrap();
     assert_eq!(fs::metadata(&backup).unwrap().uid(), 0);
 
-    answer(cairnlog("rollback", &log).args(["--to-lsn", "20000"]));
+    stdout_of(cairnlog("rollback", &log).args(["--to-lsn", "20000"]));
     fs::remove_file(log.join("superblock")).unwrap();
-    answer(cairnlog("repair", &log).arg("--confirm"));
-    answer(cairnlog("trim", &log).args(["--before", "10000"]));
-    answer(cairnlog("promote", &log).args(["--force", "--node-id", "1"]));
-    answer(cairnlog("restore", &state.join("new/log")).arg("--from").arg(&backup));
-    answer(cairnlog("backup", &log).arg("--to").arg(state.join("backup")));
-    answer(bare("token mobile").args(["--read", "a/", "--file"]).arg(state.join("tokens")));
+    stdout_of(cairnlog("repair", &log).arg("--confirm"));
+    stdout_of(cairnlog("trim", &log).args(["--before", "10000"]));
+    stdout_of(cairnlog("promote", &log).args(["--force", "--node-id", "1"]));
+    stdout_of(cairnlog("restore", &state.join("new/log")).arg("--from").arg(&backup));
+    stdout_of(cairnlog("backup", &log).arg("--to").arg(state.join("backup")));
+    stdout_of(bare("token mobile").args(["--read", "a/", "--file"]).arg(state.join("tokens")));
     let server = Node::start_ready(cairnlog("serve", &log).args(ANY_PORTS));
     server.stop();
 

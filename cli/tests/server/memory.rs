@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
-use crate::common::{NO_PACKING, Scratch, answer, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, Scratch, bare, cairnlog, feed, stdout_of};
 use cairnlog_replication::transport::{
     ClientConnection, Endpoint, LaneReceiver, LaneSender, Limits, Security, TransportError,
 };
@@ -42,7 +42,7 @@ struct OpenLane {
     _receiver: LaneReceiver,
 }
 
-/// Sends the first half of an append, or two reads whose answers it does not take.
+/// Sends the first half of an append, or two reads whose responses it does not take.
 async fn storm(
     endpoint: &Endpoint,
     address: &str,
@@ -97,7 +97,7 @@ fn a_storm_stays_below_the_bound() {
     };
     let records = format!("{}\n", "x".repeat(100_000)).repeat(RECORDS);
     text(feed(&mut to("append"), records.as_bytes()));
-    assert!(answer(&mut to("read")) == records.as_bytes());
+    assert!(stdout_of(&mut to("read")) == records.as_bytes());
     let before = peak_bytes(&node);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let security = Security::throw_away().unwrap();
@@ -120,7 +120,7 @@ fn a_storm_stays_below_the_bound() {
     let start = Instant::now();
     text(feed(&mut to("append"), b"one\ntwo\n"));
     let appended = start.elapsed();
-    assert!(answer(to("read").args(["--count", "20"])) == records.as_bytes()[..20 * 100_001]);
+    assert!(stdout_of(to("read").args(["--count", "20"])) == records.as_bytes()[..20 * 100_001]);
     println!("appended in {appended:?}, read in {:?}", start.elapsed() - appended);
     assert!(appended < Duration::from_secs(20), "{appended:?}");
     let is_closed = |stormer: &Stormer| {
@@ -136,7 +136,7 @@ fn a_storm_stays_below_the_bound() {
     let after = peak_bytes(&node);
     let used = metric(&node, "cairnlog_client_memory_bytes ");
     println!("{} MiB before, {} MiB with the storm, {used} set aside", before >> 20, after >> 20);
-    // The limit counts the bytes of requests and answers. The allocator needs a little more.
+    // The limit counts the bytes of requests and responses. The allocator needs a little more.
     assert!(after - before < BOUND_BYTES / 8 * 9, "{before} bytes, and then {after}");
     assert_eq!(metric(&node, "cairnlog_client_memory_max_bytes "), BOUND_BYTES);
     assert!(used > 0 && used <= BOUND_BYTES);

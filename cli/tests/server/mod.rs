@@ -18,8 +18,8 @@ use crate::common::serving::{
     ANY_PORTS, Node, TIMEOUT, serve, serve_in_own_session, serve_short_segments, text,
 };
 use crate::common::{
-    Running, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
-    has_time, in_front, lines_of, warns_of_open_files,
+    Running, Scratch, append, assert_code, bare, cairnlog, complaint, contents, feed, has_time,
+    in_front, lines_of, stdout_of, warns_of_open_files,
 };
 use rcgen::{CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustix::process::{Pid, Signal, kill_process};
@@ -37,16 +37,16 @@ fn numbers_come_back() {
     let numbers = lines_of(1..50_001);
     let output = feed(node.client("append").arg("--print-lsn"), numbers.as_bytes());
     assert_eq!(text(output), numbers);
-    assert_eq!(answer(&mut node.client("read")), numbers.as_bytes());
-    let some = answer(node.client("read").args(["--from", "7", "--to", "900", "--count", "3"]));
+    assert_eq!(stdout_of(&mut node.client("read")), numbers.as_bytes());
+    let some = stdout_of(node.client("read").args(["--from", "7", "--to", "900", "--count", "3"]));
     assert_eq!(some, b"7\n8\n9\n");
     // The same records through the server and from its directory, before and after it ends.
     let json = ["--format", "json"];
-    let through = answer(node.client("read").args(json));
-    assert!(through == answer(cairnlog("read", &scratch.log()).args(json)));
+    let through = stdout_of(node.client("read").args(json));
+    assert!(through == stdout_of(cairnlog("read", &scratch.log()).args(json)));
     node.stop();
-    assert!(through == answer(cairnlog("read", &scratch.log()).args(json)));
-    answer(&mut cairnlog("verify", &scratch.log()));
+    assert!(through == stdout_of(cairnlog("read", &scratch.log()).args(json)));
+    stdout_of(&mut cairnlog("verify", &scratch.log()));
 }
 
 /// A producer that lost the printed LSNs gets the same ones again, also if other records are
@@ -63,7 +63,7 @@ fn a_named_input_gets_its_lsns_again() {
         command.output().unwrap()
     };
     assert_eq!(import(lines_of(1..601)).stdout, lines_of(1..601).as_bytes());
-    answer(node.client("append").stdin(std::fs::File::open(&input).unwrap()));
+    stdout_of(node.client("append").stdin(std::fs::File::open(&input).unwrap()));
     let lsns = lines_of((1..601).chain(1201..1401));
     for _ in 0..2 {
         let output = import(lines_of(1..801));
@@ -83,13 +83,13 @@ fn a_file_and_any_bytes_come_back() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.lock");
-    answer(node.client("append").arg("--input").arg(&path));
-    assert_eq!(answer(&mut node.client("read")), std::fs::read(path).unwrap());
+    stdout_of(node.client("append").arg("--input").arg(&path));
+    assert_eq!(stdout_of(&mut node.client("read")), std::fs::read(path).unwrap());
     let before = status_of(&node)["end_lsn"].as_u64().unwrap();
     let bytes: Vec<u8> = (0..=255).filter(|byte| *byte != b'\n').collect();
     text(feed(&mut node.client("append"), &bytes));
     let mut read = node.client("read");
-    let found = answer(read.args(["--from", &before.to_string()]));
+    let found = stdout_of(read.args(["--from", &before.to_string()]));
     assert_eq!(found, [&bytes[..], b"\n"].concat());
 }
 
@@ -133,7 +133,7 @@ fn readers_follow() {
 }
 
 #[test]
-fn status_and_health_checks_answer() {
+fn status_and_health_checks_respond() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     text(feed(&mut node.client("append"), lines_of(1..11).as_bytes()));
@@ -170,10 +170,10 @@ fn connections_are_measured() {
         let mut command = node.client("bench");
         command.args(["--format", "json", "--seconds", "2", "--ack", ack]);
         command.args(["--writers", &writers, "--in-flight", &in_flight]);
-        let answer: Value = serde_json::from_slice(&answer(&mut command)).unwrap();
-        assert_eq!(answer["ack"], ack);
-        assert!(answer["appends_per_second"].as_f64().unwrap() > 0.0, "{answer}");
-        assert!(answer["p50_us"].as_f64().unwrap() <= answer["max_us"].as_f64().unwrap());
+        let response: Value = serde_json::from_slice(&stdout_of(&mut command)).unwrap();
+        assert_eq!(response["ack"], ack);
+        assert!(response["appends_per_second"].as_f64().unwrap() > 0.0, "{response}");
+        assert!(response["p50_us"].as_f64().unwrap() <= response["max_us"].as_f64().unwrap());
     }
 }
 
@@ -202,7 +202,7 @@ fn signals_end_the_server_cleanly() {
         assert_eq!(hear(), "STOPPING=1");
         node.wait_for_log(&[" info stopped: "]);
         assert_eq!(node.wait(), Some(0));
-        assert_eq!(answer(&mut cairnlog("read", &scratch.log())), b"one\ntwo\n");
+        assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), b"one\ntwo\n");
     }
 }
 
@@ -284,7 +284,7 @@ fn a_kill_loses_nothing_acknowledged() {
             assert_eq!(found[lsn - 1], line, "{lsn}");
         }
     }
-    answer(&mut cairnlog("verify", &scratch.log()));
+    stdout_of(&mut cairnlog("verify", &scratch.log()));
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn a_directory_has_one_owner() {
     append(&scratch.log(), "one\n");
     let node = serve(&scratch, &[]);
     // Records that were in the directory are served.
-    assert_eq!(answer(&mut node.client("read")), b"one\n");
+    assert_eq!(stdout_of(&mut node.client("read")), b"one\n");
     assert_code(&feed(&mut cairnlog("append", &scratch.log()), b"two\n"), 2);
     let mut second = cairnlog("serve", &scratch.log());
     let output = second.args(ANY_PORTS).args(["--log-format", "json"]).output().unwrap();
@@ -361,7 +361,7 @@ fn the_environment_takes_precedence_over_the_file() {
 fn wrong_certificates_are_reported() {
     let scratch = Scratch::new();
     let made = scratch.path().join("tls");
-    answer(bare("cert").args(["dev", "--nodes", "2", "--out"]).arg(&made));
+    stdout_of(bare("cert").args(["dev", "--nodes", "2", "--out"]).arg(&made));
     let serve = |folder: &str| {
         let mut command = cairnlog("serve", &scratch.log());
         command.args(ANY_PORTS).arg("--tls-dir").arg(made.join(folder));
@@ -378,7 +378,7 @@ fn wrong_certificates_are_reported() {
     assert_code(&output, 2);
     assert!(complaint(&output).contains("--tls-dir"), "{output:?}");
     assert!(start.elapsed() < Duration::from_secs(20), "the connection was retried");
-    answer(node.client("status").arg("--tls-dir").arg(made.join("client")));
+    stdout_of(node.client("status").arg("--tls-dir").arg(made.join("client")));
     node.stop();
 }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
-    NO_PACKING, Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint,
-    contents, feed, lines_of, without_variables,
+    NO_PACKING, Running, SEGMENT, Scratch, append, assert_code, bare, cairnlog, complaint,
+    contents, feed, lines_of, stdout_of, without_variables,
 };
 use serde_json::Value;
 
@@ -20,7 +20,7 @@ fn segment(log: &Path, number: u64) -> PathBuf {
 }
 
 fn batches(log: &Path) -> Vec<Value> {
-    let shown = answer(cairnlog("inspect", log).args(["--format", "json"]));
+    let shown = stdout_of(cairnlog("inspect", log).args(["--format", "json"]));
     let shown = String::from_utf8(shown).unwrap();
     let found = shown.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     found.filter(|found| found["kind"] == "batch").collect()
@@ -64,7 +64,7 @@ fn damage_is_reported_and_not_touched() {
     assert_eq!(output.stdout, lines_of(1..101).as_bytes());
     complaint(&output);
     // A read that ends before the damage succeeds.
-    answer(cairnlog("read", &log).args(["--to", "101"]));
+    stdout_of(cairnlog("read", &log).args(["--to", "101"]));
     let output = cairnlog("verify", &log).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let report = verify_as_json(&log, 1);
@@ -72,7 +72,7 @@ fn damage_is_reported_and_not_touched() {
     assert_eq!(report["verdict"]["kind"], "damaged");
     assert_eq!(report["verdict"]["lsn"], 101);
     assert_eq!(report["verdict"]["offset"], second.unwrap()["offset"]);
-    let shown = answer(cairnlog("inspect", &log).args(["--format", "json"]));
+    let shown = stdout_of(cairnlog("inspect", &log).args(["--format", "json"]));
     assert!(String::from_utf8(shown).unwrap().contains(r#""body_is_whole":false"#));
     assert_eq!(cairnlog("doctor", &log).output().unwrap().status.code(), Some(2));
     // The records after the damage are whole.
@@ -101,14 +101,14 @@ fn everything_whole_is_counted_and_shown() {
         assert_code(&feed(cairnlog("append", &log).args(flags), lines.as_bytes()), 0);
     }
     let is_sealed = || {
-        let shown = answer(cairnlog("inspect", &log).args(["--format", "json"]));
+        let shown = stdout_of(cairnlog("inspect", &log).args(["--format", "json"]));
         let shown = String::from_utf8(shown).unwrap();
         let mut found = shown.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         found.any(|found| found["segment"] == 2 && found["sealed"] == true)
     };
     // The command may have ended before the segment was sealed.
     while !is_sealed() {
-        answer(cairnlog("append", &log).args(flags).stdin(Stdio::null()));
+        stdout_of(cairnlog("append", &log).args(flags).stdin(Stdio::null()));
     }
     let batches = batches(&log);
     let in_second: Vec<&Value> = batches.iter().filter(|batch| batch["segment"] == 2).collect();
@@ -164,7 +164,7 @@ fn damage_in_a_sealed_segment_is_found() {
     // The records after the damage can be read.
     let after = batches.iter().find(|batch| batch["segment"] == 3).unwrap();
     let from = after["end_lsn"].to_string();
-    answer(cairnlog("read", &log).args(["--from", &from]));
+    stdout_of(cairnlog("read", &log).args(["--from", &from]));
 }
 
 #[test]
@@ -255,12 +255,12 @@ fn a_torn_tail_is_no_damage() {
     let report = verify_as_json(&log, 0);
     assert_eq!(report["verdict"]["kind"], "torn_tail");
     assert_eq!(report["end_lsn"], 101);
-    assert_eq!(answer(&mut cairnlog("read", &log)), lines_of(1..101).as_bytes());
+    assert_eq!(stdout_of(&mut cairnlog("read", &log)), lines_of(1..101).as_bytes());
     let output = feed(cairnlog("append", &log).args(SEGMENT).arg("--print-lsn"), b"new\n");
     assert_code_and_one_line(&output);
     assert_eq!(output.stdout, b"101\n");
     let expected = lines_of(1..101) + "new\n";
-    assert_eq!(answer(&mut cairnlog("read", &log)), expected.as_bytes());
+    assert_eq!(stdout_of(&mut cairnlog("read", &log)), expected.as_bytes());
     assert_eq!(verify_as_json(&log, 0)["verdict"]["kind"], "clean");
 }
 
@@ -315,7 +315,7 @@ fn a_reader_follows_a_log_that_goes_back() {
         let is_open = files.any(|file| file.extension().is_some_and(|end| end == "seg"));
         if is_open { Ok(()) } else { Err("it has no segment open".to_owned()) }
     });
-    answer(cairnlog("rollback", &log).args(["--to-lsn", "5"]));
+    stdout_of(cairnlog("rollback", &log).args(["--to-lsn", "5"]));
     append(&log, "new\n");
     assert_eq!(read.read_line(), "new\n");
     assert_eq!(read.end(), Some(0));
@@ -363,9 +363,9 @@ fn a_copy_of_a_log_in_use_has_all_earlier_records() {
     assert!(appending.wait().unwrap().success());
     let refused = complaint(&feed(&mut cairnlog("append", &copy), b"more\n"));
     assert!(refused.contains("add --copy"), "{refused}");
-    answer(cairnlog("repair", &copy).args(["--copy", "--confirm"]));
-    answer(&mut cairnlog("verify", &copy));
-    let records = answer(&mut cairnlog("read", &copy));
+    stdout_of(cairnlog("repair", &copy).args(["--copy", "--confirm"]));
+    stdout_of(&mut cairnlog("verify", &copy));
+    let records = stdout_of(&mut cairnlog("read", &copy));
     let end = records.iter().filter(|byte| **byte == b'\n').count() as u64 + 1;
     assert!(end > before && records == lines_of(1..end).as_bytes(), "{before} of {end}");
     assert_eq!(append(&copy, "more\n"), format!("{end}\n").as_bytes(), "there is no gap");
@@ -387,7 +387,7 @@ fn without_a_superblock_nothing_opens() {
         let output = feed(&mut cairnlog(command, &log), b"two\n");
         assert_eq!(output.status.code(), Some(code), "{command} {output:?}");
     }
-    answer(&mut cairnlog("inspect", &log));
+    stdout_of(&mut cairnlog("inspect", &log));
     assert_eq!(contents(&log), before);
 }
 
@@ -449,11 +449,11 @@ fn a_failed_write_poisons() {
         assert_eq!(printed, lines_of(2..end), "{backend}");
         assert!(end > 2 && end < 400_000, "{end}");
         // The stored records are a prefix of the input, with every acknowledged one.
-        let stored = String::from_utf8(answer(&mut cairnlog("read", &log))).unwrap();
+        let stored = String::from_utf8(stdout_of(&mut cairnlog("read", &log))).unwrap();
         let count = u64::try_from(stored.lines().count()).unwrap();
         assert_eq!(stored, lines_of(1..count + 1));
         assert!(count + 1 >= end, "{count} {end}");
-        answer(&mut cairnlog("verify", &log));
+        stdout_of(&mut cairnlog("verify", &log));
         let next = feed(cairnlog("append", &log).args(segment).arg("--print-lsn"), b"x\n");
         assert_code(&next, 0);
         assert_eq!(next.stdout, format!("{}\n", count + 1).as_bytes());

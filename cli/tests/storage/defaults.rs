@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::common::serving::{eventually, serve, serve_in_own_session};
-use crate::common::{NO_PACKING, Scratch, answer, assert_code, cairnlog, feed};
+use crate::common::{NO_PACKING, Scratch, assert_code, cairnlog, feed, stdout_of};
 
 #[test]
 fn append_warns_if_it_bypasses_the_streams_of_a_log() {
@@ -33,13 +33,13 @@ fn only_the_logs_of_a_new_directory_are_packed_by_default() {
             serve(&scratch, &NO_PACKING).stop();
         }
         let node = serve(&scratch, &[]);
-        answer(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
+        stdout_of(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
         assert_code(&feed(node.client("append").args(["--stream", "b/1", "--create"]), b"1\n"), 0);
         node.stop();
         for file in ["packing", "logs/2/packing"] {
             assert_eq!(scratch.log().join(file).exists(), is_new, "{file}");
         }
-        let report = String::from_utf8(answer(&mut cairnlog("verify", &scratch.log()))).unwrap();
+        let report = String::from_utf8(stdout_of(&mut cairnlog("verify", &scratch.log()))).unwrap();
         assert!(!report.contains("foreign"), "{report}");
     }
 }
@@ -59,5 +59,5 @@ fn a_server_packs_its_new_directory_after_a_restart() {
         ..200_000 => Ok(()),
         bytes => Err(format!("it has {bytes} bytes")),
     });
-    assert_eq!(answer(&mut node.client("read")), lines.as_bytes());
+    assert_eq!(stdout_of(&mut node.client("read")), lines.as_bytes());
 }

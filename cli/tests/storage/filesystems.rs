@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::common::mounted::{Mirrored, Mounted, free_bytes};
 use crate::common::serving::{eventually, serve_directory};
-use crate::common::{Random, Scratch, answer, assert_code, cairnlog, complaint, contents, feed};
+use crate::common::{Random, Scratch, assert_code, cairnlog, complaint, contents, feed, stdout_of};
 
 /// Free bytes that are left for the log.
 const LEFT_BYTES: u64 = 24 << 20;
@@ -39,11 +39,11 @@ fn appends_resume_in(folder: &Path, kind: &str) {
     assert!(complaint(&full).contains("full"), "{kind}: {full:?}");
     let stored = String::from_utf8(full.stdout).unwrap().lines().count();
     assert!(stored > 1000, "{kind}: {stored} lines fit");
-    answer(&mut cairnlog("verify", &log));
+    stdout_of(&mut cairnlog("verify", &log));
 
     std::fs::remove_file(&filler).unwrap();
     assert_code(&append("there is room again\n"), 0);
-    let records = answer(&mut cairnlog("read", &log));
+    let records = stdout_of(&mut cairnlog("read", &log));
     let records = String::from_utf8(records).unwrap();
     assert!(records.lines().count() > stored);
     assert!(records.ends_with("there is room again\n"));
@@ -94,9 +94,9 @@ fn compaction_frees(kind: &str) {
     let is_refused = |stream| stored(&append(stream, "2")).is_err_and(|said| said.contains("full"));
     assert!(streams.take(200).any(is_refused), "{kind}");
 
-    let read = || answer(node.client("read").args(["--stream", "kept"]));
+    let read = || stdout_of(node.client("read").args(["--stream", "kept"]));
     let kept = read();
-    answer(node.client("stream delete").arg("doomed"));
+    stdout_of(node.client("stream delete").arg("doomed"));
     eventually("room after compaction", || stored(&append("kept", "2")));
     assert!(read().starts_with(&kept), "{kind}");
 }
@@ -173,7 +173,7 @@ fn a_repair_counts_shared_blocks(kind: &str, save: impl Fn(&Path, &Path)) {
     assert!(contents(&log) == before, "{kind}");
 
     leave_free("rest", (1 << 20) + missing_bytes + (64 << 10));
-    answer(cairnlog("repair", &log).arg("--confirm"));
+    stdout_of(cairnlog("repair", &log).arg("--confirm"));
     assert_eq!(plan()["steps"], json!([]), "{kind}");
 }
 
@@ -183,7 +183,7 @@ fn a_repair_counts_shared_blocks(kind: &str, save: impl Fn(&Path, &Path)) {
 fn a_repair_counts_reflinks() {
     a_repair_counts_shared_blocks("xfs", |folder, copy| {
         let mut cp = Command::new("cp");
-        answer(cp.args(["-a", "--reflink=always"]).arg(folder.join("log")).arg(copy));
+        stdout_of(cp.args(["-a", "--reflink=always"]).arg(folder.join("log")).arg(copy));
     });
 }
 
@@ -191,7 +191,7 @@ fn a_repair_counts_reflinks() {
 #[ignore = "needs root"]
 fn a_repair_counts_a_snapshot() {
     a_repair_counts_shared_blocks("btrfs", |folder, copy| {
-        answer(Command::new("btrfs").args(["subvolume", "snapshot"]).arg(folder).arg(copy));
+        stdout_of(Command::new("btrfs").args(["subvolume", "snapshot"]).arg(folder).arg(copy));
     });
 }
 
@@ -222,7 +222,7 @@ fn a_mirrored_btrfs_returns_no_old_copies() {
     // The process id chooses the copy that is read.
     mirrored.with_devices(2, |folder| {
         for _ in 0..6 {
-            let records = answer(&mut cairnlog("read", &folder.join("log")));
+            let records = stdout_of(&mut cairnlog("read", &folder.join("log")));
             assert_eq!(records.iter().filter(|byte| **byte == b'\n').count(), 400);
         }
         let checked = cairnlog("doctor", &folder.join("log")).output().unwrap();
@@ -248,10 +248,10 @@ fn a_rollback_without_space_removes_nothing() {
     assert_code(&refused, 2);
     let said = complaint(&refused);
     assert!(said.contains(" are needed, and ") && said.contains(" are free"), "{said}");
-    assert!(answer(&mut cairnlog("read", &log)) == lines.as_bytes());
+    assert!(stdout_of(&mut cairnlog("read", &log)) == lines.as_bytes());
     std::fs::remove_file(&filler).unwrap();
     assert_code(&roll_back(), 0);
-    assert_eq!(answer(&mut cairnlog("read", &log)), &lines.as_bytes()[..8 * 1001]);
+    assert_eq!(stdout_of(&mut cairnlog("read", &log)), &lines.as_bytes()[..8 * 1001]);
 }
 
 /// With `data=journal`, ext4 accepts `O_DIRECT` and uses the page cache.
@@ -263,7 +263,7 @@ fn doctor_sees_through_o_direct() {
         let folder = scratch.path().join(expected);
         std::fs::create_dir(&folder).unwrap();
         let mounted = Mounted::with_options(&folder, "ext4", options);
-        let checked = answer(cairnlog("doctor", mounted.folder()).args(["--format", "json"]));
+        let checked = stdout_of(cairnlog("doctor", mounted.folder()).args(["--format", "json"]));
         let checked = String::from_utf8(checked).unwrap();
         assert!(checked.contains(&format!("\"direct\":{expected}")), "{options}: {checked}");
     }
@@ -275,7 +275,7 @@ fn doctor_sees_through_o_direct() {
 fn a_log_works_on_sectors_of_16_kib() {
     let scratch = Scratch::new();
     let mounted = Mounted::with_sectors(scratch.path(), 16 << 10);
-    let checked = answer(cairnlog("doctor", mounted.folder()).args(["--format", "json"]));
+    let checked = stdout_of(cairnlog("doctor", mounted.folder()).args(["--format", "json"]));
     assert!(String::from_utf8(checked).unwrap().contains("\"direct\":false"));
     let log = mounted.folder().join("log");
     let lines = format!("{}\n", "s".repeat(700)).repeat(300);
@@ -284,6 +284,6 @@ fn a_log_works_on_sectors_of_16_kib() {
         append.args(["--segment-bytes", "64KiB", "--backend", backend]);
         assert_code(&feed(&mut append, lines.as_bytes()), 0);
     }
-    answer(&mut cairnlog("verify", &log));
-    assert!(answer(&mut cairnlog("read", &log)) == lines.repeat(3).as_bytes());
+    stdout_of(&mut cairnlog("verify", &log));
+    assert!(stdout_of(&mut cairnlog("read", &log)) == lines.repeat(3).as_bytes());
 }

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::common::{Random, SEGMENT, Scratch, answer, cairnlog};
+use crate::common::{Random, SEGMENT, Scratch, cairnlog, stdout_of};
 
 const ROUNDS: u64 = 50;
 
@@ -101,7 +101,7 @@ fn printed_lsns_survive(backend: &str, rounds: u64) {
         let from = expected.len() as u64 + 1;
         // The printed LSNs have no gaps, and start at the end of the log of the last round.
         assert_eq!(printed, (from..from + printed.len() as u64).collect::<Vec<_>>());
-        let shown = answer(cairnlog("read", &log).args(["--from", &from.to_string()]));
+        let shown = stdout_of(cairnlog("read", &log).args(["--from", &from.to_string()]));
         let shown = String::from_utf8(shown).unwrap();
         assert!(shown.lines().count() >= printed.len(), "round {round}: an LSN was lost");
         for (number, shown) in (0..).zip(shown.lines()) {
@@ -109,11 +109,11 @@ fn printed_lsns_survive(backend: &str, rounds: u64) {
             expected.push(shown.to_owned());
         }
         if round % 5 == 0 {
-            answer(&mut cairnlog("verify", &log));
+            stdout_of(&mut cairnlog("verify", &log));
         }
     }
     assert!(killed_with_lsns > rounds / 2, "{killed_with_lsns} rounds printed an LSN");
-    answer(&mut cairnlog("verify", &log));
-    let shown = String::from_utf8(answer(&mut cairnlog("read", &log))).unwrap();
+    stdout_of(&mut cairnlog("verify", &log));
+    let shown = String::from_utf8(stdout_of(&mut cairnlog("read", &log))).unwrap();
     assert!(shown.lines().eq(expected.iter().map(String::as_str)));
 }

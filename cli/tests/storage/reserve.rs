@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::serving::{Node, serve_directory};
-use crate::common::{NO_PACKING, Scratch, answer, assert_code, feed};
+use crate::common::{NO_PACKING, Scratch, assert_code, feed, stdout_of};
 
 const DISK_BYTES: u64 = 8 << 20;
 const PATIENT: [&str; 2] = ["--timeout", "60"];
@@ -41,11 +41,11 @@ fn segment_file_bytes(directory: &Path) -> u64 {
 /// The stream `kept` has the first record, so only a rewrite frees the oldest segment.
 fn delete_and_compact(node: &Node, directory: &Path) {
     let before_bytes = segment_file_bytes(directory);
-    answer(&mut node.client("stream delete big"));
-    answer(node.client("compact --confirm").args(PATIENT));
+    stdout_of(&mut node.client("stream delete big"));
+    stdout_of(node.client("compact --confirm").args(PATIENT));
     let after_bytes = segment_file_bytes(directory);
     assert!(after_bytes < before_bytes, "{before_bytes} bytes before, and {after_bytes} after");
-    assert_eq!(answer(&mut node.client("read --stream kept")), KEPT_LINE.as_bytes());
+    assert_eq!(stdout_of(&mut node.client("read --stream kept")), KEPT_LINE.as_bytes());
 }
 
 fn take_free_bytes(filler: &mut File) {

@@ -10,7 +10,7 @@ use crate::common::releases::release_of_format_4;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
-    Scratch, answer, assert_code, bare, cairnlog, complaint, contents, feed, of_program,
+    Scratch, assert_code, bare, cairnlog, complaint, contents, feed, of_program, stdout_of,
 };
 
 const STREAM: [&str; 3] = ["--stream", "orders", "--create"];
@@ -60,7 +60,7 @@ fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
     cluster.wait_until_equal(cluster.leader());
     let read = text(old("read").args(["--stream", "orders"]).output().unwrap());
     assert_eq!(read, "plain\nplain\nwhole\nplain\n");
-    answer(&mut old("stream list"));
+    stdout_of(&mut old("stream list"));
 
     let scratch = Scratch::new();
     let refused = old("backup").arg("--to").arg(scratch.log()).output().unwrap();
@@ -95,11 +95,11 @@ fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
     let log = scratch.log();
     let backup = scratch.path().join("backup");
     assert_code(&append_plain(cairnlog("append", &log)), 0);
-    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
-    answer(&mut of_program(&released, &cairnlog("verify", &log)));
+    stdout_of(cairnlog("backup", &log).arg("--to").arg(&backup));
+    stdout_of(&mut of_program(&released, &cairnlog("verify", &log)));
 
     assert_code(&append_with_header(cairnlog("append", &log)), 0);
-    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    stdout_of(cairnlog("backup", &log).arg("--to").arg(&backup));
     let before = contents(&log);
     for command in ["read", "append", "repair"] {
         let refused = of_program(&released, &cairnlog(command, &log)).output().unwrap();
@@ -112,7 +112,7 @@ fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
     restore.arg("--from").arg(&backup).arg("--dir").arg(&restored);
     let refused = of_program(&released, &restore).arg("--salvage").output().unwrap();
     assert!(!refused.status.success(), "{refused:?}");
-    answer(&mut restore);
+    stdout_of(&mut restore);
     let mut read = cairnlog("read", &restored);
     let lines = text(read.args(["--stream", "orders", "--format", "json"]).output().unwrap());
     assert!(lines.contains(r#""headers":[["trace","7"]]"#), "{lines}");
@@ -132,7 +132,7 @@ fn streams_are_listed_across_versions() {
 
     assert_code(&append_plain(cairnlog("append", &scratch.log())), 0);
     let old_node = start(&mut of_program(&released, &cairnlog("serve", &scratch.log())));
-    assert_eq!(answer(&mut list(&old_node)), b"orders 0..1 5\n");
+    assert_eq!(stdout_of(&mut list(&old_node)), b"orders 0..1 5\n");
     old_node.stop();
 
     // In JSON, the notes of these streams take 39 MB, which exceeds a frame.

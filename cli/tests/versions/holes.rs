@@ -8,7 +8,7 @@ use super::lead;
 use crate::common::releases::{release_of_format_7, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{answer, assert_code, cairnlog, feed, of_program};
+use crate::common::{assert_code, cairnlog, feed, of_program, stdout_of};
 
 /// Enough records for a pass.
 const RECORDS: usize = 1203;
@@ -107,7 +107,7 @@ fn an_old_node_prevents_holes_and_an_old_client_prints_no_wrong_offset() {
         }
     }
     // The old node knows no end offset.
-    assert_eq!(answer(&mut cluster.client("read --stream prices --to 2", &[3])), b"0\n1\n");
+    assert_eq!(stdout_of(&mut cluster.client("read --stream prices --to 2", &[3])), b"0\n1\n");
 
     cluster.nodes.remove(&3).unwrap().stop();
     cluster.programs.clear();
@@ -121,7 +121,7 @@ fn an_old_node_prevents_holes_and_an_old_client_prints_no_wrong_offset() {
 
     cluster.nodes.remove(&3).unwrap().stop();
     let mut read = cairnlog("read --stream prices --to 7", &cluster.directory(3));
-    assert_eq!(answer(&mut read), b"0\n1\n");
+    assert_eq!(stdout_of(&mut read), b"0\n1\n");
     std::fs::remove_dir_all(cluster.directory(3)).unwrap();
     cluster.programs.insert(3, release_of_format_7());
     cluster.start(3);
@@ -131,7 +131,7 @@ fn an_old_node_prevents_holes_and_an_old_client_prints_no_wrong_offset() {
 fn check_clients(cluster: &Cluster<Loopback>) {
     let client = |command: &str| cluster.client(command, &[1, 2, 3]);
     assert_eq!(offsets(&client(READ).output().unwrap()), KEPT);
-    assert_eq!(answer(&mut client("read --stream prices --to 7")), b"0\n1\n");
+    assert_eq!(stdout_of(&mut client("read --stream prices --to 7")), b"0\n1\n");
 
     let old = of_program(&release_of_format_7(), &client(READ)).output().unwrap();
     assert_eq!(offsets(&old), [0, 1]);

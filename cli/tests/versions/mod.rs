@@ -34,7 +34,7 @@ use crate::common::releases::{
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
-    SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, of_program,
+    SEGMENT, Scratch, assert_code, bare, cairnlog, complaint, feed, of_program, stdout_of,
 };
 
 /// Numbered appends to a stream, over HTTP at each node in turn. Each is repeated until a node
@@ -133,7 +133,7 @@ fn an_old_server_takes_what_it_can() {
         assert!(said.contains("line 2 is skipped: its length exceeds the limit of "), "{said}");
         assert!(said.contains("1 line was skipped"), "{said}");
         assert_code(&feed(&mut append, b""), 0);
-        let all = String::from_utf8(answer(&mut to("read", place))).unwrap();
+        let all = String::from_utf8(stdout_of(&mut to("read", place))).unwrap();
         let own = all.split_inclusive('\n').filter(|line| line.starts_with(&number.to_string()));
         assert!(own.collect::<String>() == first + &last, "{place:?}");
     }
@@ -176,11 +176,11 @@ fn an_old_release_continues_a_log_that_started_small() {
         let lines = lines_for_two_segments(letter);
         assert_code(&feed(&mut append, lines.as_bytes()), 0);
         expected += &lines;
-        assert!(answer(&mut old("read")) == expected.as_bytes(), "after {letter}");
-        answer(&mut old("verify"));
+        assert!(stdout_of(&mut old("read")) == expected.as_bytes(), "after {letter}");
+        stdout_of(&mut old("verify"));
     }
-    assert!(answer(&mut new("read")) == expected.as_bytes());
-    answer(&mut new("verify"));
+    assert!(stdout_of(&mut new("read")) == expected.as_bytes());
+    stdout_of(&mut new("verify"));
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn an_old_release_follows_and_leads_a_log_that_started_small() {
         cluster.wait_until_equal(cluster.leader());
     }
     for number in 1..=NODES {
-        let read = answer(&mut cluster.client("read", &[number]));
+        let read = stdout_of(&mut cluster.client("read", &[number]));
         assert!(read == expected.as_bytes(), "node {number}");
     }
     let leader = cluster.leader();
@@ -232,7 +232,7 @@ fn only_new_nodes_drop_dead_records() {
     let change = |cluster: &Cluster<Loopback>, what: &[&str]| {
         let mut change = bare("stream");
         change.args(what).args(["--server", &cluster.addresses.join(",")]);
-        answer(change.arg("--tls-dir").arg(cluster.certificates("client")));
+        stdout_of(change.arg("--tls-dir").arg(cluster.certificates("client")));
     };
     let first_lsn = |cluster: &Cluster<Loopback>, number: usize| {
         cluster.status(number)["first_lsn"].as_u64().unwrap()
@@ -265,7 +265,7 @@ fn only_new_nodes_drop_dead_records() {
     assert!(first_lsn(&cluster, 1) >= 40);
     for number in 1..=NODES {
         let mut read = cluster.client("read", &[number]);
-        let kept = answer(read.args(["--stream", "kept"]));
+        let kept = stdout_of(read.args(["--stream", "kept"]));
         assert_eq!(kept.len(), 50 * 9001, "node {number}");
     }
 }
@@ -307,7 +307,7 @@ fn an_old_node_refuses_further_logs() {
     });
     append(&cluster, "after\n");
     cluster.wait_until_equal(cluster.leader());
-    let read = answer(&mut on_all(&cluster, "read", &["--stream", "eu/orders"]));
+    let read = stdout_of(&mut on_all(&cluster, "read", &["--stream", "eu/orders"]));
     assert_eq!(String::from_utf8(read).unwrap(), "before\nafter\n");
     cluster.nodes.values().for_each(Node::wait_until_ready);
 }

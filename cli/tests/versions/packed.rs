@@ -4,7 +4,7 @@ use super::lead;
 use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{SEGMENT, answer, assert_code, feed};
+use crate::common::{SEGMENT, assert_code, feed, stdout_of};
 
 #[test]
 #[ignore = "needs the last release"]
@@ -29,7 +29,7 @@ fn both_versions_catch_up_from_packed_segments() {
 
         cluster.start(behind);
         cluster.wait_until_equal(leader);
-        let read = answer(&mut cluster.client("read", &[behind]));
+        let read = stdout_of(&mut cluster.client("read", &[behind]));
         assert!(read == expected.as_bytes(), "node {behind} behind node {leader}");
     }
     let leader = cluster.leader();

@@ -4,7 +4,7 @@ use super::lead;
 use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
-use crate::common::{SEGMENT, Scratch, answer, append, assert_code, cairnlog, feed, of_program};
+use crate::common::{SEGMENT, Scratch, append, assert_code, cairnlog, feed, of_program, stdout_of};
 
 #[test]
 #[ignore = "deep: needs release 0.1.2"]
@@ -13,7 +13,7 @@ fn an_old_release_refuses_a_paged_backup() {
     let scratch = Scratch::new();
     let url = scratch.path().join("backup");
     append(&scratch.log(), "one\n");
-    answer(cairnlog("backup", &scratch.log()).args(["--paged", "--to"]).arg(&url));
+    stdout_of(cairnlog("backup", &scratch.log()).args(["--paged", "--to"]).arg(&url));
     let manifest = std::fs::read(url.join("manifest.json")).unwrap();
 
     let mut copy = cairnlog("backup", &scratch.log());

@@ -2,10 +2,10 @@
 
 use crate::common::releases::release_of_format_7;
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve, text};
-use crate::common::{Scratch, answer, cairnlog, feed, of_program};
+use crate::common::{Scratch, cairnlog, feed, of_program, stdout_of};
 
 fn set_limit(node: &Node, stream: &str, bytes: &str) {
-    answer(node.client("stream set").args([stream, "--keep-bytes", bytes]));
+    stdout_of(node.client("stream set").args([stream, "--keep-bytes", bytes]));
 }
 
 fn append(node: &Node, stream: &str, records: usize) {

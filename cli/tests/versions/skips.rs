@@ -4,7 +4,7 @@ use super::lead;
 use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{Scratch, answer, cairnlog, complaint, feed, of_program};
+use crate::common::{Scratch, cairnlog, complaint, feed, of_program, stdout_of};
 
 #[test]
 #[ignore = "deep: needs release 0.1.2"]
@@ -15,8 +15,8 @@ fn kept_offsets_wait_until_the_last_old_node_is_upgraded() {
         let mut append = cairnlog("append", &scratch.log());
         text(feed(append.args(["--create", "--stream", stream]), b"one\ntwo\n"));
     }
-    answer(&mut cairnlog("stream trim trimmed --before 1", &scratch.log()));
-    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(&url));
+    stdout_of(&mut cairnlog("stream trim trimmed --before 1", &scratch.log()));
+    stdout_of(cairnlog("backup", &scratch.log()).arg("--to").arg(&url));
 
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, release_of_format_7());

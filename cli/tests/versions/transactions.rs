@@ -5,7 +5,7 @@ use kafka_protocol::error::ResponseError as Error;
 use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Scratch, answer, cairnlog, complaint, of_program};
+use crate::common::{Scratch, cairnlog, complaint, of_program, stdout_of};
 use crate::kafka::client::Connection;
 use crate::kafka::transactions::producer::{HOUR_MS, Producer};
 use crate::kafka::transactions::recovery::{retry, send, wait_for_values};
@@ -69,7 +69,7 @@ fn assert_release_is_locked_out(cluster: &mut Cluster<Loopback>) {
     backup.arg("--to").arg(&url);
     let refused = of_program(&release_of_format_8(), &backup).output().unwrap();
     assert!(complaint(&refused).contains("transactions (format level 9)"), "{refused:?}");
-    answer(&mut backup);
+    stdout_of(&mut backup);
     let mut restore = of_program(&release_of_format_8(), &cairnlog("restore", &scratch.log()));
     let refused = restore.arg("--from").arg(&url).output().unwrap();
     assert!(complaint(&refused).contains("format version 7"), "{refused:?}");

@@ -9,7 +9,7 @@ use super::{Worker, ask, bodies, get, order, post};
 use crate::common::releases::release_of_format_4;
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, bare, of_program};
+use crate::common::{Scratch, bare, of_program, stdout_of};
 
 /// Retries a request until a leader responds.
 fn post_to_leader(node: &Node, path: &str, body: &Value) -> (u16, Value) {
@@ -168,7 +168,7 @@ fn claims_survive_planned_changes() {
 fn a_closed_log_does_not_stop_other_claims() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
-    answer(bare("log add").args([
+    stdout_of(bare("log add").args([
         "--server",
         &node.quic,
         "--folder",

@@ -14,7 +14,7 @@ use super::{Worker, bodies, get, order, post};
 use crate::common::http::exchange;
 use crate::common::mounted::Mounted;
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, assert_code, bare, needs, without_variables};
+use crate::common::{Scratch, assert_code, bare, needs, stdout_of, without_variables};
 
 /// A server, and a directory in which commands leave files.
 struct Shop {
@@ -59,7 +59,7 @@ impl Shop {
     fn waiting(&self, number: u32) -> usize {
         let mut read = bare("read");
         read.args(["--server", &self.node.quic, "--consumer", "mailer", "--format", "json"]);
-        let records = answer(read.args(["--stream", &format!("orders/{number}")]));
+        let records = stdout_of(read.args(["--stream", &format!("orders/{number}")]));
         records.iter().filter(|byte| **byte == b'\n').count()
     }
 
@@ -169,7 +169,7 @@ fn processes_in_other_groups_end_with_the_run() {
 fn a_worker_stops_if_dead_letters_are_in_another_log() {
     let shop = Shop::open();
     let mut add = bare("log add");
-    answer(add.args(["--server", &shop.node.quic, "--folder", "orders/", "--confirm", "2"]));
+    stdout_of(add.args(["--server", &shop.node.quic, "--folder", "orders/", "--confirm", "2"]));
     order(&shop.node, 1, &["bad"]);
     let output = shop.work(&["--failed", "aside", "--attempts", "1"], "false").output().unwrap();
     assert_code(&output, 2);
@@ -177,7 +177,7 @@ fn a_worker_stops_if_dead_letters_are_in_another_log() {
 
     let mut work = bare("work");
     work.args(["--server", &shop.node.quic, "--consumer", "mailer", "--stream", "orders/1"]);
-    answer(work.args(["--failed", "orders/aside", "--attempts", "1", "--once", "--", "false"]));
+    stdout_of(work.args(["--failed", "orders/aside", "--attempts", "1", "--once", "--", "false"]));
     assert_eq!(shop.read("orders/aside"), ["bad"]);
     assert_eq!(shop.read("origins/orders/aside").len(), 1, "the origin is in log 1");
 }
@@ -448,7 +448,7 @@ fn a_worker_stops_before_a_run_whose_result_is_in_another_log() {
     assert!(!shop.file("ran").exists());
     let mut work = bare("work");
     work.args(["--server", &shop.node.quic, "--consumer", "mailer", "--stream", "orders/2"]);
-    answer(work.args(["--results", "orders/mails", "--once", "--", "cat"]));
+    stdout_of(work.args(["--results", "orders/mails", "--once", "--", "cat"]));
     assert_eq!(shop.read("orders/mails"), ["new"], "the records were given back");
 }
 

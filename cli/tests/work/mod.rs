@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use crate::common::http::{exchange, open};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, serve, text};
-use crate::common::{Random, Scratch, answer, assert_code, bare, complaint, needs};
+use crate::common::{Random, Scratch, assert_code, bare, complaint, needs, stdout_of};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ fn ask(address: &str, request: &str, headers: &str, body: &str) -> Option<(u16, 
     Some((response.status, serde_json::from_str(&response.body).ok()?))
 }
 
-/// A request to `/v1/log/` that must get an answer.
+/// A request to `/v1/log/` that must get a response.
 fn post(node: &Node, path: &str, body: &Value) -> (u16, Value) {
     ask(&node.http, &format!("POST /v1/log/{path}"), "", &body.to_string()).unwrap()
 }
@@ -45,8 +45,8 @@ fn order(node: &Node, number: u32, bodies: &[&str]) {
     assert_eq!(post(node, "append", &append).0, 200);
 }
 
-fn bodies(answer: &Value) -> Vec<&str> {
-    let records = answer["records"].as_array().expect("records").iter();
+fn bodies(response: &Value) -> Vec<&str> {
+    let records = response["records"].as_array().expect("records").iter();
     records.map(|record| record["body"].as_str().unwrap()).collect()
 }
 
@@ -107,7 +107,7 @@ fn wrong_claims_are_refused() {
     let token = |rights: &[&str]| {
         let mut token = bare("token");
         let name = rights.len().to_string() + rights[1];
-        let secret = answer(token.arg(name).args(rights).arg("--file").arg(&file));
+        let secret = stdout_of(token.arg(name).args(rights).arg("--file").arg(&file));
         format!("Authorization: Bearer {}\r\n", String::from_utf8(secret).unwrap().trim())
     };
     let all = token(&["--read", "", "--append", "", "--manage", ""]);
@@ -279,7 +279,7 @@ fn work_badly(worker: u64, addresses: &Mutex<Vec<String>>, is_over: &AtomicBool)
             |at: u64| json!({"body": format!("{} {at}", commit["stream"].as_str().unwrap())});
         let mails: Value = (from..commit["to"].as_u64().unwrap()).map(mail).collect();
         let result = json!([commit, {"stream": "mails", "create": true, "records": mails}]);
-        // A lost answer is asked for again.
+        // A lost response is asked for again.
         while !is_over.load(Ordering::Relaxed)
             && !matches!(send("append", &result), Some((200 | 412, _)))
         {

@@ -96,7 +96,7 @@ fn of_another_log_is_passed_over() {
     assert!(found.is_none() && notes.len() == 1, "{notes:?}");
 }
 
-/// `newest` shows threads that wait for it that the disk still answers.
+/// `newest` shows threads that wait for it that the disk still responds.
 #[test]
 fn every_chunk_is_progress() {
     let disk = SimDisk::new(1);

@@ -1,4 +1,4 @@
-//! A simulated disk whose calls a test can watch, refuse or answer itself.
+//! A simulated disk whose calls a test can watch, refuse or handle itself.
 
 use std::any::Any;
 use std::fmt::Debug;

@@ -99,7 +99,7 @@ impl Appended {
 /// other error fails the test.
 fn unless_stalled<T>(result: Result<T, AppendError>) -> Option<T> {
     match result {
-        Ok(answer) => Some(answer),
+        Ok(response) => Some(response),
         Err(AppendError::Poisoned(failure) | AppendError::NoSegment(failure)) => {
             let timed_out = failure.source.kind() == io::ErrorKind::TimedOut;
             assert!(timed_out || failure.to_string().contains("power"), "{failure}");

@@ -486,7 +486,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         test: "all::damage::roots::a_power_cut_while_a_superblock",
     },
     Mutation {
-        what: "deadline: the answers of the disk are not recorded",
+        what: "deadline: the responses of the disk are not recorded",
         edits: &[(
             "log/health/stall.rs",
             "self.timers.append_response_ms.store(self.disk.running_ms(), Ordering::Relaxed);",

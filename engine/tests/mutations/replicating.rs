@@ -13,7 +13,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
         test: "all::replica::a_late_commit_survives_a_close",
     },
     Mutation {
-        what: "replica: a promise is answered before it is durable",
+        what: "replica: a promise gets a response before it is durable",
         edits: &[(
             "replica.rs",
             "result.map_err(|failure| shared.health.handle_superblock_failure(failure))?;",

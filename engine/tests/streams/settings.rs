@@ -168,7 +168,7 @@ fn a_request_that_is_sent_again_changes_nothing() {
     assert_eq!(read_all(&log, "a"), ["one", "two", "three", "end"]);
 }
 
-/// A request that is sent again gets its first answer, over all streams of the append.
+/// A request that is sent again gets its first response, over all streams of the append.
 #[test]
 fn a_request_is_one_append() {
     let log = open(&SimDisk::new(1));

@@ -123,7 +123,7 @@ impl World {
             Input::Disconnect { peer } => self.disconnect(node_of(*peer)),
             Input::Message { from, message } => self.message(node_of(*from), message),
             Input::FinishOperation { refused } => self.finish_operation(*refused),
-            Input::AnswerLookup { fails } => self.answer_lookup(*fails),
+            Input::CompleteLookup { fails } => self.complete_lookup(*fails),
             Input::Append { records } => {
                 if self.disk.leads && self.node.leads() {
                     self.disk.grow(u64::from(*records));
@@ -215,7 +215,7 @@ impl World {
                 connection.inbound.1 = Some(*end);
                 self.writes.insert(write, ReceivedWrite { after: (*after).into(), end: *end });
             }
-            // If a member answers twice, the lesser log counts.
+            // If a member responds twice, the lesser log counts.
             Message::Vote { promised, summary, .. }
                 if is_member(summary)
                     && summary.missing.is_none()
@@ -308,8 +308,8 @@ impl World {
         }
     }
 
-    /// Answers the oldest lookup from the current log.
-    fn answer_lookup(&mut self, fails: bool) {
+    /// Responds to the oldest lookup from the current log.
+    fn complete_lookup(&mut self, fails: bool) {
         match self.lookups.pop_front() {
             Some(Lookup::Position { peer, number, at }) if !fails => {
                 self.node.handle_position(peer, number, self.disk.place_at(at.into()));

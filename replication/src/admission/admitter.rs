@@ -13,7 +13,7 @@
 //!      of all pending ones are known. Otherwise a producer could leave a gap. Asserted in
 //!      `Deduplicator::admit`. Test: `a_full_disk_stores_no_refused_records`.
 //!  ADMITTER-4. A duplicate is detected before any condition is checked, so a retry gets the
-//!      response of the first attempt. Test: `a_retry_gets_the_first_answer`.
+//!      response of the first attempt. Test: `a_retry_gets_the_first_response`.
 //!
 //! Threads: the server keeps the admitter under one lock.
 

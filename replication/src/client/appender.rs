@@ -52,7 +52,7 @@ const RESULTS_PER_RECEIVE_MAX: usize = 32;
 #[derive(Debug)]
 pub struct Appender {
     submitter: AppendSubmitter,
-    answers: AppendAnswers,
+    responses: AppendAnswers,
     in_flight: usize,
 }
 
@@ -202,8 +202,8 @@ impl Appender {
             submissions,
             bytes_since_yield_point: 0,
         };
-        let answers = AppendAnswers { results, received: Vec::new() };
-        Ok(Appender { submitter, answers, in_flight: 0 })
+        let responses = AppendAnswers { results, received: Vec::new() };
+        Ok(Appender { submitter, responses, in_flight: 0 })
     }
 
     /// Waits until the limit on appends in flight allows it, then sends the records as one atomic
@@ -237,7 +237,7 @@ impl Appender {
         if self.in_flight == 0 {
             return None;
         }
-        let result = self.answers.next().await;
+        let result = self.responses.next().await;
         self.in_flight = if result.is_some() { self.in_flight - 1 } else { 0 };
         result
     }
@@ -251,7 +251,7 @@ impl Appender {
     /// Splits the appender, so that one task can submit while another takes the results.
     #[must_use]
     pub fn split(self) -> (AppendSubmitter, AppendAnswers) {
-        (self.submitter, self.answers)
+        (self.submitter, self.responses)
     }
 }
 

@@ -307,9 +307,9 @@ mod tests {
     use crate::client::options::ClientConfig;
     use crate::client::test_cluster::{Fake, Fault};
 
-    /// A worker ends if `claim` fails. The records of a lost answer come back by themselves.
+    /// A worker ends if `claim` fails. The records of a lost response come back by themselves.
     #[tokio::test(start_paused = true)]
-    async fn a_worker_outlives_a_lost_answer() {
+    async fn a_worker_outlives_a_lost_response() {
         let fake = Fake::new();
         fake.with(|world| {
             world.new = world.up.clone();

@@ -319,7 +319,7 @@ mod tests {
     }
 
     /// A busy leader is asked again only for requests that need a leader. Any other server can
-    /// answer a read.
+    /// serve a read.
     #[test]
     fn a_busy_leader_is_asked_again() {
         for (route, reason, expected) in [

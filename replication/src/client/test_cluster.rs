@@ -1,5 +1,5 @@
-//! A cluster in memory for the client's tests: nodes that share one log, answer every request, and
-//! fail as the test says.
+//! A cluster in memory for the client's tests: nodes that share one log, respond to every request,
+//! and fail as the test says.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -34,7 +34,7 @@ pub(super) enum Fault {
     BreakAfter,
     /// It is refused.
     Refuse(Outcome, Reason),
-    /// It succeeds without an answer.
+    /// It succeeds without a response.
     Silence,
 }
 
@@ -48,10 +48,10 @@ pub(super) struct World {
     pub(super) causes: BTreeMap<String, Cause>,
     /// The nodes that know streams and backups.
     pub(super) new: BTreeSet<String>,
-    /// Connections to this node get no answer.
+    /// Connections to this node get no response.
     pub(super) silent: Option<String>,
     pub(super) leader: Option<String>,
-    /// An old leader, cut off from the others. It accepts appends and never answers.
+    /// An old leader, cut off from the others. It accepts appends and never responds.
     pub(super) cut_off: Option<String>,
     /// Whether refusals name the leader.
     pub(super) hints: bool,
@@ -202,17 +202,17 @@ impl Link for Node {
 }
 
 impl Node {
-    async fn serve(self, mut sent: mpsc::UnboundedReceiver<Bytes>, answers: ResponseSender) {
+    async fn serve(self, mut sent: mpsc::UnboundedReceiver<Bytes>, responses: ResponseSender) {
         while let Some(frame) = sent.recv().await {
             let request = Request::decode(&frame[LENGTH_BYTES..]).expect("a client sends requests");
-            if self.answer(request, &answers).await.is_err() {
-                let _ = answers.send(Err("the cable was cut".to_owned())).await;
+            if self.respond(request, &responses).await.is_err() {
+                let _ = responses.send(Err("the cable was cut".to_owned())).await;
                 return;
             }
         }
     }
 
-    async fn answer(&self, request: Request, answers: &ResponseSender) -> Result<(), Broken> {
+    async fn respond(&self, request: Request, responses: &ResponseSender) -> Result<(), Broken> {
         let response = match request {
             Request::Append { expected_lsn, sequence, records, ack } => {
                 self.note("append");
@@ -234,13 +234,13 @@ impl Node {
             Request::Read(LogRead { from, follows, .. }) => {
                 self.note("read");
                 let at_end = if follows { AtEnd::Wait } else { AtEnd::Stop };
-                return self.read(from, at_end, answers).await;
+                return self.read(from, at_end, responses).await;
             }
             Request::NextSequence { producer_id, .. } => {
                 self.note("next");
                 self.next_sequence(producer_id)
             }
-            Request::WatchLeader => return self.tell_leaders(answers).await,
+            Request::WatchLeader => return self.tell_leaders(responses).await,
             Request::Status => {
                 let commit_lsn = self.fake.read(|world| world.log.len() + 1);
                 let at = &self.address;
@@ -275,10 +275,10 @@ impl Node {
             }
             newer => panic!("the version of this node does not support {newer:?}"),
         };
-        self.say(&response, answers).await
+        self.say(&response, responses).await
     }
 
-    async fn tell_leaders(&self, answers: &ResponseSender) -> Result<(), Broken> {
+    async fn tell_leaders(&self, responses: &ResponseSender) -> Result<(), Broken> {
         if self.fake.read(|world| world.witness.as_ref() == Some(&self.address)) {
             self.fake.read(|world| world.witness_asked += 1);
             return Err(Broken);
@@ -291,7 +291,7 @@ impl Node {
                 && epoch > told
             {
                 told = epoch;
-                self.say(&Response::Leader { epoch, node, address }, answers).await?;
+                self.say(&Response::Leader { epoch, node, address }, responses).await?;
             }
             changed.await;
         }
@@ -301,12 +301,12 @@ impl Node {
         self.fake.read(|world| world.asked.push(format!("{what} {}", self.address)));
     }
 
-    async fn say(&self, response: &Response, answers: &ResponseSender) -> Result<(), Broken> {
+    async fn say(&self, response: &Response, responses: &ResponseSender) -> Result<(), Broken> {
         if !self.fake.read(|world| world.up.contains(&self.address)) {
             return Err(Broken);
         }
         let frame = response.encode().split_off(LENGTH_BYTES);
-        answers.send(Ok(VecDeque::from([frame]))).await.map_err(|_| Broken)
+        responses.send(Ok(VecDeque::from([frame]))).await.map_err(|_| Broken)
     }
 
     fn append(
@@ -361,13 +361,13 @@ impl Node {
         &self,
         from: Option<Lsn>,
         at_end: AtEnd,
-        answers: &ResponseSender,
+        responses: &ResponseSender,
     ) -> Result<(), Broken> {
         let first = self.fake.read(|world| world.first.get(&self.address).copied());
         let mut next = from.or(first).unwrap_or(Lsn::FIRST);
         if let Some(first) = first.filter(|first| next < *first) {
             let trimmed = failed(Outcome::Final, Reason::OutOfRange(first..first.plus(9)));
-            return self.say(&trimmed, answers).await;
+            return self.say(&trimmed, responses).await;
         }
         let mut given = 0;
         loop {
@@ -380,7 +380,7 @@ impl Node {
                 return Err(Broken);
             }
             if self.fake.read(|world| world.lost.contains(&next)) {
-                return self.say(&failed(Outcome::Retryable, Reason::Storage), answers).await;
+                return self.say(&failed(Outcome::Retryable, Reason::Storage), responses).await;
             }
             match record {
                 Some(record) => {
@@ -389,7 +389,7 @@ impl Node {
                     next = next.plus(1);
                     given += 1;
                     let records = if given > 1 { vec![repeated, record] } else { vec![record] };
-                    self.say(&Response::Records(records), answers).await?;
+                    self.say(&Response::Records(records), responses).await?;
                 }
                 None if at_end == AtEnd::Wait => {
                     changed.await;
@@ -397,7 +397,7 @@ impl Node {
                         return Err(Broken);
                     }
                 }
-                None => return self.say(&Response::End(next), answers).await,
+                None => return self.say(&Response::End(next), responses).await,
             }
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //!  WINDOW-1. Every accepted append gets exactly one result, in order. Tests:
-//!      `every_append_is_answered_once`, `a_late_submission_does_not_overtake`.
+//!      `every_append_gets_one_response`, `a_late_submission_does_not_overtake`.
 //!  WINDOW-2. Without a sequence number, an append is retried only if it was refused while alone on
 //!      its lane. So nothing is stored twice or after a gap. Tests: `only_the_first_moves`,
 //!      `a_break_ends_it_without_a_sequence`.

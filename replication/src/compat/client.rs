@@ -159,8 +159,8 @@ impl Appender {
 
     #[must_use]
     pub fn split(self) -> (AppendSubmitter, AppendAnswers) {
-        let (submitter, answers) = self.0.split();
-        (AppendSubmitter(submitter), AppendAnswers(answers))
+        let (submitter, responses) = self.0.split();
+        (AppendSubmitter(submitter), AppendAnswers(responses))
     }
 }
 

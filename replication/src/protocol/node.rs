@@ -325,7 +325,7 @@ impl Node {
             Message::Heard { epoch, sequence } => self.handle_heard(from, epoch, sequence),
             Message::Pause { epoch, sequence } => self.handle_pause(from, epoch, sequence),
             Message::Paused { epoch, sequence } => self.handle_paused(from, epoch, sequence),
-            Message::Question { number } => self.send_answer(from, number, own_summary),
+            Message::Question { number } => self.send_response(from, number, own_summary),
             Message::Answer { number, summary } => self.handle_answer(from, number, &summary),
             Message::Fenced(promised) => self.handle_fenced(now_ms, promised),
             // Ignored: this node already has a log, or another component handles the message.
@@ -555,7 +555,7 @@ impl Node {
         self.resolve_suspected_rollback(from, number, summary);
     }
 
-    fn send_answer(&mut self, peer: NodeId, number: u64, own_summary: &Summary) {
+    fn send_response(&mut self, peer: NodeId, number: u64, own_summary: &Summary) {
         self.send(peer, Message::Answer { number, summary: own_summary.clone() });
     }
 

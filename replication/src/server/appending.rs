@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //!  LANE-1. After a refused append, the lane accepts no more appends, because they would take the
-//!      LSNs of the refused one. Test: `grouped_appends_are_answered_one_by_one`.
+//!      LSNs of the refused one. Test: `grouped_appends_get_responses_one_by_one`.
 //!  LANE-2. No task here blocks the event loop's thread on disk I/O. Test:
 //!      `d19_a_server_on_a_hung_disk_goes_on` in the CLI's tests.
 //!  LANE-3. Abandoned appends hold no memory that others need. Test:

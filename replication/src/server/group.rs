@@ -9,7 +9,7 @@
 //!      consecutive sequence numbers, or without any, are grouped. Test:
 //!      `only_consecutive_appends_are_grouped`.
 //!  GROUP-2. One invalid append must not fail the others. If the log refuses a group, each of its
-//!      appends is retried alone. Test: `grouped_appends_are_answered_one_by_one`.
+//!      appends is retried alone. Test: `grouped_appends_get_responses_one_by_one`.
 //!
 //! Bounds: [`GROUP_BYTES_MAX`], or one longer append.
 

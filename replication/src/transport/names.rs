@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //!  RESOLVER-1. A caller waits more than 100 ms for a lookup only if no address is cached.
-//!      Test: `an_answer_that_came_late_is_had_next_time`.
+//!      Test: `a_response_that_came_late_is_had_next_time`.
 //!  RESOLVER-2. Every address of a name is eventually tried. Test: `each_address_has_its_turn`.
 //!  RESOLVER-3. A failure of the resolver is not mistaken for a name that does not exist.
 //!      Test: `only_the_resolver_knows_a_name`.
@@ -213,14 +213,14 @@ mod tests {
     const WAIT: Duration = Duration::from_secs(2);
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_came_late_is_had_next_time() {
+    async fn a_response_that_came_late_is_had_next_time() {
         let names = Names::default();
         let address: SocketAddr = "10.0.0.1:7".parse().expect("an address");
         let failed = |text: &str| Err(NameError::Failed(text.to_owned()));
-        let find = |seconds, answer: Result<Vec<SocketAddr>, NameError>| {
+        let find = |seconds, response: Result<Vec<SocketAddr>, NameError>| {
             names.find_with_lookup("node:7", WAIT, async move {
                 sleep(Duration::from_secs(seconds)).await;
-                answer
+                response
             })
         };
         assert!(find(5, Ok(vec![address])).await.is_err(), "the caller has stopped waiting");

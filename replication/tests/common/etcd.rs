@@ -51,26 +51,26 @@ impl Etcd {
         }
     }
 
-    /// Whether it answers. With TLS, whether it accepts connections.
+    /// Whether it responds. With TLS, whether it accepts connections.
     fn is_there(&self) -> bool {
         match self.url.strip_prefix("https://") {
             Some(address) => TcpStream::connect(address).is_ok(),
             None => {
-                self.ask("GET", "/health", "").is_some_and(|answer| answer.contains("\"true\""))
+                self.ask("GET", "/health", "").is_some_and(|response| response.contains("\"true\""))
             }
         }
     }
 
-    /// Sends a request and returns the answer with its headers.
+    /// Sends a request and returns the response with its headers.
     pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Option<String> {
         let mut stream = TcpStream::connect(self.url.strip_prefix("http://")?).ok()?;
         let length = body.len();
         let question =
             format!("{method} {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
         stream.write_all(question.as_bytes()).ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        Some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        Some(response)
     }
 
     /// Kills it with SIGKILL.

@@ -186,7 +186,7 @@ pub(crate) async fn connect_at(folder: &Path, address: SocketAddr) -> ClientConn
     endpoint.connect_server(&address.to_string()).await.unwrap()
 }
 
-/// Sends a request and collects all answers.
+/// Sends a request and collects all responses.
 pub(crate) async fn ask(folder: &Path, server: &Server, request: Request) -> Vec<Response> {
     ask_over(&connect(folder, server).await, request).await
 }
@@ -226,8 +226,8 @@ pub(crate) async fn read_at_least(folder: &Path, server: &Server, count: usize) 
     loop {
         let mut texts = Vec::new();
         let mut end = None;
-        for answer in ask(folder, server, read(Visibility::Committed)).await {
-            match answer {
+        for response in ask(folder, server, read(Visibility::Committed)).await {
+            match response {
                 Response::Records(records) => {
                     let read = records.into_iter().map(|record| record.data.into());
                     texts.extend(read.map(|bytes| String::from_utf8(bytes).unwrap()));
@@ -253,8 +253,8 @@ pub(crate) async fn append_somewhere(folder: &Path, servers: &[Server], text: &s
     let request = Request::Append { ack: Ack::Quorum, expected_lsn: None, sequence, records };
     loop {
         if let Some(leader) = leader(servers) {
-            let answers = ask(folder, &servers[leader], request.clone()).await;
-            if matches!(&answers[..], [Response::Appended { ack: Ack::Quorum, .. }]) {
+            let responses = ask(folder, &servers[leader], request.clone()).await;
+            if matches!(&responses[..], [Response::Appended { ack: Ack::Quorum, .. }]) {
                 return;
             }
         }
@@ -268,11 +268,11 @@ pub(crate) async fn append_somewhere(folder: &Path, servers: &[Server], text: &s
 pub(crate) async fn promote(folder: &Path, servers: &[Server], index: usize) {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let answers = ask(folder, &servers[index], Request::Promote { dry_run: false }).await;
-        if matches!(&answers[..], [Response::Json(text)] if text.contains("\"leads\":true")) {
+        let responses = ask(folder, &servers[index], Request::Promote { dry_run: false }).await;
+        if matches!(&responses[..], [Response::Json(text)] if text.contains("\"leads\":true")) {
             break;
         }
-        assert!(Instant::now() < deadline, "{answers:?}");
+        assert!(Instant::now() < deadline, "{responses:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     until("the node leads", || leader(servers) == Some(index)).await;

@@ -37,7 +37,7 @@ fn random(range: Range<u64>) -> u64 {
     range.start + RandomState::new().hash_one(0) % (range.end - range.start)
 }
 
-/// Relays packets to this address, and the answers back. Returns the address of the relay.
+/// Relays packets to this address, and the responses back. Returns the address of the relay.
 pub(crate) async fn relay(to: SocketAddr, weather: Weather) -> SocketAddr {
     let any = "127.0.0.1:0";
     let front = UdpSocket::bind(any).await.unwrap();

@@ -174,12 +174,12 @@ pub(super) const DURABILITY: &[Mutation] = &[
         test: "unit::committed_records_are_not_truncated",
     },
     Mutation {
-        what: "a heartbeat is answered before the promise to the leader is durable",
+        what: "a heartbeat gets a response before the promise to the leader is durable",
         edits: &[(
             "protocol/follower.rs",
             "if self.settled_promise().is_some() { self.send(from, Message::Heard",
             "if self.leader().is_some() { self.send(from, Message::Heard",
         )],
-        test: "unit::lease::tests::heartbeats_are_answered_after",
+        test: "unit::lease::tests::heartbeats_get_responses_after",
     },
 ];

@@ -136,7 +136,7 @@ pub(super) const ELECTION: &[Mutation] = &[
         test: "unit::a_restarted_node_assumes",
     },
     Mutation {
-        what: "a lease starts with one answer too few",
+        what: "a lease starts with one response too few",
         edits: &[(
             "protocol/lease.rs",
             "commit_quorum(self.set().len()).saturating_sub(1);",

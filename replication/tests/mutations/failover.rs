@@ -28,7 +28,7 @@ pub(super) const FAILOVER: &[Mutation] = &[
         test: "unit::failover::tests::an_isolated_node_does_not_campaign",
     },
     Mutation {
-        what: "failover: answers of nodes outside the set count",
+        what: "failover: responses of nodes outside the set count",
         edits: &[("protocol/failover.rs", "&& node.counts(from)", "&& node.own() != from")],
         test: "unit::failover::tests::an_isolated_node_does_not_campaign",
     },
@@ -42,7 +42,7 @@ pub(super) const FAILOVER: &[Mutation] = &[
         test: CLUSTERS,
     },
     Mutation {
-        what: "failover: an answer of the register to an earlier request counts",
+        what: "failover: a response of the register to an earlier request counts",
         edits: &[(
             "protocol/failover.rs",
             "if number != response_number {",
@@ -74,7 +74,7 @@ pub(super) const FAILOVER: &[Mutation] = &[
         test: "unit::failover::tests::a_pausing_node_agrees_to_others",
     },
     Mutation {
-        what: "failover: a leader that no quorum answers does not step down",
+        what: "failover: a leader to which no quorum responds does not step down",
         edits: &[(
             "protocol/failover.rs",
             "if now_ms >= self.step_down_at_ms(node) => {",
@@ -83,7 +83,7 @@ pub(super) const FAILOVER: &[Mutation] = &[
         test: "unit::failover::tests::a_leader_without_a_quorum_steps_down",
     },
     Mutation {
-        what: "failover: a leader that no quorum has ever answered does not step down",
+        what: "failover: a leader that no quorum has ever responded to does not step down",
         edits: &[(
             "protocol/leader.rs",
             "self.rounds.confirmed_ms().unwrap_or(self.epoch_start_ms)",

@@ -4,7 +4,7 @@ use super::Mutation;
 
 const COMMITS: &str = "../kafka/src/groups/commits.rs";
 const FETCH: &str = "../kafka/src/fetch/mod.rs";
-const FETCH_ANSWER: &str = "../kafka/src/fetch/answer.rs";
+const FETCH_RESPONSE: &str = "../kafka/src/fetch/response.rs";
 const GROUPS: &str = "../kafka/src/groups/mod.rs";
 const METADATA: &str = "../kafka/src/metadata.rs";
 const POSITIONS: &str = "../kafka/src/groups/positions.rs";
@@ -88,7 +88,7 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: a record above the limit is never sent",
-        edits: &[(FETCH_ANSWER, "self.bytes > 0 && bytes_before", "bytes_before")],
+        edits: &[(FETCH_RESPONSE, "self.bytes > 0 && bytes_before", "bytes_before")],
         test: "all::a_fetch_keeps_its_limits",
     },
     Mutation {
@@ -98,12 +98,12 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: a command is sent as a record",
-        edits: &[(FETCH_ANSWER, "envelope.command().is_some()", "false")],
+        edits: &[(FETCH_RESPONSE, "envelope.command().is_some()", "false")],
         test: "all::a_command_of_s2_is_fetched_as_a_marker",
     },
     Mutation {
         what: "kafka: damage is not reported",
-        edits: &[(FETCH_ANSWER, "self.batches.is_empty()", "false")],
+        edits: &[(FETCH_RESPONSE, "self.batches.is_empty()", "false")],
         test: "all::damage_stops_only_its_partition",
     },
     Mutation {

@@ -44,7 +44,7 @@ pub(super) const KEYS_KAFKA: &[Mutation] = &[
     Mutation {
         what: "keys: the average of a Fetch counts removed records",
         edits: &[(
-            "../kafka/src/fetch/answer.rs",
+            "../kafka/src/fetch/response.rs",
             "info.kept_records().max(1)",
             "(info.sequences.end - info.sequences.start).max(1)",
         )],

@@ -13,7 +13,7 @@ pub(super) const PRODUCERS: &[Mutation] = &[
         test: "unit::it_equals_a_search_of_the_log",
     },
     Mutation {
-        what: "a duplicate is answered with the LSNs of other records",
+        what: "a duplicate gets a response with the LSNs of other records",
         edits: &[(
             "producers/table.rs",
             "if history.stretches.is_empty() || history.end_lsn != lsns.start {",

@@ -2,7 +2,7 @@
 
 use super::Mutation;
 
-const ANSWER: &str = "../kafka/src/fetch/answer.rs";
+const RESPONSE: &str = "../kafka/src/fetch/response.rs";
 const COMMITS: &str = "../kafka/src/groups/commits.rs";
 const COORDINATOR: &str = "../kafka/src/coordinator/mod.rs";
 const FETCH: &str = "../kafka/src/fetch/mod.rs";
@@ -152,7 +152,7 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "transactions: a consumer stays in a hole before the stable end",
-        edits: &[(ANSWER, "partition.step_past(partition.end - 1, 0);", "")],
+        edits: &[(RESPONSE, "partition.step_past(partition.end - 1, 0);", "")],
         test: HOLE,
     },
     Mutation {

@@ -205,7 +205,7 @@ async fn a_node_without_a_majority_lists_nothing() {
     assert_eq!(read.unwrap_err().outcome(), Outcome::Retryable);
 }
 
-/// The node returns with an empty disk, and answers before it has a copy.
+/// The node returns with an empty disk, and responds before it has a copy.
 async fn a_lagging_node_reads_a_prefix_through_the_leader() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);

@@ -11,12 +11,12 @@ use cairnlog_benches::target::Target;
 
 use crate::row::{IN_FLIGHT, RECORD_BYTES, WARM_UP};
 
-/// Each line is a number of seconds. Answers with appends per second.
+/// Each line is a number of seconds. Responds with appends per second.
 pub(super) fn run(dir: &Path) -> Result<()> {
     let engine = Engine::open_recycling(dir)?;
     let record = record_of(RECORD_BYTES);
     let load = Load::InFlight { depth: IN_FLIGHT };
-    super::answer_lines(|seconds| {
+    super::respond_to_lines(|seconds| {
         let duration = Duration::from_secs_f64(seconds.parse()?);
         drive(&engine, load, &record, WARM_UP, 0, &mut || ())?;
         let outcome = drive(&engine, load, &record, duration, 0, &mut || ())?;

@@ -1,7 +1,7 @@
 //! Helper processes: the limits that nodes are compared with, and a client that reads.
 //!
 //! A helper is this program with a hidden subcommand. It prints a line when it is ready, and then
-//! answers each input line with a line, until the input ends. Only the QUIC server answers no
+//! responds to each input line with a line, until the input ends. Only the QUIC server reads no
 //! lines: it serves its client. Each works in one thread, as a node and a client do.
 
 mod disk;
@@ -24,7 +24,7 @@ pub(crate) enum Task {
     /// Append to an engine for the seconds in a line.
     #[command(hide = true)]
     Engine { dir: PathBuf },
-    /// Answer a `QuicClient`.
+    /// Respond to a `QuicClient`.
     #[command(hide = true)]
     QuicServer { tls: PathBuf },
     /// Send `ping SECONDS` or `bulk BYTES` to a `QuicServer`.
@@ -46,11 +46,11 @@ pub(crate) fn run(task: &Task) -> Result<()> {
     }
 }
 
-/// Prints that it is ready, and answers each line.
-fn answer_lines(mut answer: impl FnMut(&str) -> Result<String>) -> Result<()> {
+/// Prints that it is ready, and responds to each line.
+fn respond_to_lines(mut respond: impl FnMut(&str) -> Result<String>) -> Result<()> {
     print_line("ready")?;
     for line in io::stdin().lock().lines() {
-        print_line(&answer(&line?)?)?;
+        print_line(&respond(&line?)?)?;
     }
     Ok(())
 }

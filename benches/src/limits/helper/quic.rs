@@ -96,13 +96,13 @@ async fn serve_stream(mut sender: SendStream, mut receiver: RecvStream) -> Resul
     Ok(())
 }
 
-/// Answers `ping SECONDS` with the median round trip of `RECORD_BYTES`, and `bulk BYTES` with the
-/// transfer time. Both in nanoseconds.
+/// Responds to `ping SECONDS` with the median round trip of `RECORD_BYTES`, and `bulk BYTES` with
+/// the transfer time. Both in nanoseconds.
 pub(super) fn run_client(tls: &Path, port: u16) -> Result<()> {
     let config = client_config(&tls.join("client"))?;
     let target = SocketAddr::from(([127, 0, 0, 1], port));
     let runtime = runtime()?;
-    super::answer_lines(|line| {
+    super::respond_to_lines(|line| {
         runtime.block_on(async {
             let endpoint = endpoint(None)?;
             let connecting = endpoint.connect_with(config.clone(), target, NAME)?;

@@ -7,10 +7,10 @@ use cairnlog_benches::Result;
 use cairnlog_replication::{Client, ClientConfig, ReadOptions};
 use tokio::runtime::Builder;
 
-/// Answers each line with the bytes of all records, and the nanoseconds.
+/// Responds to each line with the bytes of all records, and the nanoseconds.
 pub(super) fn run(tls: &Path, server: &str) -> Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    super::answer_lines(|_| runtime.block_on(read(tls, server)))
+    super::respond_to_lines(|_| runtime.block_on(read(tls, server)))
 }
 
 async fn read(tls: &Path, server: &str) -> Result<String> {

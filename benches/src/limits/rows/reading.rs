@@ -59,9 +59,9 @@ impl Experiment for Reading {
             let elapsed_ns: f64 = self.client.ask(&format!("bulk {LOG_BYTES}"))?.parse()?;
             return Ok(vec![f64::from(LOG_BYTES) / elapsed_ns * 1e9]);
         }
-        let answer = self.reader.ask("read")?;
+        let response = self.reader.ask("read")?;
         let (bytes, elapsed_ns) =
-            answer.split_once(' ').ok_or("the answer of the reader has no time")?;
+            response.split_once(' ').ok_or("the answer of the reader has no time")?;
         let bytes: f64 = bytes.parse()?;
         let elapsed_ns: f64 = elapsed_ns.parse()?;
         if bytes < f64::from(LOG_BYTES) {

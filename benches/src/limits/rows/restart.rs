@@ -1,6 +1,6 @@
 //! Restart of a single node after SIGKILL, until its first acknowledged append.
 //!
-//! The clock starts before the new process. The client waits until the server answers HTTP
+//! The clock starts before the new process. The client waits until the server responds to HTTP
 //! requests, because a failed connection attempt would add its own timeout. Connecting, retries and
 //! the append count.
 //!
@@ -72,10 +72,10 @@ impl Experiment for Restart {
             }
             thread::sleep(POLL_INTERVAL);
         }
-        let answers = started.elapsed();
+        let responses = started.elapsed();
         append_one(node)?;
         let elapsed = started.elapsed();
-        eprintln!("HTTP answers after {answers:?}, the append is acknowledged after {elapsed:?}");
+        eprintln!("HTTP answers after {responses:?}, the append is acknowledged after {elapsed:?}");
         Ok(vec![1e9 * elapsed.as_secs_f64()])
     }
 }

@@ -15,11 +15,11 @@
 //!
 //! Invariants
 //!  HTTPCONN-1. A new connection is served immediately, even at the limit: an old connection is
-//!      closed instead. Tests: `the_newest_is_answered`, `events_make_room`.
+//!      closed instead. Tests: `the_newest_gets_a_response`, `events_make_room`.
 //!  HTTPCONN-2. A connection without a request is closed after a timeout, even if it keeps sending
 //!      fragments of headers. Test: `a_slow_head_is_not_waited_for`.
 //!  HTTPCONN-3. When the server stops, the responses in flight are finished.
-//!      Test: `an_answer_is_finished`.
+//!      Test: `a_response_is_finished`.
 //!  HTTPCONN-4. A slow client receives all of a long response. A client that reads nothing is
 //!      disconnected. Test: `a_slow_client_gets_everything`.
 //!  HTTPCONN-5. A client of server-sent events reconnects after a 503. Test:

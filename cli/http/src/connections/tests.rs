@@ -114,7 +114,7 @@ fn finish_request(mut stream: TcpStream) -> String {
 
 /// HTTPCONN-1, I8.
 #[test]
-fn the_newest_is_answered() {
+fn the_newest_gets_a_response() {
     let address = serve(Duration::ZERO, LATER);
     let mut slow: Vec<_> = (0..2 * LIMITS.connections).map(|_| begin_request(address)).collect();
     let started = Instant::now();
@@ -201,7 +201,7 @@ fn readers_of_events_come_back() {
 
 /// HTTPCONN-3.
 #[test]
-fn an_answer_is_finished() {
+fn a_response_is_finished() {
     let address = serve(Duration::from_millis(600), Duration::from_millis(300));
     let mut client = begin_request(address);
     client.write_all(b"\r\n").unwrap();
@@ -251,12 +251,12 @@ fn a_slow_head_is_not_waited_for() {
         std::thread::sleep(Duration::from_millis(500));
         slow.write_all(b"A: b\r\n").unwrap();
     }
-    let mut answer = Vec::new();
-    assert!(matches!(slow.read_to_end(&mut answer), Ok(_) | Err(_)));
-    assert!(!answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));
-    let mut answer = String::new();
-    idle.read_to_string(&mut answer).unwrap();
-    assert!(answer.ends_with("yes"), "{answer}");
+    let mut response = Vec::new();
+    assert!(matches!(slow.read_to_end(&mut response), Ok(_) | Err(_)));
+    assert!(!response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
+    let mut response = String::new();
+    idle.read_to_string(&mut response).unwrap();
+    assert!(response.ends_with("yes"), "{response}");
     assert_eq!(silent.read(&mut [0; 10]).unwrap(), 0);
     assert!(started.elapsed() < LIMITS.first_head * 2, "{:?}", started.elapsed());
 }

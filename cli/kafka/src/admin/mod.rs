@@ -1,5 +1,5 @@
-//! Answers the requests that create, grow, delete and measure topics. `settings` answers those
-//! about their settings.
+//! Responds to the requests that create, grow, delete and measure topics. `settings` responds to
+//! those about their settings.
 
 mod settings;
 

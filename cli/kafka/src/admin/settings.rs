@@ -1,4 +1,4 @@
-//! Answers the requests that describe and change the settings of topics and brokers.
+//! Responds to the requests that describe and change the settings of topics and brokers.
 
 use std::collections::BTreeSet;
 
@@ -109,7 +109,7 @@ pub(crate) async fn describe_configs(
     let mut results = Vec::new();
     let mut seen = BTreeSet::new();
     for resource in request.resources {
-        // A repeated resource would multiply the size of the answer.
+        // A repeated resource would multiply the size of the response.
         if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
             continue;
         }

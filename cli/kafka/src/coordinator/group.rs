@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::member::{Member, Profile};
 use super::messages::{
-    Answer, GroupDescription, GroupError, GroupSummary, JoinedMember, MemberDescription, MemberRef,
-    SyncRequest, Ticket,
+    GroupDescription, GroupError, GroupResponse, GroupSummary, JoinedMember, MemberDescription,
+    MemberRef, SyncRequest, Ticket,
 };
 
 pub(super) const MEMBERS_MAX: usize = 1_000;
@@ -22,14 +22,14 @@ pub(super) struct Context<'a> {
     pub(super) initial_delay_ms: u64,
     /// The memory that the other groups leave for this one.
     pub(super) bytes_max: usize,
-    pub(super) answers: &'a mut VecDeque<(Ticket, Answer)>,
+    pub(super) responses: &'a mut VecDeque<(Ticket, GroupResponse)>,
 }
 
 impl Context<'_> {
-    /// Answers the request, if there is one.
+    /// Responds to the request, if there is one.
     pub(super) fn refuse(&mut self, ticket: Option<Ticket>, error: GroupError) {
         if let Some(ticket) = ticket {
-            self.answers.push_back((ticket, Answer::Refused(error)));
+            self.responses.push_back((ticket, GroupResponse::Refused(error)));
         }
     }
 }
@@ -229,7 +229,7 @@ impl Group {
         member.owes_sync = false;
         context.refuse(member.waiting_sync.replace(ticket), GroupError::RebalanceInProgress);
         if self.state == State::Stable {
-            self.answer_syncs(context);
+            self.complete_syncs(context);
         }
         Ok(())
     }
@@ -260,16 +260,16 @@ impl Group {
         Ok(())
     }
 
-    fn answer_syncs(&mut self, context: &mut Context<'_>) {
+    fn complete_syncs(&mut self, context: &mut Context<'_>) {
         for member in self.members.values_mut() {
             if let Some(ticket) = member.waiting_sync.take() {
                 member.seen_ms = context.now_ms;
-                let answer = Answer::Synced {
+                let response = GroupResponse::Synced {
                     protocol_type: self.protocol_type.clone(),
                     protocol_name: self.protocol_name.clone(),
                     assignment: member.assignment.clone(),
                 };
-                context.answers.push_back((ticket, answer));
+                context.responses.push_back((ticket, response));
             }
         }
     }
@@ -353,7 +353,7 @@ impl Group {
             }
         }
         for (ticket, id) in waiting {
-            context.answers.push_back((ticket, self.joined(&id, &leader)));
+            context.responses.push_back((ticket, self.joined(&id, &leader)));
         }
         self.leader = Some(leader);
     }
@@ -381,8 +381,8 @@ impl Group {
         member.profile.metadata(&self.protocol_name).cloned().unwrap_or_default()
     }
 
-    /// The answer to a join in the current generation.
-    pub(super) fn joined(&self, id: &str, leader: &str) -> Answer {
+    /// The response to a join in the current generation.
+    pub(super) fn joined(&self, id: &str, leader: &str) -> GroupResponse {
         let mut members = Vec::new();
         if id == leader {
             members.extend(self.members.iter().map(|(id, member)| JoinedMember {
@@ -391,7 +391,7 @@ impl Group {
                 metadata: self.metadata(member),
             }));
         }
-        Answer::Joined {
+        GroupResponse::Joined {
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol_name.clone(),

@@ -4,7 +4,7 @@
 
 use super::group::{Context, Group, MEMBERS_MAX, PENDING_BYTES, State};
 use super::member::{Member, Profile};
-use super::messages::{Answer, GroupError, Join, Ticket};
+use super::messages::{GroupError, GroupResponse, Join, Ticket};
 
 impl Group {
     /// Takes over the ticket, unless it returns an error. `id` is the id in the request, or a new
@@ -57,7 +57,7 @@ impl Group {
         match known_leader {
             Some(leader) if same_type => {
                 self.has_changed |= self.state == State::Stable;
-                context.answers.push_back((ticket, self.joined(id, &leader)));
+                context.responses.push_back((ticket, self.joined(id, &leader)));
             }
             _ => self.wait_for_generation(ticket, id, context),
         }
@@ -113,7 +113,9 @@ impl Group {
             }
         }
         self.pending.insert(id.to_owned(), context.now_ms.saturating_add(session_ms));
-        context.answers.push_back((ticket, Answer::MemberIdRequired { member_id: id.to_owned() }));
+        context
+            .responses
+            .push_back((ticket, GroupResponse::MemberIdRequired { member_id: id.to_owned() }));
         Ok(())
     }
 

@@ -114,7 +114,7 @@ impl Member {
         }
     }
 
-    /// When its session ends. A member that waits for an answer cannot send heartbeats.
+    /// When its session ends. A member that waits for a response cannot send heartbeats.
     pub(super) fn expiry_ms(&self) -> Option<u64> {
         let waits = self.waiting_join.is_some() || self.waiting_sync.is_some();
         (!waits).then(|| self.seen_ms.saturating_add(self.profile.session_ms))

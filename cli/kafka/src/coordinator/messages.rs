@@ -61,7 +61,7 @@ pub struct Join {
     pub protocol_type: String,
     /// Names with their metadata, the preferred one first.
     pub protocols: Vec<(String, Bytes)>,
-    /// Whether the client understands `Answer::MemberIdRequired`, as from version 4.
+    /// Whether the client understands `GroupResponse::MemberIdRequired`, as from version 4.
     pub requires_member_id: bool,
     /// Whether the client can lead without assigning, as from version 9.
     pub can_skip_assignment: bool,
@@ -85,9 +85,9 @@ pub struct JoinedMember {
     pub metadata: Bytes,
 }
 
-/// The answer to a join or a sync.
+/// The response to a join or a sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum GroupResponse {
     Joined {
         generation: i32,
         protocol_type: String,

@@ -2,7 +2,7 @@
 //! randomness. It never reads subscriptions or assignments. Of an emptied group, it keeps only the
 //! name, so that the group can be deleted.
 //!
-//! COORDINATOR-1. Each ticket gets exactly one answer. Test: `groups_survive_faults`.
+//! COORDINATOR-1. Each ticket gets exactly one response. Test: `groups_survive_faults`.
 //!
 //! COORDINATOR-2. The members of a generation agree on leader and protocol, and each gets what
 //! the leader assigned to it. Test: `groups_survive_faults`.
@@ -62,7 +62,7 @@ pub struct Coordinator {
     bytes: usize,
     /// Nothing is due in any group before this.
     due_ms: u64,
-    answers: VecDeque<(Ticket, Answer)>,
+    responses: VecDeque<(Ticket, GroupResponse)>,
     /// The groups whose snapshots have changed since the driver has asked.
     changed: BTreeSet<String>,
     changes: u64,
@@ -78,7 +78,7 @@ impl Coordinator {
             emptied: VecDeque::new(),
             bytes: 0,
             due_ms: u64::MAX,
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             changed: BTreeSet::new(),
             changes: 0,
         }
@@ -111,7 +111,7 @@ impl Coordinator {
         std::mem::take(&mut self.changed)
     }
 
-    /// The answer comes from `poll_answer`, now or after a later call.
+    /// The response comes from `poll_response`, now or after a later call.
     pub fn handle_join(&mut self, ticket: Ticket, join: Join, now_ms: u64) {
         let adoptable = self.is_adoptable(&join.group, &join.member_id, now_ms);
         let id = if join.member_id.is_empty() {
@@ -125,11 +125,11 @@ impl Coordinator {
             })
         });
         if let Err(error) = result {
-            self.answers.push_back((ticket, Answer::Refused(error)));
+            self.responses.push_back((ticket, GroupResponse::Refused(error)));
         }
     }
 
-    /// The answer comes from `poll_answer`, now or after a later call.
+    /// The response comes from `poll_response`, now or after a later call.
     pub fn handle_sync(&mut self, ticket: Ticket, sync: SyncRequest<'_>, now_ms: u64) {
         let result = self.hear(sync.member, now_ms).and_then(|_| {
             self.change(sync.member.group, now_ms, |group, context| {
@@ -137,7 +137,7 @@ impl Coordinator {
             })
         });
         if let Err(error) = result {
-            self.answers.push_back((ticket, Answer::Refused(error)));
+            self.responses.push_back((ticket, GroupResponse::Refused(error)));
         }
     }
 
@@ -239,9 +239,9 @@ impl Coordinator {
         }
     }
 
-    /// Any `handle_*` call can make answers ready, also for other tickets.
-    pub fn poll_answer(&mut self) -> Option<(Ticket, Answer)> {
-        self.answers.pop_front()
+    /// Any `handle_*` call can make responses ready, also for other tickets.
+    pub fn poll_response(&mut self) -> Option<(Ticket, GroupResponse)> {
+        self.responses.pop_front()
     }
 
     pub fn describe(&self, group: &str) -> Option<GroupDescription> {
@@ -284,7 +284,7 @@ impl Coordinator {
             adoption_end_ms: if group.is_restored { 0 } else { self.adoption_end_ms },
             initial_delay_ms: self.settings.initial_delay_ms,
             bytes_max: self.settings.memory_bytes_max.saturating_sub(self.bytes),
-            answers: &mut self.answers,
+            responses: &mut self.responses,
         };
         let had_members = !group.members.is_empty();
         let result = action(&mut group, &mut context);

@@ -234,18 +234,23 @@ impl World {
     }
 
     fn deliver(&mut self) {
-        let answers: Vec<_> = std::iter::from_fn(|| self.coordinator.poll_answer()).collect();
-        for (ticket, answer) in &answers {
-            if let Answer::Joined { member_id, .. } = answer {
+        let responses: Vec<_> = std::iter::from_fn(|| self.coordinator.poll_response()).collect();
+        for (ticket, response) in &responses {
+            if let GroupResponse::Joined { member_id, .. } = response {
                 let instance = self.open[ticket].instance.clone();
                 self.names.extend(instance.map(|instance| (member_id.clone(), instance)));
             }
         }
-        for (ticket, answer) in answers {
-            let mut client = self.open.remove(&ticket).expect("a second answer");
-            match answer {
-                Answer::Joined {
-                    generation, protocol_name, leader, member_id, members, ..
+        for (ticket, response) in responses {
+            let mut client = self.open.remove(&ticket).expect("a second response");
+            match response {
+                GroupResponse::Joined {
+                    generation,
+                    protocol_name,
+                    leader,
+                    member_id,
+                    members,
+                    ..
                 } => {
                     self.check_joined(generation, &leader, &protocol_name);
                     assert_eq!(leader == member_id, !members.is_empty());
@@ -259,14 +264,14 @@ impl World {
                     (client.id, client.generation) = (member_id, generation);
                     client.phase = Phase::Syncing;
                 }
-                Answer::MemberIdRequired { member_id } => client.id = member_id,
-                Answer::Synced { assignment, protocol_name, .. } => {
+                GroupResponse::MemberIdRequired { member_id } => client.id = member_id,
+                GroupResponse::Synced { assignment, protocol_name, .. } => {
                     assert_eq!(protocol_name, self.generations[&client.generation].protocol);
                     let name = self.name(&client.id);
                     assert_eq!(assignment, format!("{} {name}", client.generation));
                     client.phase = Phase::Working;
                 }
-                Answer::Refused(error) => client.handle_error(error),
+                GroupResponse::Refused(error) => client.handle_error(error),
             }
             if let Some(current) = self.clients.iter_mut().find(|c| c.waiting == Some(ticket)) {
                 let asleep_until_ms = current.asleep_until_ms;

@@ -62,13 +62,13 @@ struct Bench {
     coordinator: Coordinator,
     now_ms: u64,
     tickets: Ticket,
-    answers: BTreeMap<Ticket, Answer>,
+    responses: BTreeMap<Ticket, GroupResponse>,
 }
 
 impl Bench {
     fn new(settings: Settings) -> Bench {
         let coordinator = Coordinator::new(settings, 0);
-        Bench { coordinator, now_ms: 0, tickets: 0, answers: BTreeMap::new() }
+        Bench { coordinator, now_ms: 0, tickets: 0, responses: BTreeMap::new() }
     }
 
     /// A group that waits for the syncs of generation 1, with its leader and its follower.
@@ -127,18 +127,23 @@ impl Bench {
         self.coordinator.handle_time(self.now_ms);
     }
 
-    fn answer(&mut self, ticket: Ticket) -> Option<Answer> {
-        while let Some((ticket, answer)) = self.coordinator.poll_answer() {
-            assert!(self.answers.insert(ticket, answer).is_none());
+    fn response(&mut self, ticket: Ticket) -> Option<GroupResponse> {
+        while let Some((ticket, response)) = self.coordinator.poll_response() {
+            assert!(self.responses.insert(ticket, response).is_none());
         }
-        self.answers.get(&ticket).cloned()
+        self.responses.get(&ticket).cloned()
     }
 
     #[track_caller]
     fn joined(&mut self, ticket: Ticket) -> Joined {
-        match self.answer(ticket) {
-            Some(Answer::Joined {
-                generation, protocol_name, leader, member_id, members, ..
+        match self.response(ticket) {
+            Some(GroupResponse::Joined {
+                generation,
+                protocol_name,
+                leader,
+                member_id,
+                members,
+                ..
             }) => Joined { id: member_id, generation, leader, protocol: protocol_name, members },
             other => panic!("{other:?}"),
         }
@@ -152,8 +157,8 @@ impl Bench {
 
     #[track_caller]
     fn assignment(&mut self, ticket: Ticket) -> Bytes {
-        match self.answer(ticket) {
-            Some(Answer::Synced { assignment, .. }) => assignment,
+        match self.response(ticket) {
+            Some(GroupResponse::Synced { assignment, .. }) => assignment,
             other => panic!("{other:?}"),
         }
     }
@@ -161,15 +166,15 @@ impl Bench {
     #[track_caller]
     fn ask_for_id(&mut self) -> String {
         let ticket = self.join(Join { requires_member_id: true, ..plain("") });
-        match self.answer(ticket) {
-            Some(Answer::MemberIdRequired { member_id }) => member_id,
+        match self.response(ticket) {
+            Some(GroupResponse::MemberIdRequired { member_id }) => member_id,
             other => panic!("{other:?}"),
         }
     }
 
     #[track_caller]
     fn refused(&mut self, ticket: Ticket, error: GroupError) {
-        assert_eq!(self.answer(ticket), Some(Answer::Refused(error)));
+        assert_eq!(self.response(ticket), Some(GroupResponse::Refused(error)));
     }
 
     #[track_caller]
@@ -187,7 +192,7 @@ impl Bench {
 fn a_group_forms_is_described_and_is_forgotten() {
     let (mut bench, leader, follower) = Bench::joined_pair(plain(""), plain(""));
     let waiting = bench.sync(&follower, 1, &[(&follower, "ignored")]);
-    assert_eq!(bench.answer(waiting), None);
+    assert_eq!(bench.response(waiting), None);
     let leading = bench.sync(&leader, 1, &[(&follower, "f"), ("stranger", "s")]);
     assert_eq!(bench.assignment(waiting), "f");
     assert_eq!(bench.assignment(leading), "");
@@ -245,7 +250,7 @@ fn the_initial_delay_grows_up_to_the_rebalance_timeout() {
         bench.join(Join { rebalance_timeout_ms: -1, ..plain("") });
     }
     bench.pass(1_999);
-    assert_eq!(bench.answer(first), None);
+    assert_eq!(bench.response(first), None);
     bench.pass(1);
     assert_eq!(bench.joined(first).members.len(), 5);
 }
@@ -258,7 +263,7 @@ fn a_pending_id_holds_the_rebalance_until_it_expires() {
     assert_eq!(bench.state(), "Empty");
     let ticket = bench.join(plain(&used));
     bench.pass(9_999);
-    assert_eq!(bench.answer(ticket), None);
+    assert_eq!(bench.response(ticket), None);
     bench.pass(1);
     assert_eq!(bench.joined(ticket).id, used);
     bench.join_refused(plain(&unused), UnknownMemberId);
@@ -310,7 +315,7 @@ fn a_follower_causes_a_rebalance_only_with_new_metadata() {
 }
 
 #[test]
-fn repeated_and_abandoned_requests_are_answered() {
+fn repeated_and_abandoned_requests_get_responses() {
     let (mut bench, _, follower) = Bench::joined_pair(plain(""), plain(""));
     let syncs = [bench.sync(&follower, 1, &[]), bench.sync(&follower, 1, &[])];
     bench.refused(syncs[0], RebalanceInProgress);
@@ -357,8 +362,8 @@ fn a_static_member_is_replaced_without_a_rebalance() {
 fn the_successor_of_a_static_leader_leads_without_assigning() {
     let (mut bench, _, _) = Bench::stable_pair(fixed("", "x"), fixed("", "y"));
     let ticket = bench.join(Join { can_skip_assignment: true, ..fixed("", "x") });
-    let Some(Answer::Joined { leader, member_id, members, skip_assignment, .. }) =
-        bench.answer(ticket)
+    let Some(GroupResponse::Joined { leader, member_id, members, skip_assignment, .. }) =
+        bench.response(ticket)
     else {
         panic!("the successor has joined");
     };
@@ -405,7 +410,7 @@ fn adopted_members_commit_and_join_again() {
     bench.pass(5_999);
     assert_eq!(bench.commit("ab-1", 7), Ok(()));
     assert_eq!(bench.commit("ab-4", 7), Ok(()));
-    assert_eq!(bench.answer(tickets[0]), None);
+    assert_eq!(bench.response(tickets[0]), None);
     bench.pass(1);
     let joined = bench.joined(tickets[0]);
     assert_eq!((joined.id.as_str(), joined.generation, joined.members.len()), ("ab-1", 9, 4));
@@ -421,7 +426,7 @@ fn an_adopted_member_holds_the_rebalance_while_it_is_heard() {
     bench.pass(44_000);
     assert_eq!(bench.commit("ab-1", i32::MAX), Ok(()));
     bench.pass(44_999);
-    assert_eq!(bench.answer(ticket), None);
+    assert_eq!(bench.response(ticket), None);
     bench.pass(1);
     assert_eq!(bench.joined(ticket).generation, 1);
 }
@@ -434,7 +439,7 @@ fn an_adopted_member_keeps_its_session_timeout() {
     assert_eq!(bench.commit(&id, 1), Ok(()));
     let ticket = bench.join(plain(""));
     bench.pass(6_999);
-    assert_eq!(bench.answer(ticket), None);
+    assert_eq!(bench.response(ticket), None);
     bench.pass(1);
     assert_eq!(bench.joined(ticket).members.len(), 1);
 }
@@ -448,7 +453,7 @@ fn a_group_has_at_most_a_thousand_members() {
     assert_eq!(bench.commit("ab-1000", 1), Err(GroupMaxSizeReached));
     bench.join_refused(plain(""), GroupMaxSizeReached);
     let ticket = bench.join(plain("ab-0"));
-    assert_eq!(bench.answer(ticket), None);
+    assert_eq!(bench.response(ticket), None);
 }
 
 #[test]

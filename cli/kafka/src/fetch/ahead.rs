@@ -1,15 +1,15 @@
-//! Fills the next answer of a replay while the consumer still processes the last one.
+//! Fills the next response of a replay while the consumer still processes the last one.
 //!
 //! A consumer has one Fetch in flight for each broker, and one broker leads all its partitions. So
 //! without this, the two would take turns. A connection reads ahead only if its last request was
 //! the expected one.
 //!
 //! Invariants
-//!  KAFKAAHEAD-1. A prepared answer is sent only if the request and the present descriptions lead
-//!      to the same records. Tests: `an_erasure_outdates_a_prepared_answer`, and
+//!  KAFKAAHEAD-1. A prepared response is sent only if the request and the present descriptions lead
+//!      to the same records. Tests: `an_erasure_outdates_a_prepared_response`, and
 //!      `a_replay_notices_seeks_and_removals` in tests/kafka.
 //!
-//! Bounds: one answer for [`KEEP_TIME`], and none while the memory for responses is scarce.
+//! Bounds: one response for [`KEEP_TIME`], and none while the memory for responses is scarce.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,18 +20,18 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, timeout};
 
-use super::answer::{Consumer, Filled, Misses, Source, fill};
+use super::response::{Consumer, Filled, Misses, Source, fill};
 use crate::broker::Client;
 use crate::refusal::Refusal;
 use crate::wire::batch::Codec;
 
 const KEEP_TIME: Duration = Duration::from_millis(500);
-/// A shorter answer takes too little time to prepare the next one.
-const ANSWER_BYTES_MIN: usize = 256 << 10;
+/// A shorter response takes too little time to prepare the next one.
+const RESPONSE_BYTES_MIN: usize = 256 << 10;
 /// The expected partitions are outside the memory budget.
 const SOURCES_MAX: usize = 1024;
 
-/// Fills the answers of one connection.
+/// Fills the responses of one connection.
 #[derive(Default)]
 pub(super) struct Filler {
     pub(super) consumer: Consumer,
@@ -39,7 +39,7 @@ pub(super) struct Filler {
     expected: Option<Expected>,
 }
 
-/// The request that would continue the last answer.
+/// The request that would continue the last response.
 struct Expected {
     /// By the log and the id of their stream.
     reads: BTreeMap<(u32, Lsn), ExpectedRead>,
@@ -49,14 +49,14 @@ struct Expected {
 }
 
 struct ExpectedRead {
-    /// Its place in the prepared answer.
+    /// Its place in the prepared response.
     index: usize,
     terms: Terms,
     /// It may have records up to here. A request with another isolation level can end earlier.
     end: u64,
 }
 
-/// Prepares an answer, and drops it unless it is claimed in time.
+/// Prepares a response, and drops it unless it is claimed in time.
 struct Task {
     claim: oneshot::Sender<()>,
     /// Dropping the set cancels its task.
@@ -83,7 +83,7 @@ impl Filler {
         let mut partitions = sources.iter().zip(&filled.partitions);
         self.consumer.is_caught_up =
             partitions.all(|(source, partition)| partition.next >= source.info.sequences.end);
-        if filled.bytes < ANSWER_BYTES_MIN || sources.len() > SOURCES_MAX {
+        if filled.bytes < RESPONSE_BYTES_MIN || sources.len() > SOURCES_MAX {
             return Ok(filled);
         }
 
@@ -150,7 +150,7 @@ impl Expected {
             && sources.iter().all(is_expected)
     }
 
-    /// The prepared answer in the order of `sources`, unless any part of it has failed.
+    /// The prepared response in the order of `sources`, unless any part of it has failed.
     async fn claim(self, sources: &[Source<'_>]) -> Option<(Filled, Misses)> {
         let mut task = self.task?;
         task.claim.send(()).ok()?;
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_erasure_outdates_a_prepared_answer() {
+    fn an_erasure_outdates_a_prepared_response() {
         assert_eq!(Terms::of(&source(0)), Terms::of(&source(0)));
         assert_ne!(Terms::of(&source(0)), Terms::of(&source(11)));
     }

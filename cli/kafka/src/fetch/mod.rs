@@ -1,21 +1,21 @@
 //! Sends records to consumers: Fetch.
 //!
 //! Invariants
-//!  KAFKAFETCH-1. An answer skips no kept record of a partition, from exactly the requested
+//!  KAFKAFETCH-1. A response skips no kept record of a partition, from exactly the requested
 //!      offset on, and has at least one record if any partition has one. Test:
 //!      `a_fetch_keeps_its_limits` in tests/kafka.
 //!  KAFKAFETCH-2. An offset is out of range only by an end that the leader has confirmed.
 //!  KAFKAFETCH-3. If a connection keeps asking for N partitions, each one that has records gets
-//!      some within N + 1 answers. Test: `partitions_take_turns` in tests/kafka.
+//!      some within N + 1 responses. Test: `partitions_take_turns` in tests/kafka.
 //!  KAFKAFETCH-4. A `read_committed` consumer gets no record from the stable end on, and reaches
 //!      that end. Aborted records are holes, so it needs no list of them.
 //!      Tests: tests/kafka/transactions.
 //!
-//! Bounds: see `answer`. A waiting request holds no memory for its records.
+//! Bounds: see `response`. A waiting request holds no memory for its records.
 
 mod ahead;
-mod answer;
 mod pace;
+mod response;
 mod spans;
 mod subscription;
 mod turns;
@@ -29,8 +29,8 @@ use cairnlog_replication::frontend::{Permission, Reservation};
 use tokio::time::{Instant, sleep_until};
 
 use self::ahead::Filler;
-use self::answer::{Batches, Source, average_bytes, records_from};
 pub(crate) use self::pace::SEND_TIME_MAX;
+use self::response::{Batches, Source, average_bytes, records_from};
 use self::spans::Spans;
 use self::subscription::{Description, Subscription, TopicSlots, may_read_all};
 use self::zones::Location;
@@ -268,8 +268,8 @@ fn stored_bytes(wanted: &[Wanted<'_>]) -> u64 {
     wanted.iter().flat_map(|partition| &partition.info).map(|info| info.bytes).sum()
 }
 
-/// Whether the request should be answered now. `new_bytes` have arrived while it waited. The size
-/// of earlier records is estimated from the average record.
+/// Whether the request should get its response now. `new_bytes` have arrived while it waited. The
+/// size of earlier records is estimated from the average record.
 fn is_ready(wanted: &[Wanted<'_>], new_bytes: u64, bytes_min: i32) -> bool {
     let mut bytes = 0_u64;
     for partition in wanted {

@@ -1,15 +1,15 @@
-//! Decides how long the answers to a consumer may be, so that a slow one holds little memory. No
+//! Decides how long the responses to a consumer may be, so that a slow one holds little memory. No
 //! I/O or clock.
 //!
-//! An answer stays in memory until the socket has taken its last byte.
+//! A response stays in memory until the socket has taken its last byte.
 
 use std::time::Duration;
 
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// The limit while other responses hold much of the memory.
 const SCARCE_BYTES_MAX: usize = 1 << 20;
 /// The limit while they hold most of it, and the least that a slow consumer gets.
-const ANSWER_BYTES_MIN: usize = 64 << 10;
+const RESPONSE_BYTES_MIN: usize = 64 << 10;
 /// A consumer is slow if a response waits longer than this for it.
 pub(crate) const SEND_TIME_MAX: Duration = Duration::from_secs(1);
 /// It no longer is after so many quick responses in a row.
@@ -26,7 +26,7 @@ pub(super) enum Scarcity {
 /// How fast a connection takes its responses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
-    /// It is expected to take an answer of this length in time.
+    /// It is expected to take a response of this length in time.
     proven_bytes: usize,
     /// After a slow response: how many quick ones it still needs.
     quick_responses_needed: u32,
@@ -49,12 +49,12 @@ impl Pace {
         self.quick_responses_needed > 0
     }
 
-    /// The limit for the next answer.
-    pub(super) fn answer_bytes_max(self, scarcity: Scarcity) -> usize {
-        let proven_bytes = self.proven_bytes.clamp(ANSWER_BYTES_MIN, SCARCE_BYTES_MAX);
+    /// The limit for the next response.
+    pub(super) fn response_bytes_max(self, scarcity: Scarcity) -> usize {
+        let proven_bytes = self.proven_bytes.clamp(RESPONSE_BYTES_MIN, SCARCE_BYTES_MAX);
         match scarcity {
             _ if self.is_slow() => proven_bytes,
-            Scarcity::Plenty => ANSWER_BYTES_MAX,
+            Scarcity::Plenty => RESPONSE_BYTES_MAX,
             Scarcity::Scarce => SCARCE_BYTES_MAX,
             Scarcity::VeryScarce => proven_bytes,
         }
@@ -67,11 +67,11 @@ mod tests {
     use super::*;
 
     fn limits_kib(pace: Pace) -> [usize; 3] {
-        [Plenty, Scarce, VeryScarce].map(|scarcity| pace.answer_bytes_max(scarcity) >> 10)
+        [Plenty, Scarce, VeryScarce].map(|scarcity| pace.response_bytes_max(scarcity) >> 10)
     }
 
     #[test]
-    fn an_answer_is_as_long_as_its_consumer_takes_in_time() {
+    fn a_response_is_as_long_as_its_consumer_takes_in_time() {
         let mut pace = Pace::default();
         assert_eq!(limits_kib(pace), [8192, 1024, 64]);
         for (sent_kib, took_ms, limits) in [

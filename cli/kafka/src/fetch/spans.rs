@@ -6,7 +6,7 @@
 
 use cairnlog_replication::Lsn;
 
-use super::answer::{Filled, Source};
+use super::response::{Filled, Source};
 
 /// What a connection has shown of its handling of spans.
 #[derive(Default)]

@@ -5,14 +5,14 @@
 
 use std::cmp::Reverse;
 
-/// The free part of an answer is divided into at most this many shares.
+/// The free part of a response is divided into at most this many shares.
 const SHARES_MAX: usize = 8;
 
 /// A partition that the oldest records have crowded out. The sizes are estimates.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
     pub(super) index: usize,
-    /// How many answers in a row had none of its records.
+    /// How many responses in a row had none of its records.
     pub(super) misses: u32,
     pub(super) record_bytes: usize,
     pub(super) wanted_bytes: usize,

@@ -3,7 +3,7 @@
 //! A node outside the consumer's zone names a replica in that zone instead of sending records. The
 //! consumer stays there until it gets an error, and then returns to the leader. Followers name a
 //! replica too: they serve Fetch, so a consumer that takes one for the leader would not leave it.
-//! Any node gives correct answers (KAFKAFETCH-2), so a wrong choice only costs time.
+//! Any node gives correct responses (KAFKAFETCH-2), so a wrong choice only costs time.
 //!
 //! Invariants
 //!  KAFKAZONES-1. A node names only a replica that is up and in sync. Test:

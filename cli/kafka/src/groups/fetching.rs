@@ -42,7 +42,7 @@ impl Groups {
                 .await;
             return OffsetFetchResponse { topics, error_code, ..Default::default() };
         }
-        // A repeated group would multiply the size of the answer.
+        // A repeated group would multiply the size of the response.
         let mut seen = BTreeSet::new();
         request.groups.retain(|group| seen.insert(group.group_id.clone()));
         let mut groups = Vec::new();
@@ -78,7 +78,7 @@ impl Groups {
         for topic in wanted.unwrap_or_default() {
             let name = topic.name;
             let mut indices = topic.partition_indexes;
-            // A repeated partition would multiply the size of the answer.
+            // A repeated partition would multiply the size of the response.
             indices.retain(|index| seen.insert((name.clone(), *index)));
             let found = match status {
                 Ok(()) => partitions_of(client, group, &name, &indices).await,

@@ -25,7 +25,7 @@ const STAMP: &str = "stamp";
 /// The time limit of one access to the log. A load that takes longer restores nothing.
 const ACCESS_TIME_MAX: Duration = Duration::from_secs(4);
 /// A member must retry if its change is not stored, nor the stamp deleted, within this time.
-const ANSWER_DELAY_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How often a failed write is repeated, and the stamp is checked for a new log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node that is about to stop waits for its writes.
@@ -66,7 +66,8 @@ impl Groups {
         let found =
             self.in_term(term_id, |term, _| (term.kept.subscribe(), term.coordinator.changes()));
         let (mut kept, changes) = found.ok_or(ErrorCode::NOT_COORDINATOR)?;
-        if timeout(ANSWER_DELAY_MAX, kept.wait_for(|kept| *kept >= Some(changes))).await.is_err() {
+        if timeout(RESPONSE_DELAY_MAX, kept.wait_for(|kept| *kept >= Some(changes))).await.is_err()
+        {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let is_same_term = self.with_lease(|term, _| term.id == term_id).await?;

@@ -1,11 +1,12 @@
-//! Answers the requests with which members join and leave a group, and those that describe groups.
+//! Responds to the requests with which members join and leave a group, and those that describe
+//! groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::positions::{groups_with_offsets, has_offsets};
 use super::{Groups, code_of_result};
 use crate::broker::Client;
-use crate::coordinator::{Answer, Join, MemberRef, NAME_BYTES_MAX, SyncRequest};
+use crate::coordinator::{GroupResponse, Join, MemberRef, NAME_BYTES_MAX, SyncRequest};
 use crate::wire::messages::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
@@ -52,17 +53,18 @@ impl Groups {
             requires_member_id: header.version >= MEMBER_ID_VERSION,
             can_skip_assignment: header.version >= SKIP_ASSIGNMENT_VERSION,
         };
-        let answer = self.handle_and_wait(client, &request.group_id, |coordinator, ticket, now| {
-            coordinator.handle_join(ticket, join, now);
-        });
+        let response =
+            self.handle_and_wait(client, &request.group_id, |coordinator, ticket, now| {
+                coordinator.handle_join(ticket, join, now);
+            });
         let refused = |error_code, member_id| JoinGroupResponse {
             error_code,
             member_id,
             generation_id: -1,
             ..Default::default()
         };
-        match answer.await {
-            Ok(Answer::Joined {
+        match response.await {
+            Ok(GroupResponse::Joined {
                 generation,
                 protocol_type,
                 protocol_name,
@@ -87,7 +89,7 @@ impl Groups {
                     ..Default::default()
                 }
             }
-            Ok(Answer::MemberIdRequired { member_id }) => {
+            Ok(GroupResponse::MemberIdRequired { member_id }) => {
                 refused(ErrorCode::MEMBER_ID_REQUIRED, member_id)
             }
             Ok(_) => refused(ErrorCode::UNKNOWN_SERVER_ERROR, request.member_id),
@@ -117,16 +119,19 @@ impl Groups {
             protocol_name: request.protocol_name.as_deref(),
             assignments: assignments.map(|one| (one.member_id, one.assignment)).collect(),
         };
-        let answer = self.handle_and_wait(client, &request.group_id, |coordinator, ticket, now| {
-            coordinator.handle_sync(ticket, sync, now);
-        });
-        match answer.await {
-            Ok(Answer::Synced { protocol_type, protocol_name, assignment }) => SyncGroupResponse {
-                protocol_type: Some(protocol_type),
-                protocol_name: Some(protocol_name),
-                assignment,
-                ..Default::default()
-            },
+        let response =
+            self.handle_and_wait(client, &request.group_id, |coordinator, ticket, now| {
+                coordinator.handle_sync(ticket, sync, now);
+            });
+        match response.await {
+            Ok(GroupResponse::Synced { protocol_type, protocol_name, assignment }) => {
+                SyncGroupResponse {
+                    protocol_type: Some(protocol_type),
+                    protocol_name: Some(protocol_name),
+                    assignment,
+                    ..Default::default()
+                }
+            }
             other => {
                 let error_code = other.err().unwrap_or(ErrorCode::UNKNOWN_SERVER_ERROR);
                 SyncGroupResponse { error_code, ..Default::default() }
@@ -192,7 +197,7 @@ impl Groups {
         client: &Client,
         mut request: DescribeGroupsRequest,
     ) -> DescribeGroupsResponse {
-        // A repeated name would multiply the size of the answer.
+        // A repeated name would multiply the size of the response.
         let mut seen = BTreeSet::new();
         request.groups.retain(|name| seen.insert(name.clone()));
 

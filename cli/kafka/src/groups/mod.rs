@@ -1,10 +1,10 @@
 //! Drives the coordinator of consumer groups on the leader of log 1.
 //!
-//! `members` answers the requests about membership, `commits` and `fetching` those about offsets.
-//! `keeping` stores the stable groups in `slots`, for the next coordinator.
+//! `members` responds to the requests about membership, `commits` and `fetching` those about
+//! offsets. `keeping` stores the stable groups in `slots`, for the next coordinator.
 //!
 //! Invariants
-//!  GROUPS-1. The coordinator answers only under the lease of log 1, and forgets everything when
+//!  GROUPS-1. The coordinator responds only under the lease of log 1, and forgets everything when
 //!      the epoch ends. Test: `the_next_coordinator_adopts_a_member` in tests/kafka.
 //!
 //! Bounds: [`MEMORY_BYTES_MAX`] for all groups.
@@ -41,7 +41,7 @@ pub(super) use self::label::Committed;
 pub(super) use self::positions::{GroupStreams, is_listed, move_consumer, topic_partition};
 use super::broker::{Broker, Client, random_number};
 use super::cluster::logs_of;
-use super::coordinator::{Answer, Coordinator, GroupError, Settings, Ticket};
+use super::coordinator::{Coordinator, GroupError, GroupResponse, Settings, Ticket};
 use super::wire::ErrorCode;
 
 /// Holds 20,000 groups whose only member has vanished, until their sessions end.
@@ -80,7 +80,7 @@ enum Queue {
     TransactionalId(String),
 }
 
-/// The state of one epoch. Dropping it answers the waiting requests.
+/// The state of one epoch. Dropping it responds to the waiting requests.
 struct Term {
     /// A random number.
     id: u64,
@@ -92,16 +92,16 @@ struct Term {
     /// Connections with lower numbers are older than the term.
     first_connection: u64,
     coordinator: Coordinator,
-    waiting: HashMap<Ticket, oneshot::Sender<Answer>>,
+    waiting: HashMap<Ticket, oneshot::Sender<GroupResponse>>,
     next_ticket: Ticket,
 }
 
 impl Term {
-    fn send_answers(&mut self) {
-        while let Some((ticket, answer)) = self.coordinator.poll_answer() {
+    fn send_responses(&mut self) {
+        while let Some((ticket, response)) = self.coordinator.poll_response() {
             if let Some(sender) = self.waiting.remove(&ticket) {
                 // The client may have gone.
-                let _ = sender.send(answer);
+                let _ = sender.send(response);
             }
         }
     }
@@ -150,7 +150,7 @@ impl Groups {
         if term.coordinator.changes() != changes {
             self.changed.notify_one();
         }
-        term.send_answers();
+        term.send_responses();
         Some(result)
     }
 
@@ -219,9 +219,9 @@ impl Groups {
         client: &Client,
         group: &str,
         request: impl FnOnce(&mut Coordinator, Ticket, u64),
-    ) -> Result<Answer, ErrorCode> {
+    ) -> Result<GroupResponse, ErrorCode> {
         client.check_group(group).map_err(|refusal| refusal.code)?;
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let submitted = self.with_lease(|term, now_ms| {
             term.next_ticket += 1;
             term.waiting.insert(term.next_ticket, sender);
@@ -229,14 +229,14 @@ impl Groups {
             term.id
         });
         let term_id = submitted.await?;
-        let answer = answer.await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
-        if matches!(answer, Answer::Joined { .. } | Answer::Synced { .. }) {
+        let response = response.await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
+        if matches!(response, GroupResponse::Joined { .. } | GroupResponse::Synced { .. }) {
             self.wait_until_kept(term_id).await?;
         }
         client.check_group(group).map_err(|refusal| refusal.code)?;
-        match answer {
-            Answer::Refused(error) => Err(self.code_of(error)),
-            answer => Ok(answer),
+        match response {
+            GroupResponse::Refused(error) => Err(self.code_of(error)),
+            response => Ok(response),
         }
     }
 

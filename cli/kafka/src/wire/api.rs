@@ -58,7 +58,7 @@ macro_rules! apis {
         #[derive(Clone, Debug, PartialEq)]
         pub enum Request {
             $($name($request),)*
-            /// ApiVersions in a version above ours. It is answered in version 0.
+            /// ApiVersions in a version above ours. It gets a response in version 0.
             UnsupportedApiVersions,
         }
 
@@ -254,7 +254,7 @@ impl ResponseFrame {
     }
 }
 
-/// Encodes the whole frame that answers the request with this header, with its length.
+/// Encodes the whole frame that responds to the request with this header, with its length.
 pub(crate) fn encode_response(header: &RequestHeader, response: &impl Response) -> ResponseFrame {
     let is_flexible = header.is_flexible();
     let mut writer = Writer {

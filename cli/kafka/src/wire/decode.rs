@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 /// The most elements that all arrays of one frame have together.
 pub(super) const ELEMENTS_MAX: usize = 32_768;
 
-/// Why a frame is no request that we can answer.
+/// Why a frame is no request that we can respond to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum DecodeError {
     Truncated,

@@ -396,7 +396,7 @@ mod tests {
         let input = scratch.path().join("input");
         let buffer = scratch.path().join("buffer");
         std::fs::write(&input, "one\ntwo\n").unwrap();
-        // A server that does not answer.
+        // A server that does not respond.
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let server = silent.local_addr().unwrap().to_string();
         let mut args = vec!["cairnlog", "append", "--timeout", "1", "--server", &server];

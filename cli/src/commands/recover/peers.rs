@@ -21,8 +21,8 @@ pub(super) fn ask(serve: &ServeArgs) -> Result<Vec<Peer>, Failure> {
     connecting::run(async {
         let asked = members.iter().map(|(node, addresses)| async move {
             let states = join_all(addresses.iter().map(|address| ask_one(serve, address))).await;
-            let answer = states.into_iter().find(|state| *state != PeerState::Silent);
-            Peer { node_id: node.get(), state: answer.unwrap_or(PeerState::Silent) }
+            let response = states.into_iter().find(|state| *state != PeerState::Silent);
+            Peer { node_id: node.get(), state: response.unwrap_or(PeerState::Silent) }
         });
         Ok(join_all(asked).await)
     })

@@ -1,7 +1,7 @@
 //! Decides whether a recovery may run, and from which source each log continues. No I/O.
 //!
 //! Invariants
-//!  RECOVERPLAN-1. No plan exists while a node answers that has, or may have, a log or a vote.
+//!  RECOVERPLAN-1. No plan exists while a responding node has, or may have, a log or a vote.
 //!  RECOVERPLAN-2. Unless the operator names a time or the directory, a source is chosen only if it
 //!                 has all committed records of the other, or if the other's lineage was given up.
 

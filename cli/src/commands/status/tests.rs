@@ -17,12 +17,12 @@ fn follower(node: u64, behind_bytes: u64) -> Value {
            "durable_lsn": 90, "connected": true, "retained": true, "in_service": true})
 }
 
-fn answers<const N: usize>(answers: [(&str, Option<Value>); N]) -> Vec<Response> {
-    let answer = |(server, status): (&str, Option<Value>)| Response {
+fn responses_of<const N: usize>(responses: [(&str, Option<Value>); N]) -> Vec<Response> {
+    let response = |(server, status): (&str, Option<Value>)| Response {
         server: server.to_owned(),
         status: status.map(ParsedStatus::from).ok_or_else(|| "does not answer".to_owned()),
     };
-    answers.map(answer).into()
+    responses.map(response).into()
 }
 
 #[test]
@@ -30,12 +30,12 @@ fn a_node_has_one_line() {
     let leader = json!({"node_id": 2, "role": "leader", "version": "0.2.0", "durable_lsn": 101,
         "ready": true, "epoch": 3, "followers": [follower(1, 0)], "degraded_because": null});
     let other = json!({"node_id": 1, "role": "follower", "durable_lsn": 101, "ready": true});
-    let answers = answers([("a:7400", Some(leader)), ("other:7400", Some(other))]);
+    let responses = responses_of([("a:7400", Some(leader)), ("other:7400", Some(other))]);
     let expected = "\
         node  role      server      version  epoch  durable  behind  ready\n\
         1     follower  other:7400  -        -      101      0 B     yes\n\
         2     leader    a:7400      0.2.0    3      101      0 B     yes\n";
-    assert_eq!(to_text(&answers), expected);
+    assert_eq!(to_text(&responses), expected);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_terminal_gets_the_outlook_and_one_row_for_each_node() {
     first["compaction"] = json!({"on": true, "waits_because": "no checkpoint is old enough"});
     let mut second = following(1);
     second["logs"] = json!([following(2)]);
-    let responses = answers([("a:1", Some(first.clone())), ("b:1", Some(second.clone()))]);
+    let responses = responses_of([("a:1", Some(first.clone())), ("b:1", Some(second.clone()))]);
     let expected = "\
 ok: Nothing needs an operator.
 
@@ -71,7 +71,7 @@ node  role                 server  version  behind    ready
     second["zone"] = json!("west");
     second["logs"][0]["ready"] = json!(false);
     second["logs"][0]["not_ready_because"] = json!("the disk is full");
-    let responses = answers([("a:1", Some(first)), ("b:1", Some(second)), ("c:1", None)]);
+    let responses = responses_of([("a:1", Some(first)), ("b:1", Some(second)), ("c:1", None)]);
     let expected = "
 2     follower             b:1     west  -        3.00 KiB  no
 -     -                    c:1     -     -        -         no
@@ -99,7 +99,8 @@ fn problems_are_named() {
         "backup": {"error": "no\nbucket", "damage": "x is missing"},
         "streams": {"expiry_paused_because": "restored"}});
     let other = json!({"node_id": 2, "role": "follower", "ready": true, "certificates": []});
-    let text = to_text(&answers([("a:1", Some(leader)), ("b:1", Some(other)), ("n3:1", None)]));
+    let text =
+        to_text(&responses_of([("a:1", Some(leader)), ("b:1", Some(other)), ("n3:1", None)]));
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].ends_with("  ready  problem"), "{text}");
     assert!(lines[1].ends_with(
@@ -114,12 +115,12 @@ fn problems_are_named() {
     assert_eq!(lines.len(), 4);
     let full = json!({"ready": false, "not_ready_because": "the disk is full: make room",
         "refuses_because": "the disk is full"});
-    let text = to_text(&answers([("a:1", Some(full))]));
+    let text = to_text(&responses_of([("a:1", Some(full))]));
     assert!(text.ends_with("  no     the disk is full: make room\n"), "{text}");
 }
 
 #[test]
-fn one_answer_leads_to_all_members() {
+fn one_response_leads_to_all_members() {
     let follower_1 = json!({"node_id": 1, "role": "follower", "ready": true, "leader": 2,
         "leader_address": "n2:1", "members": [1, 2, 3]});
     let leader = json!({"node_id": 2, "role": "leader", "ready": true, "leader": 2,
@@ -127,19 +128,19 @@ fn one_answer_leads_to_all_members() {
         "followers": [follower(1, 0), follower(3, 0)]});
     // Node 1 was asked at another address than the one that the leader knows.
     let one = [("localhost:1", Some(follower_1.clone()))];
-    assert_eq!(unqueried_addresses(&answers(one)), ["n2:1"]);
+    assert_eq!(unqueried_addresses(&responses_of(one)), ["n2:1"]);
     let two = [("localhost:1", Some(follower_1.clone())), ("n2:1", Some(leader))];
-    assert_eq!(unqueried_addresses(&answers(two)), ["n3:1"]);
+    assert_eq!(unqueried_addresses(&responses_of(two)), ["n3:1"]);
     // Without a leader only the numbers of the other members are known.
     let mut lonely = follower_1;
     lonely["leader"] = Value::Null;
     lonely["leader_address"] = Value::Null;
     let lonely = || ("n1:1", Some(lonely.clone()));
-    assert_eq!(unqueried_addresses(&answers([lonely()])), [""; 0]);
-    let text = to_text(&answers([lonely()]));
+    assert_eq!(unqueried_addresses(&responses_of([lonely()])), [""; 0]);
+    let text = to_text(&responses_of([lonely()]));
     assert_eq!(text.lines().count(), 4, "{text}");
     assert!(text.lines().nth(3).unwrap().starts_with("3     -"), "{text}");
-    let text = to_text(&answers([lonely(), ("n2:1", None), ("n3:1", None)]));
+    let text = to_text(&responses_of([lonely(), ("n2:1", None), ("n3:1", None)]));
     assert_eq!(text.lines().count(), 4, "{text}");
 }
 
@@ -152,7 +153,7 @@ fn a_new_leader_does_not_guess_the_progress_of_the_dead_one() {
     let dead = json!({"node_id": 1, "address": "n1:1", "durable_lsn": 1, "behind_bytes": 68_000_000,
         "connected": false, "retained": true, "in_service": true});
     let leader = json!({"node_id": 2, "role": "leader", "ready": true, "followers": [dead]});
-    let text = to_text(&answers([("n1:1", None), ("n2:1", Some(leader))]));
+    let text = to_text(&responses_of([("n1:1", None), ("n2:1", Some(leader))]));
     let line = text.lines().nth(1).unwrap();
     assert_eq!(cells(line), ["1", "-", "n1:1", "-", "-", "-", "-", "-", "does not answer"]);
 }
@@ -169,8 +170,8 @@ fn every_log_of_every_node_has_a_line() {
             "build_commit": "0badc0de", "logs": [log]}))
     };
     // Log 1 has no leader, and the leader of log 5 knows the address of node 3.
-    assert_eq!(unqueried_addresses(&answers([("a:1", node(1, leading.clone()))])), ["n3:1"]);
-    let all = answers([("b:1", node(2, closed)), ("n3:1", None), ("a:1", node(1, leading))]);
+    assert_eq!(unqueried_addresses(&responses_of([("a:1", node(1, leading.clone()))])), ["n3:1"]);
+    let all = responses_of([("b:1", node(2, closed)), ("n3:1", None), ("a:1", node(1, leading))]);
     let expected = "\
 node  log  role      server  version         epoch  durable  behind  ready  problem
 1     1    follower  a:1     0.1.9+0badc0de  -      -        -       yes

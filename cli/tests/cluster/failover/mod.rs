@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::common::load::{Load, check};
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, answer, assert_code, feed};
+use crate::common::{SEGMENT, assert_code, feed, stdout_of};
 use crate::etcd::Etcd;
 use rustix::process::Signal;
 
@@ -331,6 +331,7 @@ fn k10_nodes_are_restarted_one_after_the_other() {
     // Three members are the minimum.
     let refused = cluster.client("member", &[1, 2, 3]).args(["remove", "1"]).output().unwrap();
     assert_code(&refused, 1);
-    let added = answer(cluster.client("member", &[1, 2, 3]).args(["add", "1", "--format", "json"]));
+    let added =
+        stdout_of(cluster.client("member", &[1, 2, 3]).args(["add", "1", "--format", "json"]));
     assert_eq!(String::from_utf8(added).unwrap().trim(), r#"{"members":[1,2,3]}"#);
 }

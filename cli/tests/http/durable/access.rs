@@ -4,9 +4,9 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::{Answer, TEXT, ask, connect, node_ask, request, token};
+use super::{Response, TEXT, ask, connect, node_ask, request, token};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, bare, stdout_of};
 
 /// Sends the head of a request, and waits until the server has authorized it and asks for the body.
 fn begin(node: &Node, method: &str, path: &str, token: &str, body: &str) -> TcpStream {
@@ -46,9 +46,9 @@ fn a_request_that_waits_does_not_outlast_its_token() {
     });
 
     append.write_all(b"late").unwrap();
-    assert_eq!(Answer::read(append).0, 403);
+    assert_eq!(Response::read(append).0, 403);
     assert_eq!(ask(&node, "POST", "/v1/stream/jobs", &as_owner, "a letter").0, 204);
-    assert_eq!(Answer::read(claim).0, 403);
+    assert_eq!(Response::read(claim).0, 403);
     let released = ask(&node, "POST", "/v1/log/claim", &as_owner, wanted);
     assert!(released.text().contains("a letter"), "{}", released.text());
 }
@@ -61,7 +61,14 @@ fn events_name_streams_only_to_a_reader_of_all() {
     let tenant = token(&file, &["tenant", "--read", "garden/"]);
     let node = serve(&scratch, &["--token-file", file.to_str().unwrap(), "--retain-seconds", "1h"]);
     // The server warns that the retention of the log overrules that of the stream.
-    answer(bare("stream").args(["create", "mergers", "--keep-for", "9d", "--server", &node.quic]));
+    stdout_of(bare("stream").args([
+        "create",
+        "mergers",
+        "--keep-for",
+        "9d",
+        "--server",
+        &node.quic,
+    ]));
     eventually("the warning", || {
         let report = node_ask(&node, "/page/api/cluster", &operator);
         let events =

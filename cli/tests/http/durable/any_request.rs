@@ -1,6 +1,6 @@
 //! Sends requests as clients do, in all combinations that a seed gives: methods, queries, headers,
-//! conditions, encodings, bodies in pieces, and several requests on a connection. Every answer must
-//! be whole, and none may be an error of the server.
+//! conditions, encodings, bodies in pieces, and several requests on a connection. Every response
+//! must be whole, and none may be an error of the server.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
@@ -73,7 +73,7 @@ const BODIES: [&str; 5] = [
 ];
 /// Few streams take these.
 const OTHERS: [&str; 4] = ["", "{\"a\": 1}\n{\"a\": 2}", "[", "[]"];
-/// Each is sent now and then. `OFFSET` and `ETAG` stand for those of an earlier answer.
+/// Each is sent now and then. `OFFSET` and `ETAG` stand for those of an earlier response.
 const HEADERS: [&str; 44] = [
     "Accept-Encoding: gzip, deflate, br, zstd",
     "Accept-Encoding: gzip;q=0",
@@ -121,7 +121,7 @@ const HEADERS: [&str; 44] = [
     "Expect: 100-continue",
 ];
 
-/// What a client has learned from earlier answers.
+/// What a client has learned from earlier responses.
 #[derive(Default)]
 struct Client {
     number: u64,
@@ -129,16 +129,16 @@ struct Client {
     tag: String,
     /// A compressed body.
     packed: Vec<u8>,
-    /// How many answers had each code.
+    /// How many responses had each code.
     codes: BTreeMap<u16, u32>,
 }
 
-/// A request, and what its client must know to read the answer.
+/// A request, and what its client must know to read the response.
 struct Sent {
     /// As they are written, with a pause before each but the first.
     pieces: Vec<Vec<u8>>,
     method: &'static str,
-    /// The answer may take its time, or never end.
+    /// The response may take its time, or never end.
     follows: bool,
     /// No other request can come behind it.
     is_last: bool,
@@ -155,8 +155,12 @@ fn pick<T: Copy>(random: &mut Random, from: &[T]) -> T {
 }
 
 impl Client {
-    /// Reads the answer to a request. Returns what is wrong with it.
-    fn take_answer(&mut self, from: &mut BufReader<&TcpStream>, sent: &Sent) -> Result<(), String> {
+    /// Reads the response to a request. Returns what is wrong with it.
+    fn take_response(
+        &mut self,
+        from: &mut BufReader<&TcpStream>,
+        sent: &Sent,
+    ) -> Result<(), String> {
         let patience = if sent.follows { PATIENCE } else { TIMEOUT };
         from.get_ref().set_read_timeout(Some(patience)).unwrap();
         let head = match Head::read(from) {
@@ -205,7 +209,7 @@ impl Client {
             _ if !has_body => Vec::new(),
             _ if head.contains("Encoding: gzip\r") => self.packed.clone(),
             0 => pick(random, &OTHERS).into(),
-            // Longer than one piece of an answer.
+            // Longer than one piece of a response.
             1 => format!("[{}0]", "\"a word\", ".repeat(5000)).into_bytes(),
             2 => pick(random, &BODIES).repeat(20_000).into_bytes(),
             _ => {
@@ -237,7 +241,7 @@ impl Client {
     }
 }
 
-/// The head of an answer.
+/// The head of a response.
 pub(crate) struct Head {
     pub(crate) code: u16,
     text: String,
@@ -285,7 +289,7 @@ impl Head {
 }
 
 /// Sends some requests on one connection, one after the other or all at once. Returns what is wrong
-/// with an answer.
+/// with a response.
 fn exchange(client: &mut Client, node: &Node, random: &mut Random) -> Result<(), String> {
     let stream = connect(node);
     stream.set_nodelay(true).unwrap();
@@ -296,8 +300,8 @@ fn exchange(client: &mut Client, node: &Node, random: &mut Random) -> Result<(),
     let at_once = if random.below(2) == 0 { 1 } else { requests.len() };
     let mut reader = BufReader::new(&stream);
     for sent in requests.chunks(at_once) {
-        let answered = std::thread::scope(|scope| {
-            // The server may answer before it has everything.
+        let responded = std::thread::scope(|scope| {
+            // The server may respond before it has everything.
             scope.spawn(|| {
                 sent.iter().flat_map(|one| &one.pieces).try_for_each(|piece| {
                     (&stream).write_all(piece)?;
@@ -305,9 +309,9 @@ fn exchange(client: &mut Client, node: &Node, random: &mut Random) -> Result<(),
                     Ok::<_, std::io::Error>(())
                 })
             });
-            sent.iter().try_for_each(|one| client.take_answer(&mut reader, one))
+            sent.iter().try_for_each(|one| client.take_response(&mut reader, one))
         });
-        answered.map_err(|wrong| {
+        responded.map_err(|wrong| {
             let texts: Vec<String> = sent.iter().map(Sent::text).collect();
             format!("{wrong}\n{}", texts.join("\n--\n"))
         })?;
@@ -319,7 +323,7 @@ fn exchange(client: &mut Client, node: &Node, random: &mut Random) -> Result<(),
 /// the number of connections.
 #[test]
 #[ignore = "needs gzip"]
-fn every_request_gets_a_whole_answer() {
+fn every_request_gets_a_whole_response() {
     let cases = std::env::var("CAIRNLOG_REQUESTS").map_or(CASES, |text| text.parse().unwrap());
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

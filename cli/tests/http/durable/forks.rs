@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{TEXT, ask};
 use crate::common::serving::{Node, serve};
-use crate::common::{Scratch, answer};
+use crate::common::{Scratch, stdout_of};
 
 /// Creates some empty streams in `folder`. Returns their paths by their ids.
 fn create_streams(node: &Node, folder: &str) -> BTreeMap<u64, String> {
@@ -13,7 +13,7 @@ fn create_streams(node: &Node, folder: &str) -> BTreeMap<u64, String> {
         let name = format!("{folder}/{number}");
         let path = format!("/v1/stream/{name}");
         assert_eq!(ask(node, "PUT", &path, &[TEXT], "").0, 201);
-        let info = answer(node.client("stream info").args([name.as_str(), "--format", "json"]));
+        let info = stdout_of(node.client("stream info").args([name.as_str(), "--format", "json"]));
         let info: serde_json::Value = serde_json::from_slice(&info).unwrap();
         paths.insert(info["id"].as_u64().unwrap(), path);
     }
@@ -25,8 +25,8 @@ fn a_stream_with_the_same_id_in_another_log_is_another_source() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     assert_eq!(ask(&node, "PUT", "/v1/stream/first", &[TEXT], "").0, 201);
-    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
-    answer(node.client("log add").args(["--prefix", "us/", "--confirm", "3"]));
+    stdout_of(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    stdout_of(node.client("log add").args(["--prefix", "us/", "--confirm", "3"]));
     let eu = create_streams(&node, "eu");
     let us = create_streams(&node, "us");
     let id = eu.keys().find(|id| us.contains_key(*id)).expect("an id that both logs have");

@@ -61,14 +61,14 @@ impl Append {
 }
 
 fn create(node: &Node, stream: &str) {
-    let answer = ask(node, "PUT", &format!("/v1/stream/{stream}"), &[TEXT], "");
-    assert_eq!(answer.0, 201, "{answer:?}");
+    let response = ask(node, "PUT", &format!("/v1/stream/{stream}"), &[TEXT], "");
+    assert_eq!(response.0, 201, "{response:?}");
 }
 
 fn read(node: &Node, stream: &str) -> String {
-    let answer = ask(node, "GET", &format!("/v1/stream/{stream}?offset=-1"), &[], "");
-    assert_eq!(answer.header("stream-up-to-date"), Some("true"), "{answer:?}");
-    answer.text().to_owned()
+    let response = ask(node, "GET", &format!("/v1/stream/{stream}?offset=-1"), &[], "");
+    assert_eq!(response.header("stream-up-to-date"), Some("true"), "{response:?}");
+    response.text().to_owned()
 }
 
 /// The lines of a producer, from its first number on.
@@ -82,7 +82,7 @@ fn lines_in(all: &str, producer: &str) -> String {
     own.collect()
 }
 
-/// Sends all appends before it reads an answer. Returns the codes.
+/// Sends all appends before it reads a response. Returns the codes.
 fn send_together(stream: &TcpStream, appends: &[Append]) -> Vec<u16> {
     let text: String = appends.iter().map(Append::to_text).collect();
     (&*stream).write_all(text.as_bytes()).unwrap();
@@ -90,7 +90,7 @@ fn send_together(stream: &TcpStream, appends: &[Append]) -> Vec<u16> {
     appends.iter().map(|_| Head::read(&mut reader).unwrap().code).collect()
 }
 
-/// The server answers the requests of a connection in their order, so no number is missing.
+/// The server responds to the requests of a connection in their order, so no number is missing.
 #[test]
 #[ignore = "slow"]
 fn appends_of_many_connections_keep_their_order() {
@@ -147,8 +147,8 @@ fn appends_over_http2_are_stored_once() {
                 let append = Append::new("all", &format!("p{connection}-{lane}"), round);
                 requests.send_request(append.to_request())
             });
-            for answer in join_all(sent.collect::<Vec<_>>()).await {
-                assert_eq!(answer.unwrap().status(), 200);
+            for response in join_all(sent.collect::<Vec<_>>()).await {
+                assert_eq!(response.unwrap().status(), 200);
             }
         }
     };
@@ -197,7 +197,7 @@ fn a_stop_loses_no_append() {
     for (connection, count) in acknowledged.into_iter().enumerate() {
         let name = format!("p{connection}");
         let stored = lines_in(&all, &name);
-        // The last one may have lost its answer.
+        // The last one may have lost its response.
         let is_right = stored == lines(&name, count) || stored == lines(&name, count + 1);
         assert!(is_right, "{count} were acknowledged of {stored}");
     }

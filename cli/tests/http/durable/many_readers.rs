@@ -67,13 +67,13 @@ fn poll(node: &Node, path: &str, found: &mut Found<'_>) {
     let mut offset = "-1".to_owned();
     loop {
         let path = format!("{path}?live=long-poll&cursor=1&offset={offset}");
-        let answer = ask(node, "GET", &path, &[], "");
-        match answer.0 {
-            200 => found.add(answer.text()),
+        let response = ask(node, "GET", &path, &[], "");
+        match response.0 {
+            200 => found.add(response.text()),
             204 => {}
             _ => return,
         }
-        answer.header("stream-next-offset").unwrap().clone_into(&mut offset);
+        response.header("stream-next-offset").unwrap().clone_into(&mut offset);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 
-use super::{Answer, JSON, TEXT, ask, connect, request};
+use super::{JSON, Response, TEXT, ask, connect, request};
 use crate::common::Scratch;
 use crate::common::serving::{Node, eventually, serve};
 use crate::server::memory::{SERVER_BYTES_MAX, peak_bytes};
@@ -35,7 +35,7 @@ fn stalled_bodies_block_no_others() {
     let index = eventually("a dropped sender", || {
         stalled.iter().position(has_response).ok_or_else(|| "all still wait".to_owned())
     });
-    let dropped = Answer::read(stalled.remove(index));
+    let dropped = Response::read(stalled.remove(index));
     assert!(dropped.0 == 408 && dropped.text().contains("stalled"), "{}", dropped.text());
 }
 

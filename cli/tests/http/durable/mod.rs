@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::serving::{ANY_PORTS, Node, TIMEOUT, eventually, serve};
 use crate::common::{
-    Scratch, add_token, answer, assert_code, bare, cairnlog, complaint, feed, needs,
+    Scratch, add_token, assert_code, bare, cairnlog, complaint, feed, needs, stdout_of,
 };
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -28,17 +28,17 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, Stream
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// An answer: its code, its head, and its body.
+/// A response: its code, its head, and its body.
 #[derive(Debug)]
-struct Answer(u16, String, Vec<u8>);
+struct Response(u16, String, Vec<u8>);
 
-impl Answer {
-    fn read(mut from: impl Read) -> Answer {
+impl Response {
+    fn read(mut from: impl Read) -> Response {
         let mut all = Vec::new();
         from.read_to_end(&mut all).unwrap();
         let end = all.windows(4).position(|four| four == b"\r\n\r\n").expect("a whole head");
         let head = String::from_utf8(all[..end].to_vec()).unwrap().to_lowercase();
-        Answer(head.split(' ').nth(1).unwrap().parse().unwrap(), head, all[end + 4..].to_vec())
+        Response(head.split(' ').nth(1).unwrap().parse().unwrap(), head, all[end + 4..].to_vec())
     }
 
     fn text(&self) -> &str {
@@ -50,7 +50,7 @@ impl Answer {
     }
 }
 
-/// A request whose answer ends with the connection.
+/// A request whose response ends with the connection.
 fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> String {
     let mut text = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n");
     for (name, value) in headers {
@@ -66,21 +66,21 @@ fn connect(node: &Node) -> TcpStream {
     stream
 }
 
-fn ask(node: &Node, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+fn ask(node: &Node, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
     let mut stream = connect(node);
     stream.write_all(request(method, path, headers, body).as_bytes()).unwrap();
-    Answer::read(stream)
+    Response::read(stream)
 }
 
-/// An answer over HTTP/1.1, in chunks if its length is unknown.
-fn ask_modern(node: &Node, path: &str, headers: &[(&str, &str)]) -> Answer {
+/// A response over HTTP/1.1, in chunks if its length is unknown.
+fn ask_modern(node: &Node, path: &str, headers: &[(&str, &str)]) -> Response {
     let request = request("GET", path, headers, "").replace("HTTP/1.0", "HTTP/1.1");
     let mut stream = connect(node);
     stream.write_all(request.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes()).unwrap();
-    let mut answer = Answer::read(stream);
-    if answer.header("transfer-encoding") == Some("chunked") {
+    let mut response = Response::read(stream);
+    if response.header("transfer-encoding") == Some("chunked") {
         let mut whole = Vec::new();
-        let mut rest = &answer.2[..];
+        let mut rest = &response.2[..];
         loop {
             let end = rest.windows(2).position(|two| two == b"\r\n").expect("a last chunk");
             let length = std::str::from_utf8(&rest[..end]).unwrap();
@@ -92,9 +92,9 @@ fn ask_modern(node: &Node, path: &str, headers: &[(&str, &str)]) -> Answer {
             whole.extend_from_slice(&rest[..length]);
             rest = &rest[length + 2..];
         }
-        answer.2 = whole;
+        response.2 = whole;
     }
-    answer
+    response
 }
 
 fn token(file: &Path, arguments: &[&str]) -> String {
@@ -155,7 +155,7 @@ fn tokens_have_rights() {
     // Probes and metrics name streams only for those who may read all.
     let mut commit = bare("stream");
     commit.args(["commit", "secrets", "--consumer", "mailer", "--next", "0"]);
-    answer(commit.args(["--server", &node.quic]));
+    stdout_of(commit.args(["--server", &node.quic]));
     eventually("a slow consumer", || {
         let status = node_ask(&node, "/status", &admin);
         if status.contains("secrets") { Ok(()) } else { Err(status) }
@@ -234,7 +234,7 @@ fn a_revoked_token_reads_no_more() {
     events.read_to_string(&mut rest).unwrap();
     assert_eq!(rest.trim(), "", "no record, and no error");
     for waiting in [poll, page] {
-        let refused = Answer::read(waiting);
+        let refused = Response::read(waiting);
         assert_eq!((refused.0, refused.text().contains("secret")), (403, false), "{refused:?}");
     }
     node.stop();
@@ -248,7 +248,7 @@ fn a_certificate_protects_streams() {
     let make = || {
         let mut cert = bare("cert");
         cert.args(["dev", "--nodes", "1", "--out"]).arg(&tls);
-        answer(&mut cert);
+        stdout_of(&mut cert);
     };
     make();
     let folder = tls.join("node-1");
@@ -267,8 +267,8 @@ fn a_certificate_protects_streams() {
         let mut stream = StreamOwned::new(client, connect(&node));
         let request = request(method, "/v1/stream/a", &[TEXT], body);
         stream.write_all(request.as_bytes()).unwrap();
-        let answer = Answer::read(&mut stream);
-        (answer, stream.conn.peer_certificates().unwrap()[0].to_vec())
+        let response = Response::read(&mut stream);
+        (response, stream.conn.peer_certificates().unwrap()[0].to_vec())
     };
     let (created, old) = ask_encrypted("PUT", "an apple");
     assert_eq!(created.0, 201);
@@ -276,11 +276,11 @@ fn a_certificate_protects_streams() {
     assert_eq!(ask(&node, "GET", "/v1/stream/a", &[], "").text(), "an apple");
     fs::remove_dir_all(&folder).unwrap();
     make();
-    let answer = eventually("the new certificate", || match ask_encrypted("GET", "") {
-        (answer, new) if new != old => Ok(answer),
+    let response = eventually("the new certificate", || match ask_encrypted("GET", "") {
+        (response, new) if new != old => Ok(response),
         _ => Err("the old one is in use".to_owned()),
     });
-    assert_eq!(answer.text(), "an apple");
+    assert_eq!(response.text(), "an apple");
     node.stop();
 }
 
@@ -308,7 +308,7 @@ fn limits_are_told() {
     assert_eq!(post(&[("x", &"y".repeat(20_000)), JSON], "0").0, 431);
     let mut stream = connect(&node);
     stream.write_all(b"GET /v1/stream/a HTTP/1.1\r\nconnection: close\r\n\r\n").unwrap();
-    let refused = Answer::read(stream);
+    let refused = Response::read(stream);
     assert!(refused.0 == 400 && refused.text().contains("`Host`"), "{refused:?}");
     for (headers, body) in [
         (&[][..], "0"),
@@ -371,7 +371,7 @@ fn writes_have_conditions() {
     assert_eq!(codes.iter().filter(|code| **code == 204).count(), 1, "{codes:?}");
     assert_eq!(codes.iter().filter(|code| **code == 412).count(), 7, "{codes:?}");
     assert_eq!(ask(&node, "GET", "/v1/stream/a", &[], "").text(), "onetwo");
-    // A repeated request gets the answer that was lost.
+    // A repeated request gets the response that was lost.
     let two = tag("HEAD");
     let numbered =
         [("if-match", &*two), ("producer-id", "p"), ("producer-epoch", "0"), ("producer-seq", "0")];
@@ -406,7 +406,7 @@ fn requests_may_be_compressed() {
         let text = text.replace("content-length: 0", &format!("content-length: {}", body.len()));
         stream.write_all(text.as_bytes()).unwrap();
         stream.write_all(body).unwrap();
-        Answer::read(stream)
+        Response::read(stream)
     };
     let pear = pack(b"a pear, ");
     let plum = pack(b"a plum, ");
@@ -433,7 +433,7 @@ fn requests_may_be_compressed() {
 
 /// What browsers and proxies read besides the records.
 #[test]
-fn answers_suit_browsers() {
+fn responses_suit_browsers() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     let page = ("origin", "http://localhost:5173");
@@ -476,7 +476,7 @@ fn answers_suit_browsers() {
 /// Also if it is sent in many pieces.
 #[test]
 #[ignore = "needs gzip"]
-fn a_compressed_answer_is_whole() {
+fn a_compressed_response_is_whole() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     let mut records: Vec<_> =
@@ -497,8 +497,9 @@ fn a_compressed_answer_is_whole() {
         assert_eq!(read.header("content-encoding"), Some("gzip"));
         let file = scratch.path().join("answer");
         fs::write(&file, &read.2).unwrap();
-        let text =
-            answer(needs::program("gzip", "gzip").arg("-dc").stdin(fs::File::open(&file).unwrap()));
+        let text = stdout_of(
+            needs::program("gzip", "gzip").arg("-dc").stdin(fs::File::open(&file).unwrap()),
+        );
         assert!(text == whole.as_bytes(), "{} of {} bytes", text.len(), whole.len());
         assert!(ask_modern(&node, &path, &[]).text() == whole);
         // In HTTP/1.0, only the length tells a part from the whole.
@@ -511,7 +512,7 @@ fn a_compressed_answer_is_whole() {
     node.stop();
 }
 
-/// Some proxies pass on an answer that breaks off as if it had ended.
+/// Some proxies pass on a response that breaks off as if it had ended.
 #[test]
 fn what_a_proxy_passes_on_has_a_length() {
     let scratch = Scratch::new();
@@ -535,9 +536,9 @@ fn what_a_proxy_passes_on_has_a_length() {
     ];
     for mark in marks {
         for query in ["-1", "-1&live=long-poll"] {
-            let answer = read(query, mark);
-            assert_eq!(answer.header("content-length"), Some(&*whole.len().to_string()));
-            assert!(answer.text() == whole, "{mark:?}");
+            let response = read(query, mark);
+            assert_eq!(response.header("content-length"), Some(&*whole.len().to_string()));
+            assert!(response.text() == whole, "{mark:?}");
         }
     }
     // Events come at once.
@@ -554,7 +555,7 @@ fn what_a_proxy_passes_on_has_a_length() {
 #[test]
 #[ignore = "slow"]
 fn a_long_record_is_whole_in_parts() {
-    // Together their answers have more bytes than the memory for answers.
+    // Together their responses have more bytes than the memory for responses.
     const READERS: usize = 12;
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -611,7 +612,7 @@ fn refused_requests_let_streams_expire() {
 #[ignore = "slow"]
 fn slow_readers_share_their_memory() {
     const READERS: usize = 160;
-    // The answers, the batches from which they are copied, and what the allocator keeps.
+    // The responses, the batches from which they are copied, and what the allocator keeps.
     const MIB_MAX: usize = 640;
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -638,7 +639,7 @@ fn slow_readers_share_their_memory() {
 #[test]
 #[ignore = "alone: reads 8 MiB in 3 s"]
 fn readers_that_wait_hold_no_memory() {
-    // Together they had all the memory of answers.
+    // Together they had all the memory of responses.
     const READERS: usize = 16;
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -825,7 +826,7 @@ fn readers_wait_at_the_end_of_a_trimmed_stream() {
     let node = serve(&scratch, &[]);
     assert_eq!(ask(&node, "PUT", "/v1/stream/a", &[TEXT], "one").0, 201);
     let mut trim = bare("stream");
-    answer(trim.args(["trim", "a", "--before", "1", "--server", &node.quic]));
+    stdout_of(trim.args(["trim", "a", "--before", "1", "--server", &node.quic]));
     let read = |query: &str| ask(&node, "GET", &format!("/v1/stream/a?{query}"), &[], "");
     let polled = read("offset=-1&live=long-poll");
     let next = polled.header("stream-next-offset").unwrap();
@@ -848,7 +849,7 @@ fn offsets_notice_a_rollback() {
     let second = append(&node, "two");
     node.stop();
     let lsn_of = |offset: &str| offset[offset.len() - 8..].to_owned();
-    answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", &lsn_of(&second)]));
+    stdout_of(cairnlog("rollback", &scratch.log()).args(["--to-lsn", &lsn_of(&second)]));
     let node = serve(&scratch, &[]);
     let third = append(&node, "new");
     assert_eq!(lsn_of(&third), lsn_of(&second), "another record has this LSN");

@@ -9,7 +9,7 @@ use crate::common::replicas::{Cluster, Loopback};
 const BASE64: (&str, &str) = ("s2-format", "base64");
 const CLOSE: (&str, &str) = ("stream-closed", "true");
 
-impl Answer {
+impl Response {
     fn json(&self) -> Value {
         serde_json::from_slice(&self.2).unwrap_or_else(|_| panic!("{} {}", self.0, self.text()))
     }
@@ -19,16 +19,16 @@ impl Answer {
     }
 }
 
-fn post(node: &Node, path: &str, body: &Value) -> Answer {
+fn post(node: &Node, path: &str, body: &Value) -> Response {
     ask(node, "POST", path, &[], &body.to_string())
 }
 
-fn succeeded(answer: Answer) -> Answer {
-    assert!((200..300).contains(&answer.0), "{} {}", answer.0, answer.text());
-    answer
+fn succeeded(response: Response) -> Response {
+    assert!((200..300).contains(&response.0), "{} {}", response.0, response.text());
+    response
 }
 
-fn get(node: &Node, path: &str) -> Answer {
+fn get(node: &Node, path: &str) -> Response {
     succeeded(ask(node, "GET", path, &[], ""))
 }
 
@@ -141,8 +141,8 @@ fn a_follower_appends_claims_and_reads_envelopes() {
         let parts = json!([{"stream": stream, "create": true, "records": records}]);
         // The first key of a log is refused until all nodes have connected to its leader.
         let acknowledged = eventually("an append with keys", || {
-            let answer = post(follower, "/v1/log/append", &parts);
-            if answer.0 == 200 { Ok(answer.json()) } else { Err(answer.text().to_owned()) }
+            let response = post(follower, "/v1/log/append", &parts);
+            if response.0 == 200 { Ok(response.json()) } else { Err(response.text().to_owned()) }
         });
         assert_eq!(acknowledged[0]["start"], json!({"seq_num": 0, "timestamp": 9}));
         assert_eq!(acknowledged[0]["end"], json!({"seq_num": 2, "timestamp": 9}));
@@ -343,9 +343,9 @@ fn long_runs_of_tombstones_leave_valid_json_of_the_right_length() {
     assert_eq!(measured.header("content-length"), Some(&*expected.len().to_string()));
     let chunked = ask_modern(&node, "/v1/stream/cart", &[]);
     let polled = get(&node, "/v1/stream/cart?offset=-1&live=long-poll");
-    for answer in [measured, chunked, polled] {
-        assert!(answer.text() == expected, "{}", answer.1);
-        assert_eq!(answer.next_offset(), end_of(&node, "cart"));
+    for response in [measured, chunked, polled] {
+        assert!(response.text() == expected, "{}", response.1);
+        assert_eq!(response.next_offset(), end_of(&node, "cart"));
     }
     let events = event_data(&node, "/v1/stream/cart?offset=-1&live=sse");
     let data: Value = events.filter(Value::is_array).take(2).collect();
@@ -368,8 +368,11 @@ fn a_long_poll_advances_past_tombstones() {
         append(&node, "cart", &records);
 
         offset = end_of(&node, "cart");
-        for answer in [Answer::read(waiting), get(&node, &path)] {
-            assert_eq!((answer.0, answer.text(), &answer.next_offset()), (200, expected, &offset));
+        for response in [Response::read(waiting), get(&node, &path)] {
+            assert_eq!(
+                (response.0, response.text(), &response.next_offset()),
+                (200, expected, &offset)
+            );
         }
     }
     node.stop();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{ask, ask_with, bodies, event, field, follow, get, open, records};
 use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, bare, stdout_of};
 
 const BASIN: &str = "basins/web-shop";
 const IN_BASIN: &str = "s2-basin: web-shop\r\n";
@@ -244,7 +244,7 @@ fn creation_on_demand_needs_the_right_to_create() {
     let headers_of = |name: &str, managed: &str| {
         let mut command = bare("token");
         command.args([name, "--manage", managed, "--append", "", "--read", "", "--file"]);
-        let secret = String::from_utf8(answer(command.arg(&tokens))).unwrap();
+        let secret = String::from_utf8(stdout_of(command.arg(&tokens))).unwrap();
         format!("Authorization: Bearer {}\r\n{IN_BASIN}", secret.trim())
     };
     let owner = headers_of("owner", "web-shop/");

@@ -6,7 +6,7 @@ use super::{ask, event, field, follow, get, open};
 use crate::common::http::Response;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, bare, cairnlog};
+use crate::common::{Scratch, bare, cairnlog, stdout_of};
 
 /// Both holes are longer than a batch of the S2 API.
 const KEPT: [u64; 4] = [0, 1500, 1501, 2999];
@@ -141,10 +141,12 @@ fn a_hole_does_not_hide_that_an_offset_was_rolled_back() {
     append_from(&node, 3000);
     let undone = header(&catch_up(&node, "-1", ""), "stream-next-offset").to_owned();
     node.stop();
-    answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", &status["end_lsn"].to_string()]));
+    stdout_of(
+        cairnlog("rollback", &scratch.log()).args(["--to-lsn", &status["end_lsn"].to_string()]),
+    );
 
     let node = serve(&scratch, &[]);
-    answer(bare("stream").args(["resume-expiry", "--server", &node.quic]));
+    stdout_of(bare("stream").args(["resume-expiry", "--server", &node.quic]));
     append_from(&node, 3000);
     append_from(&node, 2000);
     clean(&node);

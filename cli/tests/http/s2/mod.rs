@@ -12,7 +12,7 @@ use std::net::TcpStream;
 
 use crate::common::http::{self, Response};
 use crate::common::serving::{Node, serve};
-use crate::common::{Scratch, answer, bare, complaint};
+use crate::common::{Scratch, bare, complaint, stdout_of};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ fn open(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> Buf
     BufReader::new(http::open(&node.http, &format!("{method} /v1/{path}"), headers, body).unwrap())
 }
 
-/// The status and the JSON of an answer; `null` without a body.
+/// The status and the JSON of a response; `null` without a body.
 fn ask_with(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> (u16, Value) {
     let Response { status, body, .. } =
         Response::read(open(node, method, path, headers, body)).unwrap();
@@ -39,10 +39,10 @@ fn records(bodies: &[&str]) -> Value {
     bodies.iter().map(|body| json!({"body": body})).collect()
 }
 
-/// The bodies of the records in an answer, with the number of the first one.
-fn bodies(answer: &(u16, Value)) -> (u64, Vec<&str>) {
-    assert_eq!(answer.0, 200, "{}", answer.1);
-    let records = answer.1["records"].as_array().unwrap();
+/// The bodies of the records in a response, with the number of the first one.
+fn bodies(response: &(u16, Value)) -> (u64, Vec<&str>) {
+    assert_eq!(response.0, 200, "{}", response.1);
+    let records = response.1["records"].as_array().unwrap();
     let first = records.first().map_or(0, |record| record["seq_num"].as_u64().unwrap());
     for (number, record) in (first..).zip(records) {
         assert_eq!(record["seq_num"], number);
@@ -99,10 +99,10 @@ fn each_door_names_the_other_one() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     let refused = |method: &str, path: &str, code: u16| {
-        let mut answer = String::new();
-        open(&node, method, path, "", "[1]").read_to_string(&mut answer).unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {code} ")), "{answer}");
-        answer
+        let mut response = String::new();
+        open(&node, method, path, "", "[1]").read_to_string(&mut response).unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {code} ")), "{response}");
+        response
     };
     for path in ["stream/tea/records?seq_num=0", "stream/tea/records/tail"] {
         assert!(refused("GET", path, 404).contains("/v1/streams/NAME/records"));
@@ -128,7 +128,7 @@ fn some_names_are_reserved() {
     open(&node, "PUT", &path, "", "green").read_to_string(&mut refused).unwrap();
     assert!(refused.starts_with("HTTP/1.1 400 ") && refused.contains("__cairnlog/\n"), "{refused}");
     let folder = scratch.path().join("another");
-    answer(bare("stream").args(["create", "tea", "--dir"]).arg(&folder));
+    stdout_of(bare("stream").args(["create", "tea", "--dir"]).arg(&folder));
     for place in [["--server", &*node.quic], ["--dir", folder.to_str().unwrap()]] {
         let refused = bare("stream").args(["create", NAME]).args(place).output().unwrap();
         assert!(complaint(&refused).contains("must not begin with __cairnlog/"), "{refused:?}");
@@ -280,7 +280,7 @@ fn head_has_the_headers_of_get() {
     let node = serve(&scratch, &[]);
     ask(&node, "PUT", "streams/a", Value::Null);
     ask(&node, "POST", "streams/a/records", json!({"records": records(&["a plum"])}));
-    let answer = |method: &str, path: &str, headers: &str| {
+    let response_to = |method: &str, path: &str, headers: &str| {
         let mut text = String::new();
         open(&node, method, path, headers, "").read_to_string(&mut text).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
@@ -298,12 +298,12 @@ fn head_has_the_headers_of_get() {
         "log/append",
         "basins",
     ] {
-        let (head, body) = answer("GET", path, "");
+        let (head, body) = response_to("GET", path, "");
         assert!(!body.is_empty());
-        assert_eq!(answer("HEAD", path, ""), (head, String::new()), "{path}");
+        assert_eq!(response_to("HEAD", path, ""), (head, String::new()), "{path}");
     }
     let events = "Accept: text/event-stream\r\n";
-    let (head, body) = answer("HEAD", "streams/a/records?seq_num=0", events);
+    let (head, body) = response_to("HEAD", "streams/a/records?seq_num=0", events);
     assert!(head[0].contains(" 200 ") && body.is_empty(), "{head:?} {body}");
     assert!(head.iter().any(|line| line.starts_with("content-type: text/event-stream")));
 }
@@ -317,10 +317,10 @@ fn a_long_record_names_the_other_door() {
     let text = "Content-Type: text/plain\r\n";
     let whole = "y".repeat(1_000_000);
     for body in ["short", &long, &whole, &whole] {
-        let mut answer = String::new();
+        let mut response = String::new();
         let method = if body == "short" { "PUT" } else { "POST" };
-        open(&node, method, "stream/files", text, body).read_to_string(&mut answer).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
+        open(&node, method, "stream/files", text, body).read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 20"), "{response}");
     }
     assert_eq!(bodies(&get(&node, "streams/files/records?seq_num=0")), (0, vec!["short"]));
     let (status, refusal) = get(&node, "streams/files/records?seq_num=1");
@@ -414,7 +414,7 @@ fn streams_are_listed_and_changed() {
     let tokens = scratch.path().join("tokens.toml");
     let mut token = bare("token");
     token.args(["shop", "--manage", "shop/", "--append", "shop/", "--read", "shop/", "--file"]);
-    let secret = String::from_utf8(answer(token.arg(&tokens))).unwrap();
+    let secret = String::from_utf8(stdout_of(token.arg(&tokens))).unwrap();
     let node = serve(&scratch, &["--token-file", tokens.to_str().unwrap()]);
     let own = format!("Authorization: Bearer {}\r\n", secret.trim());
     let in_shop = format!("{own}s2-basin: shop\r\n");
@@ -495,10 +495,12 @@ fn several_streams_change_together() {
 
 /// Appends a record of any length through the other door.
 fn append_text(node: &Node, name: &str, text: &str) {
-    let mut answer = String::new();
+    let mut response = String::new();
     let kind = "Content-Type: text/plain\r\n";
-    open(node, "POST", &format!("stream/{name}"), kind, text).read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
+    open(node, "POST", &format!("stream/{name}"), kind, text)
+        .read_to_string(&mut response)
+        .unwrap();
+    assert!(response.starts_with("HTTP/1.1 20"), "{response}");
 }
 
 /// The bodies of the records in an event.
@@ -569,7 +571,7 @@ fn live_readers_of_two_logs_are_apart() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     let ids = |folder: &str, log: &str| {
-        answer(bare("log add").args([
+        stdout_of(bare("log add").args([
             "--folder",
             folder,
             "--confirm",

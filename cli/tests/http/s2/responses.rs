@@ -10,7 +10,7 @@ use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, open, r
 use crate::common::releases::release_of_format_4;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, bare, stdout_of};
 
 /// The whole response, with its head.
 fn exchange(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> String {
@@ -69,7 +69,7 @@ fn a_read_of_removed_records_is_not_at_the_end() {
     let node = serve(&scratch, &[]);
     ask(&node, "PUT", "streams/ticks", Value::Null);
     assert_eq!(append(&node, "ticks", &["tick", "tock", "tick"]).0, 200);
-    answer(bare("stream trim").args(["ticks", "--before", "3", "--server", &node.quic]));
+    stdout_of(bare("stream trim").args(["ticks", "--before", "3", "--server", &node.quic]));
     let (status, read) = get(&node, "streams/ticks/records?seq_num=1");
     assert_eq!(status, 200, "{read}");
     assert_eq!(read["records"], json!([]));
@@ -277,7 +277,7 @@ fn a_gzip_body_has_a_limited_number_of_members() {
 }
 
 /// The witness has no list of logs, so it asks log 1 first.
-fn a_witness_answers(cluster: &mut Cluster<Loopback>) {
+fn a_witness_responds(cluster: &mut Cluster<Loopback>) {
     cluster.start_all();
     cluster.leader();
     let witness = &cluster.nodes[&3];
@@ -308,9 +308,9 @@ fn a_witness_answers(cluster: &mut Cluster<Loopback>) {
 
 #[test]
 #[ignore = "slow"]
-fn a_witness_answers_for_several_logs() {
+fn a_witness_responds_for_several_logs() {
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
-    a_witness_answers(&mut cluster);
+    a_witness_responds(&mut cluster);
     let (status, read) = get(&cluster.nodes[&3], "log/records?prefix=us/");
     assert_eq!((status, read["records"].as_array().map(Vec::len)), (200, Some(6)), "{read}");
 
@@ -332,11 +332,11 @@ fn a_witness_answers_for_several_logs() {
 
 #[test]
 #[ignore = "deep: needs release 0.1.0"]
-fn a_witness_answers_with_released_leaders() {
+fn a_witness_works_with_released_leaders() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
     cluster.programs = [(1, released.clone()), (2, released)].into();
-    a_witness_answers(&mut cluster);
+    a_witness_responds(&mut cluster);
     let (status, read) = get(&cluster.nodes[&3], "log/records?prefix=us/");
     let is_complete = read["records"].as_array().is_some_and(|records| records.len() == 6);
     assert!(is_complete || (status == 503 && read.to_string().contains("upgrade")), "{read}");

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{ask, ask_with, bodies, get};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, serve};
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, bare, stdout_of};
 
 const SESSION: &str = "Content-Type: s2s/proto\r\n";
 const PROTOBUF: &str = "Content-Type: application/protobuf\r\nAccept: application/x-protobuf\r\n";
@@ -542,7 +542,7 @@ fn each_frame_needs_its_permissions() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
     let token = |arguments: [&str; 3]| {
-        let secret = answer(bare("token").args(arguments).arg("--file").arg(&file));
+        let secret = stdout_of(bare("token").args(arguments).arg("--file").arg(&file));
         format!("Authorization: Bearer {}\r\n", String::from_utf8(secret).unwrap().trim())
     };
     let admin = token(["admin", "--manage", ""]);

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{ask_with, bodies, open, records};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, serve, text};
-use crate::common::{Scratch, answer, bare, cairnlog, complaint};
+use crate::common::{Scratch, bare, cairnlog, complaint, stdout_of};
 
 const EVERYTHING: [&str; 7] = ["--read", "", "--append", "", "--manage", "", "--issue"];
 const EVENTS: &str = "Accept: text/event-stream\r\n";
@@ -84,16 +84,16 @@ impl<'a> Client<'a> {
     }
 
     fn issue(&self, request: &Value) -> String {
-        let (status, answer) = self.ask("POST", "access-tokens", request);
-        assert_eq!(status, 201, "{answer}");
-        answer["access_token"].as_str().unwrap().to_owned()
+        let (status, response) = self.ask("POST", "access-tokens", request);
+        assert_eq!(status, 201, "{response}");
+        response["access_token"].as_str().unwrap().to_owned()
     }
 
     /// The `field` of each entry of a list.
     fn listed(&self, path: &str, list: &str, field: &str) -> Vec<String> {
-        let (status, answer) = self.get(path);
-        assert_eq!(status, 200, "{answer}");
-        let entries = answer[list].as_array().unwrap().iter();
+        let (status, response) = self.get(path);
+        assert_eq!(status, 200, "{response}");
+        let entries = response[list].as_array().unwrap().iter();
         entries.map(|entry| entry[field].as_str().unwrap().to_owned()).collect()
     }
 
@@ -304,9 +304,9 @@ fn each_operation_needs_its_own_right() {
         let user = Client::new(&node, &issued).in_basin("shop");
         let elsewhere = Client::new(&node, &issued).in_basin("shops");
         for (operation, method, path, body) in &operations {
-            let (status, answer) = user.ask(method, path, body);
+            let (status, response) = user.ask(method, path, body);
             let is_as_expected = if operation == granted { status < 300 } else { status == 403 };
-            assert!(is_as_expected, "{operation} with {granted}: {status} {answer}");
+            assert!(is_as_expected, "{operation} with {granted}: {status} {response}");
             assert_eq!(elsewhere.ask(method, path, body).0, 403, "{operation} with {granted}");
         }
     }
@@ -563,7 +563,9 @@ fn a_rollback_revives_no_token() {
     assert_eq!(root.status("DELETE", "access-tokens/a"), 204);
     node.stop();
 
-    answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", &status["end_lsn"].to_string()]));
+    stdout_of(
+        cairnlog("rollback", &scratch.log()).args(["--to-lsn", &status["end_lsn"].to_string()]),
+    );
     let node = serve_with_tokens(&scratch);
     let mut list = bare("stream");
     list.args(["list", "--prefix", "__cairnlog/", "--server", &node.quic]);
@@ -598,7 +600,7 @@ fn a_node_that_a_rollback_has_left_behind_accepts_no_old_token() {
         cluster.nodes.remove(&number).unwrap().stop();
     }
 
-    answer(cairnlog("rollback", &cluster.directory(2)).args(["--to-lsn", &end_lsn]));
+    stdout_of(cairnlog("rollback", &cluster.directory(2)).args(["--to-lsn", &end_lsn]));
     cluster.start(2);
     assert_eq!(cluster.leader(), 2);
     cluster.start(3);
@@ -638,7 +640,7 @@ fn a_node_without_a_leader_accepts_no_token() {
         }
     }
 
-    // A node answers 403 from the token alone, so 503 shows that it no longer trusts the token.
+    // A node responds 403 from the token alone, so 503 shows that it no longer trusts the token.
     let issued = Client::new(&cluster.nodes[&leader], &secret).issue(&request("last", &["read"]));
     assert_eq!(Client::new(&cluster.nodes[&follower], &issued).read("other"), 403);
     cluster.kill(3);

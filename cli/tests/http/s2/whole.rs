@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, records};
 use crate::common::serving::{Node, TIMEOUT, serve};
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, bare, stdout_of};
 
 const BASE64: &str = "s2-format: base64\r\n";
 /// In the year 2286.
@@ -71,7 +71,7 @@ fn headers_keys_and_tombstones_are_kept() {
     // The command line shows which header has become the key.
     let mut command = bare("read");
     command.args(["--stream", "a", "--format", "json", "--server", &node.quic]);
-    let lines = String::from_utf8(answer(&mut command)).unwrap();
+    let lines = String::from_utf8(stdout_of(&mut command)).unwrap();
     let keys = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["key"].take());
     assert_eq!(keys.collect::<Value>(), json!([null, "k", "", null]));
 
@@ -143,7 +143,7 @@ fn headers_count_for_limits() {
     std::fs::write(&input, line).unwrap();
     let mut command = bare("append");
     command.args(["--stream", "a", "--input-format", "json", "--server", &node.quic]);
-    answer(command.stdin(std::fs::File::open(input).unwrap()));
+    stdout_of(command.stdin(std::fs::File::open(input).unwrap()));
     let (status, error) = read(&node, "seq_num=4");
     assert_eq!((status, &error["next_seq_num"]), (422, &json!(5)));
 }
@@ -307,7 +307,7 @@ fn a_trim_needs_the_permission_to_manage() {
     let headers_of = |arguments: &[&str]| {
         let mut command = bare("token");
         command.args(arguments).args(["--append", "a", "--read", "a", "--file"]).arg(&tokens);
-        let secret = String::from_utf8(answer(&mut command)).unwrap();
+        let secret = String::from_utf8(stdout_of(&mut command)).unwrap();
         format!("Authorization: Bearer {}\r\n{BASE64}", secret.trim())
     };
     let (owner, writer) = (headers_of(&["owner", "--manage", "a"]), headers_of(&["writer"]));

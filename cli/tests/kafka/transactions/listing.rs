@@ -6,7 +6,7 @@ use kafka_protocol::messages::{DescribeProducersRequest, ListTransactionsRequest
 
 use super::producer::{HOUR_MS, Producer};
 use super::start_with_topic;
-use crate::common::{Scratch, answer, bare};
+use crate::common::{Scratch, bare, stdout_of};
 use crate::kafka::client::{Connection, log_in, text, topic};
 use crate::kafka::{run, start};
 
@@ -83,7 +83,7 @@ fn a_token_uses_and_lists_only_its_ids() {
     let file = scratch.path().join("tokens.toml");
     let [admin, shop] =
         [["admin", "--manage=", "--transactions="], ["shop", "--append=a", "--transactions=shop-"]]
-            .map(|flags| answer(bare("token").args(flags).arg("--file").arg(&file)));
+            .map(|flags| stdout_of(bare("token").args(flags).arg("--file").arg(&file)));
     let node = start(&scratch, &["--token-file", file.to_str().unwrap()]);
     let init = |secret: &[u8], id| {
         Producer::try_init(log_in(&node, str::from_utf8(secret).unwrap()).unwrap(), id, HOUR_MS)

@@ -10,7 +10,7 @@ use kafka_protocol::records::Record;
 use super::producer::{Producer, read_committed};
 use super::{READ_COMMITTED, READ_UNCOMMITTED, ends, start_with_topic};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Scratch, answer};
+use crate::common::{Scratch, stdout_of};
 use crate::kafka::client::{Connection, fetch_request, record, records_in, topic};
 
 fn request_from(offset: i64, isolation_level: i8) -> FetchRequest {
@@ -65,7 +65,7 @@ fn a_hole_carries_no_reader_into_an_open_transaction() {
     let uncommitted = open.kafka.fetch(request_from(0, READ_UNCOMMITTED));
     assert_eq!(offsets_in(&uncommitted[0]), [(2, false), (4, true)]);
 
-    let work = || answer(node.client("work --stream a --consumer w --once").args(["--", "cat"]));
+    let work = || stdout_of(node.client("work --stream a --consumer w --once").args(["--", "cat"]));
     assert_eq!(work(), b"");
     open.commit();
     assert_eq!(work(), b"open\n");

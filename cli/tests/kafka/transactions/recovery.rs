@@ -12,7 +12,7 @@ use super::producer::{HOUR_MS, Producer, read_committed};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
-    NO_PACKING, SEGMENT, Scratch, answer, bare, cairnlog, complaint, contents, feed,
+    NO_PACKING, SEGMENT, Scratch, bare, cairnlog, complaint, contents, feed, stdout_of,
 };
 use crate::kafka::client::{Connection, record};
 use crate::kafka::{KAFKA, create_topic, json_of, messages, run};
@@ -109,7 +109,7 @@ fn assert_fenced(node: &Node, producer: &mut Producer, kept: &[&str]) {
 /// Returns the formats of both manifests.
 fn back_up(node: &Node, scratch: &Scratch) -> Vec<u64> {
     let backup = scratch.path().join("backup");
-    answer(node.client("backup").arg("--to").arg(&backup));
+    stdout_of(node.client("backup").arg("--to").arg(&backup));
     let format_of = |name| {
         let manifest = std::fs::read_to_string(backup.join(name)).unwrap();
         let head: Value = serde_json::from_str(manifest.lines().next().unwrap()).unwrap();
@@ -183,7 +183,7 @@ fn a_restore_aborts_what_was_open_and_fences_every_producer() {
         assert_fenced(&node, &mut producer, kept);
         assert_eq!(group_offset(&node, "a"), offset, "{name}");
         node.stop();
-        answer(&mut cairnlog("verify", &directory));
+        stdout_of(&mut cairnlog("verify", &directory));
     }
 }
 
@@ -250,7 +250,7 @@ fn a_rollback_undoes_a_whole_commit() {
     producer.commit();
     let last_marker_lsn = json_of(node.client("stream info a~1"))["last_lsn"].clone();
     node.stop();
-    answer(&mut cairnlog(&format!("rollback --to-lsn {last_marker_lsn}"), &scratch.log()));
+    stdout_of(&mut cairnlog(&format!("rollback --to-lsn {last_marker_lsn}"), &scratch.log()));
 
     let node = start(&scratch.log(), &[]);
     assert_fenced(&node, &mut producer, &IF_ABORTED);
@@ -266,9 +266,10 @@ fn a_rollback_is_undone_after_its_open_transaction_was_aborted() {
     let lsn = status(&node)["end_lsn"].clone();
     producer.commit();
     node.stop();
-    let roll_back = || answer(&mut cairnlog(&format!("rollback --to-lsn {lsn}"), &scratch.log()));
+    let roll_back =
+        || stdout_of(&mut cairnlog(&format!("rollback --to-lsn {lsn}"), &scratch.log()));
     roll_back();
-    let fork = answer(&mut cairnlog("fork --format json", &scratch.log()));
+    let fork = stdout_of(&mut cairnlog("fork --format json", &scratch.log()));
     let epoch = serde_json::from_slice::<Value>(&fork).unwrap()["epoch"].clone();
     let node = start(&scratch.log(), &[]);
     wait_for_values(&node, &IF_ABORTED);
@@ -278,7 +279,7 @@ fn a_rollback_is_undone_after_its_open_transaction_was_aborted() {
     let said = complaint(&cairnlog(&undo, &scratch.log()).output().unwrap());
     assert!(said.contains(&format!("`cairnlog rollback --to-lsn {lsn}`")), "{said}");
     roll_back();
-    answer(&mut cairnlog(&undo, &scratch.log()));
+    stdout_of(&mut cairnlog(&undo, &scratch.log()));
     let node = start(&scratch.log(), &[]);
     wait_for_values(&node, &IF_COMMITTED);
     assert_eq!(group_offset(&node, "a"), 6);
@@ -344,7 +345,7 @@ fn a_repair_that_drops_the_end_fences_the_producers() {
 #[ignore = "slow"]
 fn a_transaction_survives_a_failover_but_not_the_promotion_of_a_standby() {
     let mut cluster = Cluster::manual(Loopback, &KAFKA);
-    answer(bare("cert dev --nodes 4 --out").arg(cluster.certificates("")));
+    stdout_of(bare("cert dev --nodes 4 --out").arg(cluster.certificates("")));
     cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
     cluster.start(4);
     cluster.nodes[&4].wait_until_ready();
@@ -361,7 +362,7 @@ fn a_transaction_survives_a_failover_but_not_the_promotion_of_a_standby() {
         cluster.kill(number);
     }
 
-    answer(&mut cairnlog("promote --force --node-id 4", &cluster.directory(4)));
+    stdout_of(&mut cairnlog("promote --force --node-id 4", &cluster.directory(4)));
     let node = start(&cluster.directory(4), &["--node-id", "4"]);
     assert_eq!(Connection::to(&node).produce("a", 0, &record("plain")).0, 0);
     assert_fenced(&node, &mut producer, &IF_ABORTED);

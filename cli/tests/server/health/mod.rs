@@ -15,7 +15,7 @@ use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve, text};
 use crate::common::{
-    NO_PACKING, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs,
+    NO_PACKING, Scratch, assert_code, bare, cairnlog, complaint, feed, needs, stdout_of,
 };
 
 fn ready(node: &Node, flags: &[&str]) -> Output {
@@ -115,7 +115,7 @@ fn a_second_disk_that_fills_up_after_a_start_is_named() {
     cluster.nodes.values().for_each(wait_for_all_logs);
     cluster.kill(3);
     let length = (free_bytes(disk.folder()) - (3 << 20)).to_string();
-    answer(
+    stdout_of(
         needs::program("fallocate", "util-linux")
             .args(["-l", &length])
             .arg(disk.folder().join("filler")),
@@ -159,8 +159,8 @@ fn a_node_without_connections_does_not_claim_that_the_others_are_down() {
 /// A single server with the streams `billing`, `cold/1` in log 2, and `hot/1` in log 3.
 fn serve_three_logs(scratch: &Scratch) -> Node {
     let node = serve(scratch, &[]);
-    answer(node.client("log add").args(["--folder", "cold/", "--confirm", "2"]));
-    answer(node.client("log add").args(["--folder", "hot/", "--confirm", "3"]));
+    stdout_of(node.client("log add").args(["--folder", "cold/", "--confirm", "2"]));
+    stdout_of(node.client("log add").args(["--folder", "hot/", "--confirm", "3"]));
     for name in ["billing", "cold/1", "hot/1"] {
         assert_code(&feed(node.client("append").args(["--stream", name, "--create"]), b"x\n"), 0);
     }
@@ -225,7 +225,7 @@ fn commands_for_one_log_name_the_others() {
         let output = cairnlog(command, &scratch.log()).output().unwrap();
         assert!(stderr(&output).contains(NOTE), "{command}: {output:?}");
     }
-    answer(&mut cairnlog("stream info hot/1", &scratch.log()));
+    stdout_of(&mut cairnlog("stream info hot/1", &scratch.log()));
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
     let unpacked = cairnlog("unpack", &scratch.log()).output().unwrap();
     assert!(stderr(&unpacked).contains("log 2 is skipped"), "{unpacked:?}");

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use super::{VICTIM, readiness};
 use crate::common::replicas::{Loopback, Placement};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{NO_PACKING, Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, Scratch, assert_code, bare, cairnlog, feed, stdout_of};
 
 /// Short, so that the history has sealed, dropped and compacted segments.
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
@@ -41,12 +41,12 @@ impl Servers {
     pub(super) fn filled(nodes: usize) -> Servers {
         let addresses = Loopback.addresses()[..nodes].to_vec();
         let mut servers = Servers { scratch: Scratch::new(), addresses, has_backup: false };
-        answer(bare("cert dev --nodes 3 --out").arg(servers.path("tls")));
+        stdout_of(bare("cert dev --nodes 3 --out").arg(servers.path("tls")));
         fs::create_dir_all(servers.path("live/backup")).unwrap();
         let directory = servers.directory(VICTIM);
 
         stop_all(servers.start_all());
-        answer(&mut cairnlog("promote --force --keep-members", &directory));
+        stdout_of(&mut cairnlog("promote --force --keep-members", &directory));
         servers.has_backup = true;
         let running = servers.start_all();
         servers.write_history();
@@ -187,5 +187,5 @@ fn stop_all(nodes: Vec<Node>) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    answer(Command::new("cp").arg("-R").args([from, to]));
+    stdout_of(Command::new("cp").arg("-R").args([from, to]));
 }

@@ -42,12 +42,15 @@ fn a_panic_poisons_the_log_for_all_waiters() {
         }
         let mut panics = 0;
         for _ in 0..4 {
-            let answer =
-                receive.recv_timeout(Duration::from_secs(20)).expect("every waiter gets an answer");
-            panics += u32::from(answer.is_none());
-            let ended =
-                matches!(answer, None | Some(Err(AppendError::Poisoned(_) | AppendError::Closed)));
-            assert!(ended, "{answer:?}");
+            let response = receive
+                .recv_timeout(Duration::from_secs(20))
+                .expect("every waiter gets a response");
+            panics += u32::from(response.is_none());
+            let ended = matches!(
+                response,
+                None | Some(Err(AppendError::Poisoned(_) | AppendError::Closed))
+            );
+            assert!(ended, "{response:?}");
         }
         assert!(panics > 0, "one thread panicked");
     }

@@ -40,9 +40,9 @@ enum Fault {
     OldListAllows,
     /// No older log is asked.
     NoLogIsAsked,
-    /// A replica of an older log answers, although that log may still begin the stream.
-    AnyReplicaAnswers,
-    /// The leader of an older log answers before the deletion is committed.
+    /// A replica of an older log responds, although that log may still begin the stream.
+    AnyReplicaResponds,
+    /// The leader of an older log responds before the deletion is committed.
     DeletionIsNotCommitted,
     /// A look-up ends with an old list.
     OldListIsEnough,
@@ -294,7 +294,7 @@ impl World {
             let Some(older) = self.logs.get(&number) else { return false };
             match self.fault {
                 Some(Fault::NoLogIsAsked) => true,
-                Some(Fault::AnyReplicaAnswers) => !has(&older.behind, name),
+                Some(Fault::AnyReplicaResponds) => !has(&older.behind, name),
                 Some(Fault::DeletionIsNotCommitted) => older.has_given_up(&older.leader, name),
                 _ => {
                     older.has_given_up(&older.behind, name)
@@ -523,7 +523,7 @@ fn each_fault_is_noticed() {
         Fault::ListIsNotCommitted,
         Fault::OldListAllows,
         Fault::NoLogIsAsked,
-        Fault::AnyReplicaAnswers,
+        Fault::AnyReplicaResponds,
         Fault::DeletionIsNotCommitted,
         Fault::OldListIsEnough,
         Fault::OneStreamIsAskedFor,

@@ -255,8 +255,9 @@ mod tests {
     fn a_foreign_lease_must_expire() {
         let lease = Server::new("a").lease_at(0);
         let mut rebooted = Server::new("b");
-        let answers = [100, 134, 135].map(|seconds| rebooted.may_write_at(seconds, lease.as_ref()));
-        assert_eq!(answers, [false, false, true]);
+        let responses =
+            [100, 134, 135].map(|seconds| rebooted.may_write_at(seconds, lease.as_ref()));
+        assert_eq!(responses, [false, false, true]);
         assert!(Server::new("b").may_write_at(336, lease.as_ref()));
     }
 

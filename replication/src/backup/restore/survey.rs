@@ -91,12 +91,12 @@ impl Survey {
 }
 
 /// Damaged streams are reported when they are used. But after a failed read, the answer is unknown.
-fn default_if_damaged<T: Default>(answer: Result<T, StreamError>) -> Result<T, RestoreError> {
-    match answer {
+fn default_if_damaged<T: Default>(response: Result<T, StreamError>) -> Result<T, RestoreError> {
+    match response {
         Err(error @ (StreamError::Open(_) | StreamError::Read(ReadError::Io(_)))) => {
             Err(to_log_error(error))
         }
-        answer => Ok(answer.unwrap_or_default()),
+        response => Ok(response.unwrap_or_default()),
     }
 }
 

@@ -48,7 +48,7 @@ async fn unknown_names_are_tried_once() {
     assert!(matches!(reached, Err(ClientError::Unreachable { is_refused: true, .. })));
 }
 
-/// The resolver may only be unable to answer for the moment.
+/// The resolver may only be unable to respond for the moment.
 #[tokio::test(start_paused = true)]
 async fn a_temporary_failure_is_retried() {
     let fake = nodes_down([Cause::UnknownName, Cause::Temporary]);
@@ -88,8 +88,8 @@ async fn ask_new(fake: &Fake, servers: &[&str], request: &Request) -> (ClientErr
     let config = ClientConfig::new(servers);
     let cluster = Arc::new(Cluster::new(config, Box::new(fake.clone())));
     let began = Instant::now();
-    let answer = cluster.request_from_leader(request, Idempotence::Idempotent, |_| Ok(())).await;
-    (answer.expect_err("no fake server does this"), began.elapsed())
+    let response = cluster.request_from_leader(request, Idempotence::Idempotent, |_| Ok(())).await;
+    (response.expect_err("no fake server does this"), began.elapsed())
 }
 
 #[tokio::test(start_paused = true)]

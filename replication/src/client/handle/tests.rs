@@ -87,7 +87,7 @@ async fn a_new_leader_is_followed_at_once() {
     let client = client(&fake).await;
     let mut appender = client.appender(AppendOptions::default()).await.expect("up");
     for (epoch, leader) in (2..).zip(["c", "a", "b"]) {
-        // Both kinds of appends wait for an answer that never comes.
+        // Both kinds of appends wait for a response that never comes.
         fake.with(|world| world.faults = [Fault::Silence, Fault::Silence].into());
         appender.submit(&records(&["many"])).await.expect("there is capacity");
         let one = records(&["one"]);
@@ -338,7 +338,7 @@ async fn appends_at_the_same_time_go_on_with_their_producers() {
 }
 
 /// An old leader that is cut off from the other nodes, but not from clients, accepts appends and
-/// never answers.
+/// never responds.
 #[tokio::test(start_paused = true)]
 async fn whoever_is_cut_off_is_left() {
     let fake = Fake::new();
@@ -396,8 +396,8 @@ async fn an_appender_that_was_forgotten_goes_on() {
         for text in texts {
             appender.submit(&records(&[text])).await.expect("there is capacity");
         }
-        while let Some(answer) = appender.next().await {
-            answer.expect("nothing was in doubt");
+        while let Some(response) = appender.next().await {
+            response.expect("nothing was in doubt");
         }
         fake.with(|world| world.forget());
     }
@@ -547,8 +547,8 @@ async fn an_appender_without_a_sequence_ends_at_a_break() {
         appender.submit(&records(&[text])).await.expect("there is capacity");
     }
     let mut outcomes = Vec::new();
-    while let Some(answer) = appender.next().await {
-        outcomes.push(answer.map(drop).map_err(|error| error.outcome()));
+    while let Some(response) = appender.next().await {
+        outcomes.push(response.map(drop).map_err(|error| error.outcome()));
     }
     let unknown = Err(Outcome::Unknown);
     assert_eq!(outcomes, [Ok(()), Ok(()), unknown, unknown, unknown]);
@@ -567,7 +567,7 @@ async fn an_appender_with_a_sequence_goes_on() {
             [Fault::None, Fault::BreakAfter, busy(), Fault::None, Fault::BreakBefore].into();
     });
     let appender = client(&fake).await.appender(sequence()).await.expect("up");
-    let (mut submitter, mut answers) = appender.split();
+    let (mut submitter, mut responses) = appender.split();
     let submitted = tokio::spawn(async move {
         for text in ["1", "2", "3", "4", "5", "6"] {
             submitter.submit(&records(&[text])).await.expect("there is capacity");
@@ -577,10 +577,10 @@ async fn an_appender_with_a_sequence_goes_on() {
         if number == 4 {
             fake.with(|world| world.leader = Some("c".to_owned()));
         }
-        let appended = answers.next().await.expect("in flight").expect("it is repeated");
+        let appended = responses.next().await.expect("in flight").expect("it is repeated");
         assert_eq!(appended.lsns.start, Lsn::new(number));
     }
-    assert!(answers.next().await.is_none(), "the submitter is gone, and everything was answered");
+    assert!(responses.next().await.is_none(), "the submitter is gone, and everything was answered");
     submitted.await.expect("it does not panic");
     assert_eq!(fake.texts(), ["1", "2", "3", "4", "5", "6"]);
 }
@@ -622,7 +622,7 @@ async fn an_append_that_times_out_names_the_refusal_before() {
     assert!(error.to_string().contains("the fake says no; then the append"), "{error}");
 }
 
-/// On a slow network, the last append is answered long after it was submitted.
+/// On a slow network, the last append gets a response long after it was submitted.
 #[tokio::test(start_paused = true)]
 async fn an_appender_takes_its_time_while_something_goes_on() {
     let fake = Fake::new();
@@ -634,8 +634,8 @@ async fn an_appender_takes_its_time_while_something_goes_on() {
     for bytes in [1, 1, 1, 1000, 1000] {
         appender.submit(&[vec![0; bytes]]).await.expect("there is capacity in the end");
     }
-    while let Some(answer) = appender.next().await {
-        answer.expect("something went on");
+    while let Some(response) = appender.next().await {
+        response.expect("something went on");
     }
     assert_eq!(fake.texts().len(), 5);
 }
@@ -650,7 +650,8 @@ async fn a_new_appender_finds_the_new_leader() {
         world.up.remove("b");
         world.leader = Some("a".to_owned());
     });
-    // The fake server notices its end at the next answer, so the lane breaks with an append on it.
+    // The fake server notices its end at the next response, so the lane breaks with an append on
+    // it.
     appender.submit(&records(&["2"])).await.expect("there is capacity");
     let _ = appender.next().await.expect("in flight");
     let mut other = client(&fake).await.appender(AppendOptions::default()).await.expect("up");
@@ -711,7 +712,7 @@ async fn a_suspension_counts_for_no_deadline() {
     assert_eq!(fake.texts().len(), 2, "nothing is there twice");
 }
 
-/// The nodes go away for an hour while appends are on their way, whose answers are lost.
+/// The nodes go away for an hour while appends are on their way, whose responses are lost.
 #[tokio::test(start_paused = true)]
 async fn a_program_can_wait_longer_than_the_limit() {
     let fake = Fake::new();
@@ -756,7 +757,7 @@ async fn a_program_can_wait_longer_than_the_limit() {
     tokio::time::sleep(Duration::from_millis(10)).await;
     fake.with(|world| world.up = up);
     while let Some(appended) = appender.next().await {
-        appended.expect("each answer starts the limit again");
+        appended.expect("each response starts the limit again");
     }
     assert_eq!(fake.texts()[3..], ["0", "1", "2", "3", "4"]);
     // From now on the limit holds.
@@ -781,7 +782,8 @@ async fn a_request_follows_each_suspension() {
     status.expect("the node is asked again");
 }
 
-/// Its answer is lost, and other producers make the servers forget this one before it is repeated.
+/// Its response is lost, and other producers make the servers forget this one before it is
+/// repeated.
 #[tokio::test(start_paused = true)]
 async fn a_first_append_in_doubt_is_not_stored_twice() {
     let fake = Fake::new();
@@ -800,8 +802,8 @@ async fn a_first_append_in_doubt_is_not_stored_twice() {
     };
     let appended = client.append(&one, AppendOptions::default());
     let (appended, next, ()) = tokio::join!(appended, appender.next(), changes);
-    for answer in [appended, next.expect("in flight")] {
-        let error = answer.expect_err("the servers do not know it any more");
+    for response in [appended, next.expect("in flight")] {
+        let error = response.expect_err("the servers do not know it any more");
         assert_eq!(error.outcome(), Outcome::Unknown);
         assert_eq!(error.reason(), Some(&Reason::UnknownProducer));
     }

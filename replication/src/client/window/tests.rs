@@ -31,9 +31,9 @@ fn sent(window: &mut Window<()>) -> Vec<u8> {
     std::iter::from_fn(|| window.next_frame()).map(|frame| frame[0]).collect()
 }
 
-/// The outcomes of all answers; `None` for a successful append.
+/// The outcomes of all responses; `None` for a successful append.
 fn outcomes(window: &mut Window<()>) -> Vec<Option<Outcome>> {
-    let outcome = |answer: AppendResult| answer.err().map(|error| error.outcome());
+    let outcome = |response: AppendResult| response.err().map(|error| error.outcome());
     std::iter::from_fn(|| window.next_result()).map(outcome).collect()
 }
 
@@ -182,9 +182,9 @@ fn time_runs_out() {
     assert_eq!(outcomes(&mut refused), [RETRYABLE], "it was refused, so that there is no doubt");
 }
 
-/// Random mixes of events give as many answers as appends.
+/// Random mixes of events give as many responses as appends.
 #[test]
-fn every_append_is_answered_once() {
+fn every_append_gets_one_response() {
     for seed in 0..2000_u64 {
         let mut state = seed;
         let mut roll = || {

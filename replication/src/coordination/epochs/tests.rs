@@ -34,10 +34,10 @@ async fn a_repeated_change_is_recognized() {
     let store = Repeating::default();
     let members: Members = [(NodeId::FIRST, 5)].into();
     let claim = EpochRequest { above: Epoch::NONE, insists: true, members, wanted: None };
-    let taken = acquire(&store, 7, &claim, leader(1), nothing()).await.expect("it answers");
+    let taken = acquire(&store, 7, &claim, leader(1), nothing()).await.expect("it responds");
     assert_eq!(taken, EpochGrant::Granted(Epoch::new(1), Sets::of(claim.members)));
     let active = activate(&store, 7, Epoch::new(1), leader(1)).await;
-    assert_eq!(active.expect("it answers"), ActivationResult::Active);
+    assert_eq!(active.expect("it responds"), ActivationResult::Active);
 }
 
 #[tokio::test]
@@ -78,17 +78,17 @@ async fn an_abandoned_change_fails_later() {
     let store = MemoryStore::default();
     let members: Members = [(NodeId::FIRST, 5)].into();
     let claim = EpochRequest { above: Epoch::NONE, insists: false, members, wanted: None };
-    acquire(&store, 7, &claim, leader(1), nothing()).await.expect("it answers");
+    acquire(&store, 7, &claim, leader(1), nothing()).await.expect("it responds");
     let noted = async || activate(&store, 7, Epoch::new(1), leader(1)).await;
-    assert_eq!(noted().await.expect("it answers"), ActivationResult::Active);
-    let held = store.read().await.expect("it answers");
+    assert_eq!(noted().await.expect("it responds"), ActivationResult::Active);
+    let held = store.read().await.expect("it responds");
     assert_eq!(
-        noted().await.expect("it answers"),
+        noted().await.expect("it responds"),
         ActivationResult::Active,
         "the leader continues"
     );
     let late = store.compare_and_set(held.version, Register::default()).await;
-    assert_eq!(late.expect("it answers"), Outcome::Changed);
+    assert_eq!(late.expect("it responds"), Outcome::Changed);
 }
 
 #[tokio::test]
@@ -106,30 +106,30 @@ async fn an_epoch_is_granted_once() {
     acquire(7, 4, false, 1).await.expect_err("the other node may have continued alone");
     let taken = acquire(7, 4, true, 1).await.expect("an operator insists");
     assert_eq!(taken, yours(5), "above the known epoch");
-    let taken = acquire(7, 0, false, 2).await.expect("it answers");
+    let taken = acquire(7, 0, false, 2).await.expect("it responds");
     assert_eq!(taken, EpochGrant::Denied(Epoch::new(5)), "the first node gets time to lead");
-    let taken = acquire(7, 4, false, 1).await.expect("it answers");
+    let taken = acquire(7, 4, false, 1).await.expect("it responds");
     assert_eq!(taken, yours(5), "the response was lost");
-    let taken = acquire(7, 0, true, 2).await.expect("it answers");
+    let taken = acquire(7, 0, true, 2).await.expect("it responds");
     assert_eq!(taken, yours(6), "above the granted epoch");
     acquire(8, 0, true, 2).await.expect_err("that is another log");
     let active = |epoch, node| activate(&store, 7, Epoch::new(epoch), leader(node));
-    assert_eq!(active(5, 1).await.expect("it answers"), ActivationResult::Superseded);
+    assert_eq!(active(5, 1).await.expect("it responds"), ActivationResult::Superseded);
     assert_eq!(
-        active(6, 1).await.expect("it answers"),
+        active(6, 1).await.expect("it responds"),
         ActivationResult::Superseded,
         "to another node"
     );
     for _ in 0..2 {
-        assert_eq!(active(6, 2).await.expect("it answers"), ActivationResult::Active);
+        assert_eq!(active(6, 2).await.expect("it responds"), ActivationResult::Active);
     }
-    let held = store.read().await.expect("it answers");
+    let held = store.read().await.expect("it responds");
     assert!(held.register.is_active);
     // Two nodes change the same version.
     let register = Register { epoch: Epoch::new(9), ..held.register };
     let set = || store.compare_and_set(held.version, register.clone());
-    assert_eq!(set().await.expect("it answers"), Outcome::Set);
-    assert_eq!(set().await.expect("it answers"), Outcome::Changed);
+    assert_eq!(set().await.expect("it responds"), Outcome::Set);
+    assert_eq!(set().await.expect("it responds"), Outcome::Changed);
     store.set_answers(false);
     acquire(7, 0, true, 1).await.expect_err("it does not answer");
 }

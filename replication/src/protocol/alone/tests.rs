@@ -69,7 +69,7 @@ fn one_of_two_continues_alone() {
     }
 }
 
-/// Its disk is full or hangs, but it answers heartbeats.
+/// Its disk is full or hangs, but it responds to heartbeats.
 #[test]
 fn a_replica_that_stores_nothing_is_left_out() {
     let (mut node, mine) = leader_of(&[(1, LEADERS), (2, 12)], Some(2));

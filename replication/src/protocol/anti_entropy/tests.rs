@@ -155,7 +155,7 @@ fn peers_are_asked_in_turn() {
     let mut anti_entropy = anti_entropy(4);
     let mut seen = vec![start_repair(&mut anti_entropy, 0)];
     // In turn, the peers lack the range, send an impossible length, send wrong bytes, and do not
-    // answer.
+    // respond.
     part(&mut anti_entropy, seen[0], 0, &[]);
     seen.push(asked(&tasks(&mut anti_entropy)));
     part(&mut anti_entropy, seen[1], 2, &[1, 2, 3]);

@@ -71,8 +71,8 @@ fn an_isolated_node_does_not_campaign() {
     assert_eq!(tasks(&mut failover), []);
     failover.check_node(missed_ms, || 0, &node);
     let number = prevote_number(&tasks(&mut failover));
-    for (from, answer) in [(1, number), (3, number), (3, number + 1)] {
-        failover.handle_message(missed_ms, node_id(from), &consent(answer, from == 9), &node);
+    for (from, response) in [(1, number), (3, number), (3, number + 1)] {
+        failover.handle_message(missed_ms, node_id(from), &consent(response, from == 9), &node);
     }
     failover.handle_message(missed_ms, node_id(3), &consent(number - 1, true), &node);
     failover.handle_message(missed_ms, node_id(9), &consent(number, true), &node);
@@ -221,13 +221,13 @@ fn a_pausing_node_agrees_to_others() {
     tasks(&mut failover);
     assert!(failover.poll_timeout(&node) > until_ms, "no node answered");
     failover.handle_message(until_ms, node_id(3), &Message::PreVote { number: 1 }, &node);
-    let answer = tasks(&mut failover);
+    let response = tasks(&mut failover);
     assert!(
         matches!(
-            answer[..],
+            response[..],
             [ElectionTask::Send(_, Message::PreVoteAnswer { number: 1, misses: true, .. })]
         ),
-        "{answer:?}"
+        "{response:?}"
     );
 }
 
@@ -402,7 +402,7 @@ fn activation_is_retried() {
     assert_eq!(tasks(&mut failover), []);
 }
 
-/// The register has named a new set, but its answer to the leader was lost.
+/// The register has named a new set, but its response to the leader was lost.
 #[test]
 fn a_lost_grant_is_discovered() {
     let (mut node, mut failover) = first_leads();
@@ -561,7 +561,7 @@ fn lost_heartbeats_cause_no_backoff() {
 fn a_leader_waits_longer_for_slow_followers() {
     let (mut node, mut failover) = first_leads();
     let mine = Summary { promised: promise(1), ..Summary::empty(LEADERS) };
-    // Each heartbeat is answered 18 intervals later, just within four leases.
+    // Each heartbeat gets a response 18 intervals later, just within four leases.
     for sequence in 1..=61 {
         let now_ms = 1000 + (sequence - 1) * INTERVAL_MS;
         node.handle_timeout(now_ms);

@@ -70,7 +70,7 @@ fn candidate(number: u64, now_ms: u64) -> (Node, Promise, Summary) {
 }
 
 #[test]
-fn a_lease_starts_when_the_answered_heartbeat_was_sent() {
+fn a_lease_starts_when_the_acknowledged_heartbeat_was_sent() {
     let (mut first, own, mine) = candidate(1, 0);
     for peer in [2, 3] {
         first.handle_message(0, node(peer), vote(peer, own, None), &mine);
@@ -159,14 +159,14 @@ fn no_epoch_starts_during_a_lease() {
 
 #[test]
 fn a_vote_ends_the_leaders_lease() {
-    for first_answers_first in [true, false] {
+    for first_responses_first in [true, false] {
         let (mut second, own, mine) = candidate(2, 1000);
         let leader_lease = Some(LeaderLease { leader: Some(node(1)), lease_ms: 90 });
-        let mut answers = [vote(1, own, None), vote(3, own, leader_lease)];
-        if !first_answers_first {
-            answers.reverse();
+        let mut responses = [vote(1, own, None), vote(3, own, leader_lease)];
+        if !first_responses_first {
+            responses.reverse();
         }
-        for message in answers {
+        for message in responses {
             let Message::Vote { summary, .. } = &message else { unreachable!() };
             let from = NodeId::new(u64::try_from(summary.incarnation).expect("small"));
             second.handle_message(1000, from.expect("not 0"), message, &mine);
@@ -216,14 +216,14 @@ fn a_vote_reports_the_last_lease() {
     assert_eq!(reported_lease(0, &mine, Some(1000), 1000 + GUARD_MS), None, "the lease has ended");
 }
 
-/// A leader's lease relies on the nodes that answer. After a restart they know only durable
+/// A leader's lease relies on the nodes that respond. After a restart they know only durable
 /// promises.
 #[test]
-fn heartbeats_are_answered_after_a_durable_promise() {
+fn heartbeats_get_responses_after_a_durable_promise() {
     let mine = summary(3, Promise::default());
     let promised = promise(1, 1);
     let mut third = one_of_five(3, Promise::default(), 0);
-    let answers = |third: &mut Node, sequence| {
+    let responses = |third: &mut Node, sequence| {
         let commit_lsn = Lsn::NONE;
         let acked = Vec::new();
         let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence, acked };
@@ -231,10 +231,10 @@ fn heartbeats_are_answered_after_a_durable_promise() {
         let response = Message::Heard { epoch: promised.epoch, sequence };
         actions(third).contains(&Action::Send { to: node(1), message: response })
     };
-    assert!(!answers(&mut third, 1), "the promise comes first");
-    assert!(!answers(&mut third, 2), "the promise is not durable yet");
+    assert!(!responses(&mut third, 1), "the promise comes first");
+    assert!(!responses(&mut third, 2), "the promise is not durable yet");
     third.handle_promised(promised, &summary(3, promised));
-    assert!(answers(&mut third, 3));
+    assert!(responses(&mut third, 3));
 }
 
 /// It may have heard a leader just before it stopped.

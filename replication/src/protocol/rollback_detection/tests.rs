@@ -76,8 +76,8 @@ fn reconnect(third: &mut Node, said: &Summary) -> (bool, Vec<Action>) {
     let mut done = actions(third);
     if let Some(number) = asked {
         assert!(!third.counts(node(2)), "it does not count before it answers");
-        let answer = Message::Answer { number, summary: said.clone() };
-        third.handle_message(9, node(2), answer, &mine);
+        let response = Message::Answer { number, summary: said.clone() };
+        third.handle_message(9, node(2), response, &mine);
         done.append(&mut actions(third));
     }
     (third.counts(node(2)), done)

@@ -56,9 +56,9 @@ fn read_back(record: &[u8]) -> (u64, u64) {
 async fn append_all(server: String, producer: u64, stop: Arc<AtomicBool>) -> Vec<u64> {
     let mut config = ClientConfig::new([server]);
     config.backoff_max = Duration::from_millis(50);
-    let client = Client::connect(config).await.expect("the server answers");
+    let client = Client::connect(config).await.expect("the server responds");
     let options = AppendOptions::default().with_ack(Ack::Local);
-    let mut appender = client.appender(options).await.expect("the server answers");
+    let mut appender = client.appender(options).await.expect("the server responds");
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -67,8 +67,8 @@ async fn append_all(server: String, producer: u64, stop: Arc<AtomicBool>) -> Vec
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let mut lsns = Vec::new();
-    while let Some(answer) = appender.next().await {
-        lsns.push(answer.expect("the client retries until the log has space").lsns.start.get());
+    while let Some(response) = appender.next().await {
+        lsns.push(response.expect("the client retries until the log has space").lsns.start.get());
     }
     lsns
 }
@@ -138,7 +138,7 @@ async fn a_node_without_members_says_so() {
     server.shutdown().await.expect("the disk works");
 }
 
-/// Refused records are not in the log, and a retry is not answered with the LSNs of other records.
+/// Refused records are not in the log, and a retry does not get the LSNs of other records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stores_no_refused_records() {
     let disk = SimDisk::new(1);

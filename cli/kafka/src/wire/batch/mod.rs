@@ -1,4 +1,4 @@
-//! Record batches of magic 2: those that producers send, and those that Fetch answers with.
+//! Record batches of magic 2: those that producers send, and those that Fetch returns.
 //!
 //! | at | field | at | field |
 //! | --- | --- | --- | --- |

@@ -1,4 +1,4 @@
-//! Writes the batches of one partition in an answer to Fetch.
+//! Writes the batches of one partition in a response to Fetch.
 
 use super::super::encode::put_varint;
 use super::{

@@ -60,9 +60,9 @@ enum Phase {
 }
 
 /// What the leader has to say about a [`Wait`].
-enum Answer {
+enum Response {
     NotYet,
-    /// Like [`Answer::NotYet`], and the leader must send a heartbeat.
+    /// Like [`Response::NotYet`], and the leader must send a heartbeat.
     WantsConfirmation,
     Retry,
     NextSequence(u64),
@@ -76,17 +76,17 @@ impl Writers {
 }
 
 impl Wait {
-    fn poll(&mut self, process: &mut Process, now_ms: u64) -> Result<Answer, Broken> {
+    fn poll(&mut self, process: &mut Process, now_ms: u64) -> Result<Response, Broken> {
         let progress = process.progress();
         if progress.led != Some(self.epoch) {
-            return Ok(Answer::Retry);
+            return Ok(Response::Retry);
         }
         let confirm = |next_sequence| Phase::Confirmation { next_sequence, since_ms: now_ms };
         loop {
             self.phase = match self.phase {
                 Phase::Table => {
                     match process.appends.admitter.producer_state(self.epoch, self.producer_id) {
-                        None => return Ok(Answer::NotYet),
+                        None => return Ok(Response::NotYet),
                         Some(ProducerState::New) => confirm(0),
                         Some(ProducerState::Known { next_sequence, last_lsns: lsns }) => {
                             let target = AckTarget { ack: Ack::Quorum, epoch: self.epoch, lsns };
@@ -100,17 +100,17 @@ impl Wait {
                 }
                 Phase::Commit { next_sequence, ref target } => {
                     match target.check(&progress, self.leader) {
-                        Ok(None) => return Ok(Answer::NotYet),
+                        Ok(None) => return Ok(Response::NotYet),
                         Ok(Some(level)) if level.ack >= Ack::Quorum => confirm(next_sequence),
                         // The leader is degraded, or its epoch has ended.
-                        _ => return Ok(Answer::Retry),
+                        _ => return Ok(Response::Retry),
                     }
                 }
                 Phase::Confirmation { next_sequence, since_ms } => {
                     return Ok(if progress.is_confirmed(since_ms, now_ms, LEASE_MS) {
-                        Answer::NextSequence(next_sequence)
+                        Response::NextSequence(next_sequence)
                     } else {
-                        Answer::WantsConfirmation
+                        Response::WantsConfirmation
                     });
                 }
             };
@@ -155,13 +155,13 @@ impl World {
             return Ok(Some(wait));
         }
         match wait.poll(self.running_mut(wait.leader), now_ms)? {
-            Answer::NotYet => Ok(Some(wait)),
-            Answer::WantsConfirmation => {
+            Response::NotYet => Ok(Some(wait)),
+            Response::WantsConfirmation => {
                 self.request_confirmation(wait.leader);
                 Ok(Some(wait))
             }
-            Answer::Retry => Ok(None),
-            Answer::NextSequence(next_sequence) => {
+            Response::Retry => Ok(None),
+            Response::NextSequence(next_sequence) => {
                 self.trace(wait.leader, || {
                     format!("expects {next_sequence} of producer {}", wait.producer_id)
                 });

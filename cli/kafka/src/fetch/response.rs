@@ -1,9 +1,9 @@
-//! Fills the answer to a Fetch with records, in up to three rounds:
+//! Fills the response to a Fetch with records, in up to three rounds:
 //!
-//! 1. The partition that has missed the most answers. Only the first record of an answer may exceed
-//!    the limits, so each partition must come first at some time.
+//! 1. The partition that has missed the most responses. Only the first record of a response may
+//!    exceed the limits, so each partition must come first at some time.
 //! 2. All others, oldest records first, which reads each stored batch once. This round ends at half
-//!    of the answer, unless it has reached every partition by then.
+//!    of the response, unless it has reached every partition by then.
 //! 3. Partitions that it has not reached, as [`choose`] decides.
 //!
 //! Bounds: the limit of [`Pace`] before compression, or one longer record.
@@ -25,7 +25,7 @@ use crate::refusal::Refusal;
 use crate::wire::ErrorCode;
 use crate::wire::batch::{BatchWriter, Codec, FetchedRecord, compress_batches};
 
-/// A consumer that is further behind has a backlog, unless its last answer had all records.
+/// A consumer that is further behind has a backlog, unless its last response had all records.
 const LIVE_BYTES_MAX: usize = 256 << 10;
 /// The most that the encoding adds to the key, value and headers of a record that begins a batch.
 const RECORD_OVERHEAD_BYTES: usize = 96;
@@ -36,21 +36,21 @@ const CODEC_BYTES_MAX: usize = 3 << 20;
 /// An invalid byte in the name of a header becomes U+FFFD, which has this length.
 const REPLACEMENT_BYTES: usize = 3;
 
-/// Stored batches of this length are worth a shorter answer, so that they are read only once.
+/// Stored batches of this length are worth a shorter response, so that they are read only once.
 const LONG_BATCH_BYTES: usize = 128 << 10;
 
 /// The record batches of a partition.
 pub(super) type Batches = Result<Vec<u8>, ErrorCode>;
 
-/// For the streams that a connection's last answer has left out, by their log and id: how many
-/// answers in a row have done so.
+/// For the streams that a connection's last response has left out, by their log and id: how many
+/// responses in a row have done so.
 pub(super) type Misses = BTreeMap<(u32, Lsn), u32>;
 
-/// What the earlier answers have shown of a consumer.
+/// What the earlier responses have shown of a consumer.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Consumer {
     pub(super) pace: Pace,
-    /// Whether its last answer had all records.
+    /// Whether its last response had all records.
     pub(super) is_caught_up: bool,
 }
 
@@ -69,13 +69,13 @@ impl Source<'_> {
         (self.info.log, self.info.id)
     }
 
-    /// An estimate for one record in an answer.
+    /// An estimate for one record in a response.
     fn record_bytes(&self) -> usize {
         let bytes = usize::try_from(average_bytes(&self.info)).unwrap_or(usize::MAX);
         bytes.saturating_add(RECORD_OVERHEAD_BYTES)
     }
 
-    /// An estimate for the records that the answer should have.
+    /// An estimate for the records that the response should have.
     fn wanted_bytes(&self) -> usize {
         let records = usize::try_from(records_from(&self.info, self.from)).unwrap_or(usize::MAX);
         records.saturating_mul(self.record_bytes()).min(self.bytes_max)
@@ -91,7 +91,7 @@ impl Source<'_> {
     }
 }
 
-/// The records of an answer.
+/// The records of a response.
 pub(super) struct Filled {
     /// One for each source.
     pub(super) partitions: Vec<FilledPartition>,
@@ -125,50 +125,50 @@ pub(super) async fn fill(
     bytes_max: usize,
     misses: &mut Misses,
 ) -> Result<Filled, Refusal> {
-    let mut answer = Answer::reserve(client, consumer, sources, bytes_max).await?;
+    let mut response = Response::reserve(client, consumer, sources, bytes_max).await?;
     let mut candidates = Vec::new();
     for (index, source) in sources.iter().enumerate() {
         let candidate = source.candidate(index, misses);
-        let expected_bytes = candidate.wanted_bytes.min(answer.bytes_max / sources.len());
-        answer.partitions[index].batches.reserve(expected_bytes);
+        let expected_bytes = candidate.wanted_bytes.min(response.bytes_max / sources.len());
+        response.partitions[index].batches.reserve(expected_bytes);
         candidates.push(candidate);
     }
 
     let first = candidates.iter().min_by_key(|one| Reverse(one.misses)).copied();
     if let Some(first) = first.filter(|first| first.misses > 0) {
-        let share_bytes = share_of(answer.bytes_max, sources.len());
-        answer = answer.read(client, sources, vec![first.index], Some(share_bytes)).await?;
+        let share_bytes = share_of(response.bytes_max, sources.len());
+        response = response.read(client, sources, vec![first.index], Some(share_bytes)).await?;
         candidates.remove(first.index);
     }
 
     let others = candidates.iter().map(|one| one.index).collect();
-    answer = answer.read(client, sources, others, None).await?;
+    response = response.read(client, sources, others, None).await?;
 
-    candidates.retain(|one| !answer.partitions[one.index].is_reached);
-    let free_bytes = answer.bytes_max.saturating_sub(answer.bytes);
+    candidates.retain(|one| !response.partitions[one.index].is_reached);
+    let free_bytes = response.bytes_max.saturating_sub(response.bytes);
     let share_bytes = share_of(free_bytes, candidates.len());
     let chosen = choose(candidates, free_bytes, share_bytes);
-    answer = answer.read(client, sources, chosen, Some(share_bytes)).await?;
+    response = response.read(client, sources, chosen, Some(share_bytes)).await?;
 
-    keep_heap_for_append(answer.bytes);
+    keep_heap_for_append(response.bytes);
     let earlier = std::mem::take(misses);
-    for (source, partition) in sources.iter().zip(&answer.partitions) {
+    for (source, partition) in sources.iter().zip(&response.partitions) {
         if partition.batches.is_empty() && partition.error.is_none() {
             let count = earlier.get(&source.key()).copied().unwrap_or(0);
             misses.insert(source.key(), count.saturating_add(1));
         }
     }
-    if answer.codec_bytes == 0 {
-        return Ok(answer.finish());
+    if response.codec_bytes == 0 {
+        return Ok(response.finish());
     }
     // Compression would stall the other connections of this thread.
-    let finished = spawn_blocking(move || answer.finish()).await;
+    let finished = spawn_blocking(move || response.finish()).await;
     finished.map_err(|error| Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, error.to_string()))
 }
 
 /// Encodes records until a limit is reached.
-struct Answer {
-    partitions: Vec<PartitionAnswer>,
+struct Response {
+    partitions: Vec<PartitionResponse>,
     round: Round,
     bytes: usize,
     bytes_max: usize,
@@ -176,7 +176,7 @@ struct Answer {
     codec_bytes: usize,
     memory: MemoryBudget,
     reservation: Reservation,
-    /// The memory for the first record, if it was not free. The answer is still empty then.
+    /// The memory for the first record, if it was not free. The response is still empty then.
     lacking_bytes: Option<usize>,
 }
 
@@ -190,7 +190,7 @@ struct Round {
     share_bytes: Option<usize>,
 }
 
-struct PartitionAnswer {
+struct PartitionResponse {
     batches: BatchWriter,
     bytes_max: usize,
     codec: Option<Codec>,
@@ -204,14 +204,14 @@ struct PartitionAnswer {
     hides_markers: bool,
     /// The length of `batches` when the last stored batch ended.
     bytes_at_batch_end: usize,
-    /// Whether it has had its turn in this answer.
+    /// Whether it has had its turn in this response.
     is_reached: bool,
     error: Option<ErrorCode>,
 }
 
-impl PartitionAnswer {
-    fn new(source: &Source<'_>) -> PartitionAnswer {
-        PartitionAnswer {
+impl PartitionResponse {
+    fn new(source: &Source<'_>) -> PartitionResponse {
+        PartitionResponse {
             batches: BatchWriter::default(),
             bytes_max: source.bytes_max,
             codec: source.codec,
@@ -250,13 +250,13 @@ impl PartitionAnswer {
     }
 }
 
-impl Answer {
+impl Response {
     async fn reserve(
         client: &Client,
         consumer: Consumer,
         sources: &[Source<'_>],
         bytes_max: usize,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Response, Refusal> {
         let wanted_bytes = sources.iter().map(Source::wanted_bytes).fold(0, usize::saturating_add);
         let has_backlog =
             consumer.pace.is_slow() || (wanted_bytes > LIVE_BYTES_MAX && !consumer.is_caught_up);
@@ -268,14 +268,14 @@ impl Answer {
         } else {
             Scarcity::Plenty
         };
-        let bytes_max = bytes_max.min(consumer.pace.answer_bytes_max(scarcity));
+        let bytes_max = bytes_max.min(consumer.pace.response_bytes_max(scarcity));
         let is_compressed = sources.iter().any(|source| source.codec.is_some());
         let codec_bytes = if is_compressed { CODEC_BYTES_MAX } else { 0 };
         // The reservation grows if the records are longer than expected.
         let reservation =
             memory.reserve(COPIES * wanted_bytes.min(bytes_max) + codec_bytes).await?;
-        Ok(Answer {
-            partitions: sources.iter().map(PartitionAnswer::new).collect(),
+        Ok(Response {
+            partitions: sources.iter().map(PartitionResponse::new).collect(),
             round: Round::default(),
             bytes: 0,
             bytes_max,
@@ -293,13 +293,13 @@ impl Answer {
         sources: &[Source<'_>],
         indices: Vec<usize>,
         share_bytes: Option<usize>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Response, Refusal> {
         let reads: Vec<_> =
             indices.iter().map(|index| (&*sources[*index].info, sources[*index].from)).collect();
         self.round = Round { unreached: indices.len(), indices, share_bytes };
         let errors = loop {
-            let (answer, errors) = client.streams().read_many(&reads, self).await?;
-            self = answer;
+            let (response, errors) = client.streams().read_many(&reads, self).await?;
+            self = response;
             let Some(bytes) = self.lacking_bytes.take() else { break errors };
             self.reservation = self.memory.reserve_anew(self.reservation, bytes).await?;
         };
@@ -319,13 +319,13 @@ impl Answer {
     fn admit(&mut self, index: usize, record_bytes: usize) -> MergeStep {
         let partition = &mut self.partitions[index];
         let others_unreached = self.round.unreached - usize::from(!partition.is_reached);
-        let (answer_bytes_max, at_limit) = match self.round.share_bytes {
+        let (response_bytes_max, at_limit) = match self.round.share_bytes {
             Some(_) => (self.bytes_max, MergeStep::EndStream),
             None if others_unreached > 0 => (self.bytes_max / 2, MergeStep::EndAll),
             None => (self.bytes_max, MergeStep::EndAll),
         };
         // The first record is sent even above the limits, or the consumer would stay there.
-        if self.bytes > 0 && self.bytes + record_bytes > answer_bytes_max {
+        if self.bytes > 0 && self.bytes + record_bytes > response_bytes_max {
             return at_limit;
         }
         partition.is_reached = true;
@@ -342,7 +342,7 @@ impl Answer {
 
     fn finish(mut self) -> Filled {
         self.reservation.shrink_to(COPIES * self.bytes + self.codec_bytes);
-        let finish = |one: PartitionAnswer| FilledPartition {
+        let finish = |one: PartitionResponse| FilledPartition {
             next: one.next,
             has_data: one.has_data,
             batches: one.finish(),
@@ -352,7 +352,7 @@ impl Answer {
     }
 }
 
-impl MergedVisitor for Answer {
+impl MergedVisitor for Response {
     fn visit(&mut self, read: usize, record: RecordView<'_>) -> MergeStep {
         let index = self.round.indices[read];
         self.partitions[index].has_record = true;
