@@ -72,7 +72,7 @@ const HTTP: &[&[&str]] = &[
     &["monitoring"],
     &["page"],
     &["connections"],
-    &["site"],
+    &["server"],
 ];
 
 /// What `cli/http/src` may import from `cairnlog_replication` besides `frontend`: the plain data

@@ -74,22 +74,22 @@ impl Process {
         if self.node.log().is_some() {
             status.counters.extend(self.memory.counters());
         }
-        if self.node.site.log_number() == 1 {
+        if self.node.context.log_number() == 1 {
             status.counters.extend(self.refusals.counters());
             status.clients_refused_because = self.refusals.recent_reason(Instant::now());
-            status.advertised.clone_from(&self.node.site.config.advertised);
-            let security = self.node.site.endpoint.security();
+            status.advertised.clone_from(&self.node.context.config.advertised);
+            let security = self.node.context.endpoint.security();
             status.names_digest = security.names_digest();
             status.any_certificate_because = security.any_certificate_warning();
             status.token_file.clone_from(&self.token_file.lock());
             status.setting_differences =
-                self.node.site.peers.setting_differences(&status.members, &status.awaited);
+                self.node.context.peers.setting_differences(&status.members, &status.awaited);
             status.logs = match status.role {
                 Role::Witness => self.witnessed_logs(),
                 _ => self.log_statuses(),
             };
             if status.is_ready {
-                let failed_state = self.node.site.states.why_not_ready();
+                let failed_state = self.node.context.states.why_not_ready();
                 status.not_ready_because =
                     failed_state.or_else(|| self.why_other_log_is_not_ready(&status));
                 status.is_ready = status.not_ready_because.is_none();
@@ -126,10 +126,10 @@ impl Process {
     fn witnessed_logs(&self) -> Vec<LogStatus> {
         let mut logs = Vec::new();
         for node in self.logs.nodes() {
-            if node.site.quorum_store().is_none() && !node.is_closed() {
+            if node.context.quorum_store().is_none() && !node.is_closed() {
                 continue;
             }
-            let number = node.site.log_number();
+            let number = node.context.log_number();
             let entry = LogEntry {
                 number,
                 log_id: 0,

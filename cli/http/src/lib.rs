@@ -8,7 +8,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `site` | routes each request, and adds the CORS headers (`cors`) |
+//! | `server` | routes each request, and adds the CORS headers (`cors`) |
 //! | `connections` | accepts and limits connections |
 //! | `page` | serves the web UI |
 //! | `monitoring` | reports probes, status and metrics |
@@ -34,7 +34,7 @@ mod metering;
 mod monitoring;
 mod page;
 mod s2;
-mod site;
+mod server;
 mod token_warnings;
 // Public for the fuzz targets.
 #[doc(hidden)]
@@ -42,7 +42,7 @@ pub mod wire;
 
 pub use connections::raise_open_files;
 pub use monitoring::NodeSnapshot;
-pub use site::{Site, SiteConfig};
+pub use server::{HttpServer, HttpServerConfig};
 pub use token_warnings::token_warnings;
 
 /// The parsers of requests, for the fuzz targets.

@@ -35,7 +35,7 @@ use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{limit_arenas, trim_heap};
-use cairnlog_http::{NodeSnapshot, Site, SiteConfig, raise_open_files, token_warnings};
+use cairnlog_http::{HttpServer, HttpServerConfig, NodeSnapshot, raise_open_files, token_warnings};
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{AccessPolicy, NodeMonitor, Resources, Tokens};
 use cairnlog_replication::internals::rejoin_advice;
@@ -99,7 +99,7 @@ fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Fai
              start",
         ));
     }
-    // `site_config` reports a token file that cannot be read.
+    // `http_config` reports a token file that cannot be read.
     if let Some(Ok(file)) = args.token_file.as_deref().map(Tokens::read) {
         for text in file.tokens.iter().flat_map(token_warnings) {
             event_log.announce(warning(text));
@@ -135,12 +135,12 @@ fn start_runtime_thread(name: &str) -> io::Result<Handle> {
     Ok(handle)
 }
 
-fn site_config(args: &ServeArgs, config: &ServerConfig) -> Result<SiteConfig, Failure> {
+fn http_config(args: &ServeArgs, config: &ServerConfig) -> Result<HttpServerConfig, Failure> {
     let access = match &args.token_file {
         Some(path) => AccessPolicy::with_token_file(path).context("--token-file")?,
         None => AccessPolicy::local_only(),
     };
-    Ok(SiteConfig {
+    Ok(HttpServerConfig {
         access: Arc::new(access.trusting(&args.trusted_networks)),
         resources: Resources::default(),
         tls: config.listener_tls.clone().unwrap_or_default(),
@@ -191,18 +191,19 @@ async fn serve(
     if let Some(text) = trusted_networks_warning(args, http_address) {
         event_log.announce(warning(text));
     }
-    let site_config = site_config(args, &config)?;
-    let access = Arc::clone(&site_config.access);
+    let http_config = http_config(args, &config)?;
+    let access = Arc::clone(&http_config.access);
     let kafka =
-        kafka::Prepared::bind(args, &mut config, &site_config, &http_threads, event_log).await?;
+        kafka::Prepared::bind(args, &mut config, &http_config, &http_threads, event_log).await?;
     // Filled once the server has started. Until then, HTTP reports that the log is opening.
     let server_slot = Arc::default();
     let recent_events = event_log.recent_events();
     let events = move || recent_events.to_vec();
-    let site = Site::new(status_callback(node, Arc::clone(&server_slot)), events, site_config);
+    let http_server =
+        HttpServer::new(status_callback(node, Arc::clone(&server_slot)), events, http_config);
     let event_sender = event_log.sender();
     let warn = move |text: String| event_sender.send(warning(text));
-    tokio::spawn(Arc::clone(&site).serve(listener, warn, http_threads));
+    tokio::spawn(Arc::clone(&http_server).serve(listener, warn, http_threads));
     if let Some(folder) = args.etcd_tls_dir.clone() {
         tokio::spawn(watch_certificates(folder, event_log.sender()));
     }
@@ -218,8 +219,8 @@ async fn serve(
     let streams = node_thread.spawn(async move { server_handle.streams() }).await;
     let streams = streams.map_err(|error| error.to_string())?;
     let kafka = kafka.serve(streams.clone(), server.monitor());
-    // From here on, the HTTP server (the site) also serves streams.
-    site.open(streams, kafka.operator());
+    // From here on, the HTTP server also serves streams.
+    http_server.open(streams, kafka.operator());
     tokio::spawn(report_tokens_regularly(server.monitor(), access));
     announce_serving(&server, node, http_address, event_log);
 
@@ -239,7 +240,7 @@ async fn serve(
     kafka.prepare_stop().await;
     let result = stop(server, node_thread, &mut signals).await;
     kafka.end().await;
-    site.end().await;
+    http_server.end().await;
     result
 }
 
@@ -257,7 +258,7 @@ async fn bind_http(address: &str) -> Result<TcpListener, Failure> {
     })
 }
 
-/// Keeps the status up to date with the token file, which the site reloads.
+/// Keeps the status up to date with the token file, which the HTTP server reloads.
 async fn report_tokens_regularly(monitor: NodeMonitor, access: Arc<AccessPolicy>) {
     while access.requires_token() {
         monitor.report_tokens(&access);

@@ -108,7 +108,7 @@ impl LogHandle {
         let node = self.node()?;
         let _permit = request_permit(&node)?;
 
-        let is_single_node = node.site.config.peers.len() <= 1;
+        let is_single_node = node.context.config.peers.len() <= 1;
         let appended = async {
             if let Some(epoch) = appends.iter().find_map(StreamAppend::leader_epoch) {
                 return Box::pin(self.append_in_epoch(&node, epoch, appends, ack)).await;

@@ -20,7 +20,7 @@ impl NodeStreams {
     #[must_use]
     pub fn own_clients(&self, max: usize) -> ClientList {
         let Ok(process) = self.process() else { return ClientList::default() };
-        process.traffic.clients(process.node.site.config.node.get(), max)
+        process.traffic.clients(process.node.context.config.node.get(), max)
     }
 }
 

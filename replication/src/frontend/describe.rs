@@ -260,7 +260,7 @@ impl LogHandle {
         if !self.catch_up(node, replica, Some((stream, kind))).await?.is_complete {
             return Ok(None);
         }
-        let knows_all_logs = replica.number() == 1 && replica.site.has_newest_logs();
+        let knows_all_logs = replica.number() == 1 && replica.context.has_newest_logs();
         let name = stream.to_owned();
         let consumers = consumers.clone();
         match replica.committed_view(move |streams| streams.info_with(&name, &consumers).0).await {

@@ -116,7 +116,7 @@ impl NodeStreams {
     /// A node that is down counts, because it may return before a client reconnects.
     fn no_node_lacks(&self, ability: Ability) -> bool {
         let Ok(node) = self.first_log().node_even_if_stopping() else { return false };
-        let older_nodes = node.site.peers.known_to_lack(ability);
+        let older_nodes = node.context.peers.known_to_lack(ability);
         if older_nodes.is_empty() {
             return true;
         }

@@ -109,7 +109,7 @@ impl LogHandle {
     pub(super) fn start(node: &Arc<LocalNode>) -> Arc<LogHandle> {
         let watches = StreamWatches::spawn(node);
         let mut commit_task = JoinSet::new();
-        if !node.site.config.is_witness() {
+        if !node.context.config.is_witness() {
             commit_task.spawn(subscribe_to_commits(Arc::downgrade(node), watches.has_readers()));
         }
         Arc::new(LogHandle {
@@ -235,7 +235,7 @@ impl LogHandle {
 pub(super) fn request_permit(node: &LocalNode) -> Result<SemaphorePermit<'_>, ClientError> {
     // A shutdown acquires all permits, and then waits for those in use. The same error is returned
     // if requests in flight hold every permit; it is retryable in both cases.
-    node.site.request_permits.try_acquire().map_err(|_| shutting_down())
+    node.context.request_permits.try_acquire().map_err(|_| shutting_down())
 }
 
 pub(super) fn shutting_down() -> ClientError {
@@ -244,7 +244,7 @@ pub(super) fn shutting_down() -> ClientError {
 
 /// The node, unless it was dropped or is shutting down.
 fn upgrade_if_running(node: &Weak<LocalNode>) -> Option<Arc<LocalNode>> {
-    node.upgrade().filter(|node| !node.site.is_shutting_down())
+    node.upgrade().filter(|node| !node.context.is_shutting_down())
 }
 
 fn report_leader_commit(replica: &Log, committed: Committed) {

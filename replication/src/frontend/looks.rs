@@ -177,7 +177,7 @@ impl NodeStreams {
             return Ok(None);
         }
 
-        let knows_all_logs = number == 1 && replica.site.has_newest_logs();
+        let knows_all_logs = number == 1 && replica.context.has_newest_logs();
         let described = replica.committed_view(move |streams| {
             let is_only_log = knows_all_logs && streams.logs().logs.is_empty();
             let mut found = Vec::new();

@@ -96,7 +96,7 @@ impl NodeMonitor {
     #[doc(hidden)]
     pub fn emit(&self, event: Event) {
         if let Some(process) = self.process.upgrade() {
-            process.node.site.event_sink.emit(event);
+            process.node.context.event_sink.emit(event);
         }
     }
 
@@ -104,7 +104,7 @@ impl NodeMonitor {
     #[doc(hidden)]
     pub fn share_settings(&self, settings: Vec<(&'static str, String)>) {
         if let Some(process) = self.process.upgrade() {
-            process.node.site.peers.share_settings(settings);
+            process.node.context.peers.share_settings(settings);
         }
     }
 

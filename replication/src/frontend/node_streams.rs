@@ -165,7 +165,7 @@ impl NodeStreams {
         let status = match status_of_leader(&node).await? {
             Some(status) => status,
             // The witness of a new log may not know its leader yet.
-            None if node.site.config.is_witness() => node.client().status().await?,
+            None if node.context.config.is_witness() => node.client().status().await?,
             None => return Ok(false),
         };
         let status = ParsedStatus::from_text(&status);

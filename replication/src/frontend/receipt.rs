@@ -192,7 +192,7 @@ impl NodeStreams {
         let Ok(node) = node else { return appended.ack };
         let voters = match node.log() {
             Some(log) => log.intended_voter_count(),
-            None => node.site.config.replicas().count(),
+            None => node.context.config.replicas().count(),
         };
         appended.ack.in_cluster(&appended.replicas, voters)
     }

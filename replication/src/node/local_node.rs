@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::config::ServerConfig;
+use super::context::Siblings;
 use super::other_nodes::OtherNodes;
-use super::site::Siblings;
-use super::{Log, Site};
+use super::{Log, NodeContext};
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::transport::Endpoint;
@@ -22,7 +22,7 @@ pub(crate) const UNKNOWN_BYTES: u64 = 1;
 
 /// A node, whose log may not be open yet. A witness never has a log.
 pub(crate) struct LocalNode {
-    pub(crate) site: Arc<Site>,
+    pub(crate) context: Arc<NodeContext>,
     log: OnceLock<Arc<Log>>,
     /// Why the log is not open yet.
     waiting_reason: Mutex<String>,
@@ -50,11 +50,12 @@ impl LocalNode {
         event_sink: Arc<EventSink>,
         host: Host,
     ) -> LocalNode {
-        let site = Site::new(config, endpoint, event_sink, host.request_permits, host.siblings);
+        let context =
+            NodeContext::new(config, endpoint, event_sink, host.request_permits, host.siblings);
         // For a log other than log 1, assume that a replica exists until its disk has been checked.
-        let may_have_replica = site.log_number() > 1 && !site.config.is_witness();
+        let may_have_replica = context.log_number() > 1 && !context.config.is_witness();
         LocalNode {
-            site: Arc::new(site),
+            context: Arc::new(context),
             log: OnceLock::new(),
             waiting_reason: Mutex::new("the log is being opened".to_owned()),
             closed_reason: Mutex::default(),
@@ -80,7 +81,7 @@ impl LocalNode {
     /// Reports what the node is waiting for before it can open its log.
     pub(super) fn report_waiting_for(&self, text: &str) {
         let event = Event::new(EventKind::WaitsForOthers).text("reason", text.to_owned());
-        self.site.event_sink.emit(event);
+        self.context.event_sink.emit(event);
         *self.waiting_reason.lock() = format!("waiting for {text}");
     }
 
@@ -93,7 +94,7 @@ impl LocalNode {
     pub(crate) fn close(&self, reason: String) {
         let previous = self.closed_reason.lock().replace(reason.clone());
         if previous.as_ref() != Some(&reason) {
-            self.site.event_sink.emit(Event::new(EventKind::LogClosed).text("reason", reason));
+            self.context.event_sink.emit(Event::new(EventKind::LogClosed).text("reason", reason));
         }
     }
 
@@ -117,8 +118,8 @@ impl LocalNode {
 
     /// Shuts down a node whose log has failed, without waiting for its disk.
     pub(crate) fn abandon(self: &Arc<Self>) {
-        self.site.ending.send_replace(true);
-        self.site.peers.refuse_all();
+        self.context.ending.send_replace(true);
+        self.context.peers.refuse_all();
         if self.log().is_some() {
             // Leak the node on purpose. Dropping it would close the log, which could block forever
             // on a failed disk.

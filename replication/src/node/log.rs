@@ -29,14 +29,14 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::append::Appends;
+use super::context::NO_LEADER;
 use super::operator::backup::BackupState;
 use super::read::following::Following;
 use super::read::replays::ReplayTurns;
-use super::site::NO_LEADER;
 use super::work::LeaderClaims;
 use super::work::idle::IdleWorkers;
 use super::work::turns::Turns;
-use super::{Site, failure};
+use super::{NodeContext, failure};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::event::Event;
 use crate::driver::handle::Handle;
@@ -50,7 +50,7 @@ use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The open log of a node. It closes when the last reference is dropped.
 pub(crate) struct Log {
-    pub(crate) site: Arc<Site>,
+    pub(crate) context: Arc<NodeContext>,
     pub(super) storage: Arc<Storage>,
     /// Read at the start, because a status must not wait for the disk.
     pub(super) disk_id: Option<String>,
@@ -85,15 +85,15 @@ pub(crate) struct Log {
 impl Log {
     /// Creates the log, and starts the task that responds to its appends. Returns that task too.
     pub(super) fn start(
-        site: &Arc<Site>,
+        context: &Arc<NodeContext>,
         storage: Arc<Storage>,
         handle: Handle,
     ) -> (Arc<Log>, JoinHandle<()>) {
-        let (appends, responder_task) = Appends::new(&site.config.engine);
+        let (appends, responder_task) = Appends::new(&context.config.engine);
         let log = Arc::new(Log {
-            site: Arc::clone(site),
+            context: Arc::clone(context),
             storage,
-            disk_id: super::disk_id(&site.config.directory),
+            disk_id: super::disk_id(&context.config.directory),
             handle,
             appends,
             streams: OnceLock::new(),
@@ -111,7 +111,7 @@ impl Log {
             promoted_epoch: AtomicU64::new(0),
         });
         if let Some(reason) = log.replica().small_disk_warning() {
-            site.event_sink.emit(events::Event::new(EventKind::Warning).text("reason", reason));
+            context.event_sink.emit(events::Event::new(EventKind::Warning).text("reason", reason));
         }
         let responding = tokio::spawn(responder_task.run(Arc::downgrade(&log)));
         (log, responding)
@@ -119,7 +119,7 @@ impl Log {
 
     /// The number of this log in its cluster.
     pub(crate) fn number(&self) -> u32 {
-        self.site.log_number()
+        self.context.log_number()
     }
 
     pub(crate) fn storage(&self) -> &Arc<Storage> {
@@ -222,11 +222,12 @@ impl Log {
         match status.leader {
             // A client should not be directed to a dead leader.
             Some(leader)
-                if leader == self.site.config.node || self.site.has_recent_heartbeat(&status) =>
+                if leader == self.context.config.node
+                    || self.context.has_recent_heartbeat(&status) =>
             {
-                self.site.redirect(Some(leader), || NO_LEADER.to_owned())
+                self.context.redirect(Some(leader), || NO_LEADER.to_owned())
             }
-            _ => self.site.redirect(None, || self.explain_no_leader(&status)),
+            _ => self.context.redirect(None, || self.explain_no_leader(&status)),
         }
     }
 

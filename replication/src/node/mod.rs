@@ -4,7 +4,7 @@
 //! | type | is |
 //! | --- | --- |
 //! | [`LocalNode`] | this node's state for one log. It exists before the log is open |
-//! | [`Site`] | what exists even without an open log: settings, endpoint, peers, events |
+//! | [`NodeContext`] | what exists even without an open log: settings, endpoint, peers, events |
 //! | [`Log`] | the open log. A witness never has one |
 //!
 //! A process has one [`LocalNode`] for each log. `server` holds the state that exists once per
@@ -20,6 +20,7 @@
 mod age_limit;
 pub(crate) mod append;
 pub(crate) mod config;
+mod context;
 mod disk_id;
 pub(crate) mod error;
 mod local_node;
@@ -30,16 +31,15 @@ pub(crate) mod other_nodes;
 pub(crate) mod peers;
 pub(crate) mod read;
 pub(crate) mod requests;
-mod site;
 pub(crate) mod states;
 mod streams;
 mod tables;
 pub(crate) mod work;
 
+pub(crate) use context::{CommittedLogs, NodeContext};
 pub use disk_id::disk_id;
 pub(crate) use error::failure;
 pub use error::{ServerError, rejoin_advice};
 pub(crate) use local_node::{Host, LocalNode, UNKNOWN_BYTES};
 pub(crate) use log::Log;
 pub(crate) use operator::backup::LastCopies;
-pub(crate) use site::{CommittedLogs, Site};

@@ -81,7 +81,7 @@ impl LocalNode {
         // Invalid JSON is treated as a node without a replica.
         let status = ParsedStatus::from_text(&status);
         // On a short disk, the copy waits for packing, which is a job of the scrub.
-        let engine = &self.site.config.engine;
+        let engine = &self.context.config.engine;
         let packs = (engine.pack || engine.packs_by_default) && engine.scrub_bytes_per_second > 0;
         let bytes = if packs { status.file_bytes() } else { status.unpacked_file_bytes() };
         let Some(bytes) = bytes else { return Ok(None) };

@@ -169,7 +169,7 @@ impl Log {
         }
         self.with_streams(move |streams| streams.fulfill(prerequisite)).await?;
         if let Prerequisite::Level(_) = prerequisite {
-            self.site.peers.require_version_for(self.replica());
+            self.context.peers.require_version_for(self.replica());
         }
         Ok(())
     }
@@ -220,7 +220,7 @@ impl Log {
         if self.has_streams() {
             return Ok(());
         }
-        self.require_version(STREAMS_VERSION, self.site.config.witness, "streams")?;
+        self.require_version(STREAMS_VERSION, self.context.config.witness, "streams")?;
         let switched = self.run_blocking(|log| ReplicaStreams::switch_on(log.replica())).await?;
         switched
             .map_err(|error| failure(Outcome::Retryable, Reason::Storage, error.to_string()))?;
@@ -259,7 +259,7 @@ impl Log {
     /// Whether this log must store `list` before it creates more streams, because its own list is
     /// stale.
     pub(crate) fn needs_logs(&self, list: &LogList) -> bool {
-        let own = self.site.logs.borrow();
+        let own = self.context.logs.borrow();
         !own.is_newest || own.list.version < list.version
     }
 
@@ -323,7 +323,7 @@ impl Log {
             if self.has_stream(name) {
                 return Ok(None);
             }
-            let CommittedLogs { list, is_newest } = self.site.logs.borrow().clone();
+            let CommittedLogs { list, is_newest } = self.context.logs.borrow().clone();
             if !is_newest {
                 return Err(self.stream_failure(&StreamError::OldList));
             }
@@ -349,7 +349,7 @@ impl Log {
 
     /// Whether the older log with this number contains the stream `name`.
     async fn is_stream_in_older_log(&self, number: u32, name: &str) -> Result<bool, Failure> {
-        let Some(older) = self.site.sibling(number) else {
+        let Some(older) = self.context.sibling(number) else {
             return Err(self.stream_failure(&StreamError::OldList));
         };
         if let Some(replica) = older.log()

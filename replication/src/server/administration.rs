@@ -57,7 +57,7 @@ impl Process {
     ) -> BTreeMap<NodeId, Result<String, String>> {
         let mut requests = JoinSet::new();
         for peer in self.node.known_peers() {
-            if Some(peer) != self.node.site.config.witness {
+            if Some(peer) != self.node.context.config.witness {
                 let node = Arc::clone(&self.node);
                 let body = body.to_owned();
                 requests.spawn(async move { (peer, ask(&node, peer, body, time_limit).await) });
@@ -73,7 +73,8 @@ async fn ask(
     body: String,
     time_limit: Duration,
 ) -> Result<String, String> {
-    let Some(address) = node.site.address_of(peer).filter(|_| node.site.is_connected(peer)) else {
+    let Some(address) = node.context.address_of(peer).filter(|_| node.context.is_connected(peer))
+    else {
         return Err("not connected".to_owned());
     };
     match timeout(time_limit, node.client().administer_node(&address, body)).await {

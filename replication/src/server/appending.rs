@@ -88,8 +88,8 @@ pub(super) async fn serve(
     let responding =
         tokio::spawn(send_responses(Arc::clone(client), format, sender, queue_receiver));
     let log = lane.log;
-    let mut ending = log.site.ending.subscribe();
-    let limits = &log.site.config.engine;
+    let mut ending = log.context.ending.subscribe();
+    let limits = &log.context.config.engine;
     let account = client.meter.account();
     let start = |count, bytes| account.start(RequestKind::Append, count, bytes, Instant::now());
 

@@ -11,8 +11,8 @@ use crate::wire::streams::{LogChange, NewLogs};
 
 impl Process {
     pub(super) async fn serve_promotion(&self, log: &Log, client: &Client) -> Response {
-        let change = Change::of_log(Action::Promote, log.site.log_number());
-        let pending = self.begin_change(client, change.with_node(log.site.config.node));
+        let change = Change::of_log(Action::Promote, log.context.log_number());
+        let pending = self.begin_change(client, change.with_node(log.context.config.node));
         let report = match log.campaign().await {
             Ok(report) => report,
             Err(failure) => {
@@ -35,7 +35,7 @@ impl Process {
         wanted: MembershipChange,
     ) -> Response {
         let action = if wanted.counts { Action::AddMember } else { Action::RemoveMember };
-        let change = Change::of_log(action, log.site.log_number()).with_node(wanted.node);
+        let change = Change::of_log(action, log.context.log_number()).with_node(wanted.node);
         let pending = self.begin_change(client, change);
         let response = self.change_member(log, wanted).await;
         match &response {

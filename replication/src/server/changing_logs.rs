@@ -127,7 +127,7 @@ impl Process {
             }
             // A leader of an older version must not keep the log from being added.
             let text = format!("{text}. Run `cairnlog compact --server` for it later");
-            self.node.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", text));
+            self.node.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", text));
         }
         Ok(())
     }
@@ -168,15 +168,16 @@ impl Process {
         }
 
         let node = self.node_of(lost);
-        let site = &self.node.site;
+        let context = &self.node.context;
         // A closed log still has its directory.
-        let mut node_with_replica = site.directories().contains(&lost).then_some(site.config.node);
+        let mut node_with_replica =
+            context.directories().contains(&lost).then_some(context.config.node);
         let members = self.node.log().map(|log| log.protocol_status().members).unwrap_or_default();
         for member in members {
-            if member == site.config.node {
+            if member == context.config.node {
                 continue;
             }
-            let address = site.address_of(member).unwrap_or_default();
+            let address = context.address_of(member).unwrap_or_default();
             let replica_bytes = node.copied_bytes(&address).await.map_err(|error| {
                 refused(format!(
                     "cannot verify that log {lost} is lost: node {member} may still have a \
@@ -228,7 +229,7 @@ impl Process {
     /// Returns log 1 and its list of logs. Fails unless this node leads log 1 and the list is
     /// current.
     async fn current_list(&self) -> Result<(&Arc<Log>, LogList), Failure> {
-        if self.node.site.log_number() != 1 {
+        if self.node.context.log_number() != 1 {
             return Err(refused(
                 "cannot add or change logs through this log: send the request to log 1, which \
                  stores the list of logs",
@@ -257,8 +258,8 @@ impl Process {
     pub(super) async fn change_member(&self, log: &Log, change: MembershipChange) -> Response {
         // Right after a start, the list may not be known yet.
         let has_other_logs =
-            !self.logs.list().logs.is_empty() || !self.node.site.directories().is_empty();
-        if log.site.log_number() != 1 || !has_other_logs {
+            !self.logs.list().logs.is_empty() || !self.node.context.directories().is_empty();
+        if log.context.log_number() != 1 || !has_other_logs {
             return log.change_member(change).await;
         }
 
@@ -282,7 +283,7 @@ impl Process {
             if is_created {
                 changes.spawn(async move {
                     let result = node.client().request_membership_change(change).await;
-                    (node.site.log_number(), result)
+                    (node.context.log_number(), result)
                 });
             }
         }
@@ -316,7 +317,7 @@ impl Process {
             )));
         }
 
-        let config = &self.node.site.config;
+        let config = &self.node.context.config;
         let members = log.protocol_status().members;
         if members.len() >= 2 && !log.can_found_log_with(&members) {
             return Err(refused(format!(

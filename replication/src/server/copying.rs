@@ -63,7 +63,7 @@ pub(super) async fn serve(
     }
 
     let budget = client.long_response_budget(RESPONSE_BYTES).await;
-    let now_ms = log.site.peers.clocks.now_ms();
+    let now_ms = log.context.peers.clocks.now_ms();
     let response =
         match log.run_blocking(move |log| serve_copy_request(log.storage(), part, now_ms)).await {
             Ok(Ok(part)) => Response::Copied(part.map(Bytes::from)),

@@ -128,7 +128,7 @@ impl Server {
         };
         let node = LocalNode::new(config, endpoint, Arc::clone(&event_sink), host);
         let logs = Arc::new(Logs::for_first_node(&node));
-        let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
+        let memory = Arc::new(ClientMemory::new(&node.context.config, logs.known.clone()));
         let administration = Arc::default();
         let process = Arc::new(Process {
             node: Arc::new(node),
@@ -149,7 +149,7 @@ impl Server {
 
         tokio::spawn(logs::manage_logs(Arc::downgrade(&process), process.logs.known.clone()));
         tokio::spawn(session::accept(Arc::clone(&process)));
-        renewal::spawn(&process.node.site);
+        renewal::spawn(&process.node.context);
         Ok(Server { process, local_addr, failed: Arc::new(failed.into()), task })
     }
 
@@ -162,7 +162,7 @@ impl Server {
     /// Warnings for an operator about system settings that slow the server down.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        self.process.node.site.endpoint.warnings()
+        self.process.node.context.endpoint.warnings()
     }
 
     /// The status of this node.

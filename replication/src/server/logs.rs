@@ -90,8 +90,8 @@ impl Logs {
         Logs {
             // The list is unknown until log 1 has loaded its streams, so start with the logs that
             // have a directory.
-            late: Mutex::new(first.site.directories().into_iter().collect()),
-            known: first.site.logs.subscribe(),
+            late: Mutex::new(first.context.directories().into_iter().collect()),
+            known: first.context.logs.subscribe(),
             slots: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
         }
@@ -152,8 +152,8 @@ impl Process {
 
     /// Whether the list in log 1 proves that the log of `self.node` does not exist.
     pub(super) fn is_log_nonexistent(&self) -> bool {
-        let number = self.node.site.log_number();
-        let Some(first) = self.node.site.sibling(1) else { return false };
+        let number = self.node.context.log_number();
+        let Some(first) = self.node.context.sibling(1) else { return false };
         let Some(log) = first.log() else { return false };
         if !first.status().is_ready {
             return false;
@@ -173,7 +173,7 @@ impl Process {
         let node = self.node_of(log);
         // The lock keeps two connections from both starting the register.
         let _slots = self.logs.slots.lock();
-        if log > 1 && node.site.config.is_witness() && node.site.quorum_store().is_none() {
+        if log > 1 && node.context.config.is_witness() && node.context.quorum_store().is_none() {
             // The receiver is dropped: no task supervises a witness's register for this log.
             let failing = FailureReporter { sender: mpsc::channel(1).0, event_sink: None };
             let task = NodeTask::default();
@@ -201,7 +201,7 @@ impl Process {
 
 /// Upgrades the reference. `None` if the process is gone or shutting down.
 fn upgrade_if_running(process: &Weak<Process>) -> Option<Arc<Process>> {
-    process.upgrade().filter(|process| !process.node.site.is_shutting_down())
+    process.upgrade().filter(|process| !process.node.context.is_shutting_down())
 }
 
 /// Opens the listed logs and balances their leaders across the nodes, until the process ends.
@@ -235,7 +235,7 @@ pub(super) async fn manage_logs(
         }
 
         let has_newer_list =
-            |node: &Arc<LocalNode>| node.site.logs.borrow().list.version > list.version;
+            |node: &Arc<LocalNode>| node.context.logs.borrow().list.version > list.version;
         if !logs.is_list_newest() || logs.nodes().iter().any(has_newer_list) {
             process.recover_list(&mut opened).await;
         }
@@ -243,7 +243,7 @@ pub(super) async fn manage_logs(
 
         let goal = if opened.is_empty() { Goal::Priority } else { Goal::PriorityAndBalance };
         for node in logs.nodes().iter().chain([&process.node]) {
-            let log = node.site.log_number();
+            let log = node.context.log_number();
             node.rebalance_leader(spreading.entry(log).or_default(), goal);
         }
 
@@ -255,7 +255,7 @@ pub(super) async fn manage_logs(
 /// Moves the leader of a cluster's only log to a preferred node, until the process ends. Without
 /// such a node, it needs no timer.
 async fn place_only_leader(weak_process: &Weak<Process>, spreading: &mut Spreading) {
-    let subscribe = |process: Arc<Process>| process.node.site.peers.priorities();
+    let subscribe = |process: Arc<Process>| process.node.context.peers.priorities();
     let Some(mut priorities) = upgrade_if_running(weak_process).map(subscribe) else { return };
     if priorities.wait_for(Priorities::differ).await.is_err() {
         return;
@@ -270,8 +270,8 @@ async fn place_only_leader(weak_process: &Weak<Process>, spreading: &mut Spreadi
 /// Opens a log, and keeps its list of logs and its retention limits in sync with log 1. If
 /// opening fails, retries.
 async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: IfMissing) {
-    let number = slot.node.site.log_number();
-    let log_id = slot.node.site.config.engine.log_id;
+    let number = slot.node.context.log_number();
+    let log_id = slot.node.context.config.engine.log_id;
     loop {
         let opened = open(&slot, if_missing).await;
         let was_started = opened.is_ok();
@@ -289,9 +289,9 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
             slot.node.abandon();
             slot = process.replace_node(&mut process.logs.slots.lock(), number, log_id);
         }
-        let copy_bytes = local_copy_bytes(slot.node.site.config.directory.clone()).await;
+        let copy_bytes = local_copy_bytes(slot.node.context.config.directory.clone()).await;
         slot.node.set_closed_bytes(copy_bytes);
-        slot.node.close(error.with_next_step(&slot.node.site.config));
+        slot.node.close(error.with_next_step(&slot.node.context.config));
         if was_open {
             return;
         }
@@ -332,7 +332,7 @@ async fn maintain(
         }
         let process = upgrade_if_running(weak_process)?;
 
-        let number = node.site.log_number();
+        let number = node.context.log_number();
         let is_late = process.logs.late.lock().contains(&number);
         if is_late && !delays_readiness(node, started).await {
             process.logs.late.lock().remove(&number);
@@ -366,14 +366,14 @@ async fn open(
 ) -> Result<mpsc::Receiver<ServerError>, ServerError> {
     let NodeSlot { node, task } = slot;
     let may_begin = if_missing == IfMissing::Create;
-    let config = &node.site.config;
+    let config = &node.context.config;
     if matches!(config.coordination, Coordination::Register(_)) {
         let text = "cannot open an additional log with etcd coordination: restart all nodes with \
                     `quorum` coordination";
         return Err(ServerError::Config(text.to_owned()));
     }
 
-    let storage = open_or_create_if_alone(config, &node.site.event_sink, may_begin).await?;
+    let storage = open_or_create_if_alone(config, &node.context.event_sink, may_begin).await?;
     let copy_bytes = if storage.is_some() { UNKNOWN_BYTES } else { 0 };
     node.set_closed_bytes(copy_bytes);
     if storage.is_none() && config.replicas().count() <= 1 {
@@ -388,7 +388,7 @@ async fn open(
     let failing = FailureReporter { sender, event_sink: None };
     // Hold this borrow while the node starts. It blocks a shutdown from setting `ending`, so the
     // shutdown either comes first, or sees the started node and closes its log.
-    let ending = node.site.ending.borrow();
+    let ending = node.context.ending.borrow();
     if !*ending {
         let node = Arc::clone(node);
         let task = Arc::clone(task);
@@ -403,7 +403,7 @@ async fn may_expire(log: &Arc<Log>) -> bool {
     // Without a current list, the table of streams has not been replayed to the end of a restored
     // log, so it may not know yet that expiry is paused.
     let has_current_list = {
-        let logs = log.site.logs.borrow();
+        let logs = log.context.logs.borrow();
         logs.list.version > 0 && logs.is_newest
     };
     has_current_list && log.with_streams(|streams| Ok(streams.expires().0)).await.unwrap_or(false)
@@ -412,7 +412,7 @@ async fn may_expire(log: &Arc<Log>) -> bool {
 impl Process {
     /// Creates a node for a log, replacing the log's previous node if there is one.
     fn replace_node(&self, slots: &mut Slots, number: u32, log_id: Option<u128>) -> NodeSlot {
-        let mut config = self.node.site.config.clone();
+        let mut config = self.node.context.config.clone();
         config.directory = config.directory.join(LOGS_DIRECTORY).join(number.to_string());
         if let Some(first_log) = self.node.log()
             && !has_log(&config.directory)
@@ -433,7 +433,7 @@ impl Process {
         };
 
         let event_sink = Arc::new(EventSink::of_log(config.events.clone(), number));
-        let first = &self.node.site;
+        let first = &self.node.context;
         let endpoint = first.endpoint.for_log(number);
         let host = Host {
             request_permits: Arc::clone(&first.request_permits),
@@ -448,14 +448,14 @@ impl Process {
 
     /// An operator who sets `retain_disk_bytes` expects it to keep the disk from filling.
     fn warn_about_disk_limit(&self) {
-        let site = &self.node.site;
-        let Some(limit_bytes) = site.config.engine.retain_disk_bytes else { return };
+        let context = &self.node.context;
+        let Some(limit_bytes) = context.config.engine.retain_disk_bytes else { return };
         let warning = format!(
             "retain_disk_bytes ({limit_bytes}) limits only log 1, so the other logs can still fill \
              the disk. Limit each with `cairnlog log set LOG --retain-bytes SIZE`, unless its \
              streams have a retention"
         );
-        site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+        context.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
     }
 
     /// Starts to open the logs in the list that are not in `opened` yet.
@@ -491,7 +491,7 @@ impl Process {
     /// the newest list among the logs that have a directory here, and appends it to log 1.
     async fn recover_list(self: &Arc<Self>, opened: &mut BTreeSet<u32>) {
         let Some(log) = self.node.log().filter(|log| log.leads()) else { return };
-        let numbers = self.node.site.directories();
+        let numbers = self.node.context.directories();
         for &number in &numbers {
             if opened.insert(number) {
                 let slot = self.replace_node(&mut self.logs.slots.lock(), number, None);
@@ -537,7 +537,7 @@ impl Process {
     /// Sets the retention limits of a log, and copies the list into the log if this node leads it.
     async fn apply_list(&self, log: &Arc<Log>) {
         let list = self.logs.list();
-        let number = log.site.log_number();
+        let number = log.context.log_number();
         let Some(entry) = list.logs.iter().find(|entry| entry.number == number) else { return };
         self.apply_retention(log, entry).await;
 

@@ -26,11 +26,11 @@ impl Process {
     /// A node sends from the socket on which it listens. It may do so before it has connected as a
     /// peer, so the configured addresses count too.
     pub(super) fn is_node(&self, connection: &ClientConnection) -> bool {
-        let site = &self.node.site;
+        let context = &self.node.context;
         let address = connection.remote_addr();
-        let has_address_of_node = may_send_from(site.endpoint.local_addr(), address)
-            || site.config.peers.values().flatten().any(|peer| matches_peer(peer, address))
-            || site.peers.is_connected_from(address);
+        let has_address_of_node = may_send_from(context.endpoint.local_addr(), address)
+            || context.config.peers.values().flatten().any(|peer| matches_peer(peer, address))
+            || context.peers.is_connected_from(address);
         has_address_of_node && connection.may_be_node()
     }
 }

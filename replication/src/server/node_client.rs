@@ -94,7 +94,7 @@ impl LocalNode {
     }
 
     fn start_client(self: &Arc<Self>) -> RunningClient {
-        let config = &self.site.config;
+        let config = &self.context.config;
         let mut servers = Vec::new();
         for (peer, addresses) in &config.peers {
             if *peer != config.node {
@@ -109,12 +109,13 @@ impl LocalNode {
         client_config.deadline = DEADLINE;
         client_config.round_trip = config.round_trip;
         client_config.tls_folder.clone_from(&config.tls_folder);
-        client_config.log = self.site.log_number();
+        client_config.log = self.context.log_number();
 
         // A witness has no log, so its client has to find the leader itself.
         let leader_source =
             if config.is_witness() { LeaderSource::OtherServers } else { LeaderSource::OwnNode };
-        let client = Client::of_endpoint(client_config, self.site.endpoint.clone(), leader_source);
+        let client =
+            Client::of_endpoint(client_config, self.context.endpoint.clone(), leader_source);
         let mut leader_task = JoinSet::new();
         if leader_source == LeaderSource::OwnNode {
             leader_task.spawn(follow_leader(Arc::downgrade(self), client.clone()));
@@ -125,7 +126,7 @@ impl LocalNode {
     /// The address at which this node can connect to itself. A wildcard address is replaced by
     /// localhost.
     fn own_address(&self) -> String {
-        let mut address = self.site.endpoint.local_addr();
+        let mut address = self.context.endpoint.local_addr();
         if address.ip().is_unspecified() {
             if address.is_ipv4() {
                 address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -139,10 +140,10 @@ impl LocalNode {
     fn report_leader_to(&self, client: &Client) {
         let Some(log) = self.log() else { return };
         let Some((epoch, leader)) = log.known_leader() else { return };
-        let address = if leader == self.site.config.node {
+        let address = if leader == self.context.config.node {
             Some(self.own_address())
         } else {
-            self.site.address_of(leader)
+            self.context.address_of(leader)
         };
         if let Some(address) = address {
             client.record_leader(LeaderChange { epoch, node: leader, address });
@@ -155,7 +156,7 @@ impl LocalNode {
     /// # Errors
     /// This is the only node, and its log is closed.
     pub(crate) fn check_open(&self) -> Result<(), ClientError> {
-        if self.is_closed() && self.site.config.peers.len() <= 1 {
+        if self.is_closed() && self.context.config.peers.len() <= 1 {
             return Err(self.no_log_failure().into());
         }
         Ok(())
@@ -179,7 +180,7 @@ impl LocalNode {
         match timeout(LIST_DEADLINE, request).await.ok()? {
             Ok((list, is_newest)) => Some(CommittedLogs { list: Arc::new(list), is_newest }),
             // A leader of an older version has one log.
-            Err(ClientError::Final(_)) if self.site.log_number() == 1 => {
+            Err(ClientError::Final(_)) if self.context.log_number() == 1 => {
                 Some(CommittedLogs::of_single_log())
             }
             Err(_) => None,

@@ -34,7 +34,7 @@ impl LocalNode {
     /// The other members, the witness (a node that votes but stores no records), and any connected
     /// learners.
     pub(super) fn known_peers(&self) -> BTreeSet<NodeId> {
-        let config = &self.site.config;
+        let config = &self.context.config;
         let status = self.log().map(|log| log.protocol_status()).unwrap_or_default();
         let mut nodes: BTreeSet<NodeId> = status.members.into_iter().collect();
         // The configured peers may include removed nodes, so use them only while the members are
@@ -55,8 +55,8 @@ async fn status_of(
     time_limit: Duration,
 ) -> Result<Value, String> {
     // Fail fast if the peer is not connected: a request to a dead node would only time out.
-    let address = match node.site.address_of(peer) {
-        Some(address) if node.site.is_connected(peer) => address,
+    let address = match node.context.address_of(peer) {
+        Some(address) if node.context.is_connected(peer) => address,
         _ => return Err("not connected to the server that reported this status".to_owned()),
     };
 

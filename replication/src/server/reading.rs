@@ -410,7 +410,7 @@ async fn send_records(
 
         let sending = send_frame(client, &budget, frame.finish(), sender);
         let is_last =
-            read_end != ReadEnd::Paused || *records_left == 0 || log.site.is_shutting_down();
+            read_end != ReadEnd::Paused || *records_left == 0 || log.context.is_shutting_down();
         let reads_ahead = budget.holds == Holds::TwoResponses;
         if !reads_ahead {
             // Free the batch that the cursor has cached: the budget does not cover it, and a slow

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 
 use crate::events::{Event, EventKind};
-use crate::node::Site;
+use crate::node::NodeContext;
 use crate::status::settings::SharedSettings;
 use crate::transport::{CertificateStatus, TransportError};
 
@@ -24,58 +24,58 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Spawns the renewal task, if the server has certificates.
-pub(super) fn spawn(site: &Arc<Site>) {
-    if site.config.tls_folder.is_some() || site.config.listener_tls.is_some() {
-        share_names(site);
-        tokio::spawn(check_until_shutdown(Arc::clone(site)));
+pub(super) fn spawn(context: &Arc<NodeContext>) {
+    if context.config.tls_folder.is_some() || context.config.listener_tls.is_some() {
+        share_names(context);
+        tokio::spawn(check_until_shutdown(Arc::clone(context)));
     }
 }
 
-async fn check_until_shutdown(site: Arc<Site>) {
-    let mut ending = site.ending.subscribe();
+async fn check_until_shutdown(context: Arc<NodeContext>) {
+    let mut ending = context.ending.subscribe();
     let mut node_files = ReloadReports::default();
     let mut listener_files = ReloadReports::default();
     let mut warnings = Warnings::default();
     let mut name_warnings = Vec::new();
     loop {
-        let mut events = warnings.take_due(&site.certificates(), Instant::now());
-        let previous = std::mem::replace(&mut name_warnings, warnings_about_names(&site));
+        let mut events = warnings.take_due(&context.certificates(), Instant::now());
+        let previous = std::mem::replace(&mut name_warnings, warnings_about_names(&context));
         for text in name_warnings.iter().filter(|text| !previous.contains(text)) {
             events.push(Event::new(EventKind::Warning).text("reason", text));
         }
-        events.into_iter().for_each(|event| site.event_sink.emit(event));
+        events.into_iter().for_each(|event| context.event_sink.emit(event));
         if tokio::time::timeout(CHECK_INTERVAL, ending.wait_for(|ending| *ending)).await.is_ok() {
             return;
         }
 
         let mut events = Vec::new();
-        if let Some(folder) = site.config.tls_folder.clone() {
-            let (has_changed, failure) = site.endpoint.reload(folder).await;
+        if let Some(folder) = context.config.tls_folder.clone() {
+            let (has_changed, failure) = context.endpoint.reload(folder).await;
             events.extend(node_files.events_for(has_changed, failure));
-            share_names(&site);
+            share_names(&context);
         }
-        if let Some(listeners) = site.config.listener_tls.clone() {
-            let node = site.endpoint.security();
+        if let Some(listeners) = context.config.listener_tls.clone() {
+            let node = context.endpoint.security();
             // Joining fails only if the runtime shuts down.
             let reloaded = spawn_blocking(move || listeners.reload(&node)).await;
             let (has_changed, failure) = reloaded.unwrap_or_default();
             events.extend(listener_files.events_for(has_changed, failure));
         }
-        events.into_iter().for_each(|event| site.event_sink.emit(event));
+        events.into_iter().for_each(|event| context.event_sink.emit(event));
     }
 }
 
 /// Lets the other nodes compare their permitted names with those of this node.
-fn share_names(site: &Site) {
-    if let Some(digest) = site.endpoint.security().names_digest() {
-        site.peers.share_settings(vec![(SharedSettings::NAMES, digest)]);
+fn share_names(context: &NodeContext) {
+    if let Some(digest) = context.endpoint.security().names_digest() {
+        context.peers.share_settings(vec![(SharedSettings::NAMES, digest)]);
     }
 }
 
-fn warnings_about_names(site: &Site) -> Vec<String> {
-    let mut warnings = site.endpoint.security().name_warnings();
-    if let Some(listeners) = &site.config.listener_tls {
-        for address in site.config.advertised.get(SharedSettings::KAFKA).into_iter().flatten() {
+fn warnings_about_names(context: &NodeContext) -> Vec<String> {
+    let mut warnings = context.endpoint.security().name_warnings();
+    if let Some(listeners) = &context.config.listener_tls {
+        for address in context.config.advertised.get(SharedSettings::KAFKA).into_iter().flatten() {
             warnings.extend(listeners.warning_for_kafka(address));
         }
     }

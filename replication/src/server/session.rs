@@ -44,12 +44,12 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts the connections of clients and of other nodes.
 pub(super) async fn accept(process: Arc<Process>) {
-    let site = &process.node.site;
-    while let Some(accepted) = site.endpoint.accept().await {
+    let context = &process.node.context;
+    while let Some(accepted) = context.endpoint.accept().await {
         match accepted {
-            Accepted::Peer(connection) if connection.peer() != site.config.node => {
+            Accepted::Peer(connection) if connection.peer() != context.config.node => {
                 let peers =
-                    Arc::clone(&process.node_for_peer_connection(connection.log()).site.peers);
+                    Arc::clone(&process.node_for_peer_connection(connection.log()).context.peers);
                 tokio::spawn(async move { peers.serve(connection).await });
             }
             // Reject a peer that claims this node's own id.
@@ -63,15 +63,15 @@ pub(super) async fn accept(process: Arc<Process>) {
 
 /// Serves a client until its connection closes or the server shuts down.
 async fn serve(process: Arc<Process>, connection: ClientConnection) {
-    let site = &process.node.site;
+    let context = &process.node.context;
     let address = connection.remote_addr().to_string();
-    let emit = |kind| site.event_sink.emit(Event::new(kind).text("address", address.clone()));
+    let emit = |kind| context.event_sink.emit(Event::new(kind).text("address", address.clone()));
 
     let meter = process.meter_for(&connection);
-    let client = process.memory.admit(connection.clone(), meter, &site.event_sink).await;
+    let client = process.memory.admit(connection.clone(), meter, &context.event_sink).await;
     emit(EventKind::ClientConnected);
 
-    let lifetime = lifetime(site.config.connection_lifetime);
+    let lifetime = lifetime(context.config.connection_lifetime);
     if timeout(lifetime, serve_lanes(&process, &client, &connection)).await.is_err() {
         connection.close("the connection has reached its maximum age: connect again");
     }
@@ -80,7 +80,7 @@ async fn serve(process: Arc<Process>, connection: ClientConnection) {
 
 /// Starts a task for each lane that the client opens, if there is memory for the lane.
 async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &ClientConnection) {
-    let mut ending = process.node.site.ending.subscribe();
+    let mut ending = process.node.context.ending.subscribe();
     let log = connection.log();
     let mut wait = LANE_MEMORY_TIMEOUT;
     loop {
@@ -111,7 +111,7 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
         let connection = connection.clone();
         tokio::spawn(async move {
             let _memory = memory;
-            let Ok(_lane_permit) = process.node.site.request_permits.acquire().await else {
+            let Ok(_lane_permit) = process.node.context.request_permits.acquire().await else {
                 return;
             };
             if let Err(TransportError::Frame(fault)) = serve_lane(&process, &client, lane).await {
@@ -264,7 +264,7 @@ async fn serve_lane(
 /// `None` if the lane ends without a response.
 fn response_without_log(process: &Process, request: Request) -> Option<Response> {
     if process.is_log_nonexistent() {
-        let text = format!("there is no log {}", process.node.site.log_number());
+        let text = format!("there is no log {}", process.node.context.log_number());
         return Some(Response::Failed(failure(Outcome::Final, Reason::Invalid, text)));
     }
     let needs_leader = match request {
@@ -431,7 +431,7 @@ fn json_response<T: Serialize, E: Into<RequestError>>(result: Result<T, E>) -> R
 /// Reports each commit at once to a follower that has waiting readers. Returns when this node no
 /// longer leads.
 async fn report_commits(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
-    let mut ending = log.site.ending.subscribe();
+    let mut ending = log.context.ending.subscribe();
     let mut reported_lsn = None;
     let mut progress = log.ack_progress();
     loop {
@@ -441,7 +441,8 @@ async fn report_commits(log: &Log, sender: &mut LaneSender) -> Result<(), Transp
         if reported_lsn != Some(lsn) {
             reported_lsn = Some(lsn);
             log.report_readers_at_follower();
-            let committed = Committed { node: log.site.config.node.get(), epoch: epoch.get(), lsn };
+            let committed =
+                Committed { node: log.context.config.node.get(), epoch: epoch.get(), lsn };
             send_response(sender, &Response::Json(json(&committed))).await?;
         }
 
@@ -456,12 +457,12 @@ async fn report_commits(log: &Log, sender: &mut LaneSender) -> Result<(), Transp
 /// Reports the current leader to a client, and then each new leader, until the client disconnects
 /// or this node shuts down.
 async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
-    let mut ending = log.site.ending.subscribe();
+    let mut ending = log.context.ending.subscribe();
     let mut leaders = log.leaders();
     loop {
         let leader = *leaders.borrow_and_update();
         if let Some((epoch, node)) = leader
-            && let Some(address) = log.site.address_of(node)
+            && let Some(address) = log.context.address_of(node)
         {
             send_response(sender, &Response::Leader { epoch, node, address }).await?;
         }

@@ -50,8 +50,8 @@ impl Server {
     #[inline(never)]
     fn shutdown_boxed(self) -> SyncBoxFuture<'static, Result<(), ServerError>> {
         Box::pin(async move {
-            let site = Arc::clone(&self.process.node.site);
-            let event_sink = Arc::clone(&site.event_sink);
+            let context = Arc::clone(&self.process.node.context);
+            let event_sink = Arc::clone(&context.event_sink);
             event_sink.emit(Event::new(EventKind::Stopping));
 
             let logs = self.node_slots().into_iter().filter_map(|slot| slot.node.log().cloned());
@@ -60,14 +60,14 @@ impl Server {
             self.wait_for_claim_transfers().await;
 
             // From now on, no further log is opened.
-            site.ending.send_replace(true);
+            context.ending.send_replace(true);
             let slots = self.node_slots();
             for slot in &slots {
-                slot.node.site.ending.send_replace(true);
+                slot.node.context.ending.send_replace(true);
             }
             // Acquiring all permits waits for every request to finish. This needs a timeout,
             // because readers that follow the log, and appends without a quorum, never finish.
-            drop(timeout(GRACE_PERIOD, site.request_permits.acquire_many(LANES_MAX)).await);
+            drop(timeout(GRACE_PERIOD, context.request_permits.acquire_many(LANES_MAX)).await);
             self.process.change_log.report_omitted();
 
             // Stop the event loops before closing the connections. Otherwise a node of a
@@ -76,7 +76,7 @@ impl Server {
             for slot in &slots {
                 stopping.push(stop_event_loop(slot));
             }
-            site.endpoint.close().await;
+            context.endpoint.close().await;
             close_registers(&slots).await;
             // No client gets an acknowledgement any more.
             last_copies.make().await;
@@ -84,7 +84,7 @@ impl Server {
             // A log closes only when nothing refers to it any more.
             self.process.logs.drop_nodes();
             drop(slots);
-            drop(site);
+            drop(context);
             drop(self);
             let end_lsn = close_logs(stopping).await?;
 
@@ -134,7 +134,7 @@ fn stop_event_loop(slot: &NodeSlot) -> StoppingNode {
 async fn close_registers(slots: &[NodeSlot]) {
     let mut tasks = JoinSet::new();
     for slot in slots {
-        if let Some(register) = slot.node.site.quorum_store().cloned() {
+        if let Some(register) = slot.node.context.quorum_store().cloned() {
             tasks.spawn(async move { register.close().await });
         }
     }

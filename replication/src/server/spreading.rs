@@ -81,24 +81,24 @@ impl LocalNode {
     /// Hands the leadership of the log over if another node should have it.
     pub(super) fn rebalance_leader(&self, spreading: &mut Spreading, goal: Goal) {
         let Some(log) = self.log() else { return };
-        let site = &self.site;
+        let context = &self.context;
         let led_epoch = log.led();
         let is_promoted = log.is_promoted();
-        let priorities = site.peers.priorities().borrow().clone();
+        let priorities = context.peers.priorities().borrow().clone();
 
         let next_leader = spreading.next_leader(&Observation {
-            log: site.log_number(),
-            own_node: site.config.node,
+            log: context.log_number(),
+            own_node: context.config.node,
             goal,
             priorities: &priorities,
             led_epoch,
             is_promoted,
             now: Instant::now(),
             status: &log.protocol_status(),
-            wait_min: site.config.spreads_after,
+            wait_min: context.config.spreads_after,
         });
         if let Some(next) = next_leader {
-            site.peers.send(next, Message::HandOver);
+            context.peers.send(next, Message::HandOver);
         }
     }
 }

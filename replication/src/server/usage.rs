@@ -18,7 +18,7 @@ impl Process {
         query: UsageQuery,
         log: Option<u32>,
     ) -> Result<DiskUsage, Failure> {
-        if self.node.site.log_number() != 1 {
+        if self.node.context.log_number() != 1 {
             let text = "the disk usage needs a connection for log 1";
             return Err(failure(Outcome::Final, Reason::Invalid, text));
         }
@@ -28,7 +28,7 @@ impl Process {
 
     /// Measures one log, or all logs, of this node.
     async fn disk_usage(&self, query: &UsageQuery, log: Option<u32>) -> DiskUsage {
-        let node_id = self.node.site.config.node.get();
+        let node_id = self.node.context.config.node.get();
         let mut numbers = vec![1];
         numbers.extend(self.logs.list().logs.iter().map(|entry| entry.number));
         numbers.retain(|number| log.is_none_or(|log| log == *number));
@@ -58,7 +58,7 @@ impl Process {
 
     /// Measures all logs of all nodes that store records.
     pub(crate) async fn cluster_disk_usage(&self, query: &UsageQuery) -> DiskUsage {
-        let config = &self.node.site.config;
+        let config = &self.node.context.config;
         let mut requests = JoinSet::new();
         for peer in self.node.known_peers() {
             if Some(peer) != config.witness {
@@ -85,7 +85,8 @@ async fn usage_of(
     peer: NodeId,
     query: UsageQuery,
 ) -> Result<DiskUsage, String> {
-    let Some(address) = node.site.address_of(peer).filter(|_| node.site.is_connected(peer)) else {
+    let Some(address) = node.context.address_of(peer).filter(|_| node.context.is_connected(peer))
+    else {
         return Err(format!("node {} is not connected", peer.get()));
     };
     let response = DiskUsage::fetch(node.client(), &address, query, None).await;

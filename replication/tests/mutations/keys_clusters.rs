@@ -23,7 +23,7 @@ pub(super) const KEYS_CLUSTERS: &[Mutation] = &[
     Mutation {
         what: "keys: each log of a node runs a pass of its own",
         edits: &[(
-            "node/site.rs",
+            "node/context.rs",
             "match self.sibling(1)",
             "match self.sibling(1).filter(|_| false)",
         )],

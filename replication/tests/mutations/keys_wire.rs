@@ -91,7 +91,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
         edits: &[(
             "node/streams.rs",
             "self.require_version(version, None, feature)?;",
-            "self.require_version(version, self.site.config.witness, feature)?;",
+            "self.require_version(version, self.context.config.witness, feature)?;",
         )],
         test: "all::the_option_for_keys_waits_for_the_witness",
     },

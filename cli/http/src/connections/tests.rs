@@ -1,4 +1,4 @@
-//! Tests of the connections, with a stand-in for the site.
+//! Tests of the connections, with a stand-in for the HTTP server.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

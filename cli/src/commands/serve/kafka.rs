@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_http::SiteConfig;
+use cairnlog_http::HttpServerConfig;
 use cairnlog_kafka::{BrokerConfig, Listener, PROTOCOL, Retention, Running};
 use cairnlog_replication::ServerConfig;
 use cairnlog_replication::frontend::{ListenerTls, NodeMonitor, NodeStreams};
@@ -28,7 +28,7 @@ impl Prepared {
     pub(super) async fn bind(
         args: &ServeArgs,
         config: &mut ServerConfig,
-        site: &SiteConfig,
+        http_server: &HttpServerConfig,
         runtimes: &[Handle],
         event_log: &EventLog,
     ) -> Result<Prepared, Failure> {
@@ -49,8 +49,8 @@ impl Prepared {
         let events = event_log.sender();
         let size_limits = [config.engine.retain_bytes, config.engine.retain_disk_bytes];
         let config = BrokerConfig {
-            access: Arc::clone(&site.access),
-            resources: site.resources.clone(),
+            access: Arc::clone(&http_server.access),
+            resources: http_server.resources.clone(),
             group_permission_name,
             transaction_permission_name,
             transaction_timeout_max: Duration::from_secs(args.kafka_transaction_timeout_max),
@@ -65,7 +65,12 @@ impl Prepared {
             },
             warn: Box::new(move |text| events.send(warning(text))),
         };
-        Ok(Prepared { listeners, config, tls: Arc::clone(&site.tls), runtimes: runtimes.to_vec() })
+        Ok(Prepared {
+            listeners,
+            config,
+            tls: Arc::clone(&http_server.tls),
+            runtimes: runtimes.to_vec(),
+        })
     }
 
     pub(super) fn serve(self, streams: NodeStreams, monitor: NodeMonitor) -> Arc<Running> {

@@ -111,7 +111,7 @@ impl<S: StateMachine + 'static> LocalState<S> {
     pub(super) fn new(streams: NodeStreams, name: &str, state: S) -> LocalState<S> {
         let health = Arc::new(StateHealth::new(name));
         if let Ok(process) = streams.process() {
-            process.node.site.states.register(&health);
+            process.node.context.states.register(&health);
         }
         let position = HistoryPosition { lineage: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
         let applied = Applied { state, next_sequence: 0, position, health: Arc::clone(&health) };

@@ -77,7 +77,7 @@ impl RoundError {
 impl<S: StateMachine + 'static> Background<S> {
     pub(super) fn new(local: Arc<LocalState<S>>, checkpoint_every_bytes: u64) -> Background<S> {
         let rank = local.streams.process().map_or(0, |process| {
-            let config = &process.node.site.config;
+            let config = &process.node.context.config;
             config.peers.range(..config.node).count()
         });
         Background {
@@ -219,13 +219,13 @@ impl<S: StateMachine + 'static> Background<S> {
             return log.jobs().record_progress(Job::ReplicatedState);
         }
         let reason = error.and_then(|error| error.reason(&self.local.name));
-        process.node.site.states.record_round(log.jobs(), &self.local.health, reason.as_deref());
+        process.node.context.states.record_round(log.jobs(), &self.local.health, reason.as_deref());
     }
 
     fn warn(&self, reason: String) {
         if let Ok(process) = self.local.streams.process() {
             let event = Event::new(EventKind::Warning).text("reason", reason);
-            process.node.site.event_sink.emit(event);
+            process.node.context.event_sink.emit(event);
         }
     }
 }

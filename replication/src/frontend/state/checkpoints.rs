@@ -102,7 +102,7 @@ impl<'a> Checkpoints<'a> {
         self.append(StreamAppend::to(&name).creating_new(StreamSettings::default())).await?;
         let id = self.streams.look(&name, StreamUse::Append).await?.id;
 
-        let record_bytes_max = self.streams.process()?.node.site.config.engine.record_bytes_max;
+        let record_bytes_max = self.streams.process()?.node.context.config.engine.record_bytes_max;
         let part_bytes = (record_bytes_max / 2).clamp(1, PART_BYTES_MAX);
         // Another node may save the same state as other bytes. With these conditions, only the node
         // that has stored the first part can store any other (STORED-STATE-2).

@@ -68,11 +68,11 @@ fn has_records(append: &Append<'_>) -> bool {
 pub(in crate::node) async fn watch(log: Weak<Log>) {
     loop {
         tokio::time::sleep_until(ticks::next(SAMPLE_INTERVAL)).await;
-        let Some(log) = log.upgrade().filter(|log| !log.site.is_shutting_down()) else { return };
+        let Some(log) = log.upgrade().filter(|log| !log.context.is_shutting_down()) else { return };
         let was_behind = log.falls_behind_because().is_some();
         log.sample_backlogs();
         if !was_behind && let Some(reason) = log.falls_behind_because() {
-            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+            log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
         }
     }
 }
@@ -80,7 +80,7 @@ pub(in crate::node) async fn watch(log: Weak<Log>) {
 impl Log {
     fn sample_backlogs(&self) {
         let jobs = self.engine().backlogs();
-        let config = &self.site.config;
+        let config = &self.context.config;
         // An operator who limits a rate has accepted its backlog.
         let of_job = |work, job: JobBacklog, tolerated_bytes: u64, is_risk: bool| Backlog {
             work,

@@ -415,7 +415,7 @@ impl Log {
     pub(super) async fn wait_for_level(&self, target: &AckTarget) -> Result<ReachedLevel, Failure> {
         let mut progress = self.ack_progress();
         loop {
-            let checked = target.check(&progress.borrow_and_update(), self.site.config.node);
+            let checked = target.check(&progress.borrow_and_update(), self.context.config.node);
             if let Some(level) = checked.map_err(|rejection| rejection.to_failure())? {
                 return Ok(level);
             }

@@ -120,7 +120,7 @@ impl ResponderTask {
             return;
         }
         let Some(log) = weak_log.upgrade() else { return };
-        let mut acknowledger = Acknowledger::new(log.site.config.node);
+        let mut acknowledger = Acknowledger::new(log.context.config.node);
         let mut log_changes = log.handle.append_checks();
         let mut progress = log.ack_progress();
         drop(log);

@@ -59,7 +59,7 @@ pub(crate) async fn start_write(server: &Server, producer: u64) -> Result<Starte
     let pending = admit(server, append).await?;
     let log = log(server);
     log.handle.notify_appended();
-    let mut acknowledger = Acknowledger::new(log.site.config.node);
+    let mut acknowledger = Acknowledger::new(log.context.config.node);
     acknowledger.add(pending, caller().0);
     Ok(StartedWrite(acknowledger))
 }

@@ -44,13 +44,13 @@ impl Opening {
         if !self.may_begin {
             self.wait_for_free_space().await;
         }
-        create(&self.node.site, new_log).await
+        create(&self.node.context, new_log).await
     }
 
     /// Lets this task receive the messages of the peers, until the event loop starts.
     fn receive_peer_events(&self, log: Option<LogIdentity>) -> UnboundedReceiver<PeerEvent> {
         let (sender, events) = mpsc::unbounded_channel();
-        self.node.site.peers.set_handler(PeerHandler::Joining(sender), log);
+        self.node.context.peers.set_handler(PeerHandler::Joining(sender), log);
         events
     }
 
@@ -58,9 +58,9 @@ impl Opening {
         &self,
         events: &mut UnboundedReceiver<PeerEvent>,
     ) -> Result<NewLog, ServerError> {
-        let site = &self.node.site;
-        let configured: BTreeSet<NodeId> = site.config.replicas().collect();
-        let mut bootstrap = Bootstrap::new(site.config.node, configured);
+        let context = &self.node.context;
+        let configured: BTreeSet<NodeId> = context.config.replicas().collect();
+        let mut bootstrap = Bootstrap::new(context.config.node, configured);
         loop {
             let step = match next_event(events).await {
                 PeerEvent::Connected(connection) => {
@@ -79,12 +79,12 @@ impl Opening {
                     self.node.report_waiting_for("a node that has a replica of this log");
                 }
                 Some(Step::Found) => {
-                    let log_id = match site.config.engine.log_id {
+                    let log_id = match context.config.engine.log_id {
                         Some(configured_id) => configured_id,
                         None => random()?,
                     };
-                    let lineage_id = new_lineage_id(&site.config)?;
-                    site.peers.broadcast(&Message::Found { log_id, lineage_id });
+                    let lineage_id = new_lineage_id(&context.config)?;
+                    context.peers.broadcast(&Message::Found { log_id, lineage_id });
                     return Ok(NewLog { log_id, lineage_id });
                 }
                 Some(Step::Join { log_id, lineage_id }) => {
@@ -105,11 +105,11 @@ impl Opening {
     /// Waits until the disk has space for a replica of the log. If the disk of this log is not
     /// mounted, its directory is on the disk of log 1, which the replica must not fill.
     async fn wait_for_free_space(&self) {
-        let site = &self.node.site;
-        let mut ending = site.ending.subscribe();
+        let context = &self.node.context;
+        let mut ending = context.ending.subscribe();
         loop {
             let needed_bytes = self.largest_replica_bytes().await;
-            let free_bytes = free_bytes(&site.config.directory);
+            let free_bytes = free_bytes(&context.config.directory);
             if needed_bytes.is_some_and(|needed_bytes| needed_bytes <= free_bytes) {
                 return;
             }
@@ -117,7 +117,7 @@ impl Opening {
                 "{} MB of free space in {}, which has only {} MB: mount the log's disk, or free \
                  some space",
                 needed_bytes.unwrap_or(0) / BYTES_PER_MB,
-                site.config.directory.display(),
+                context.config.directory.display(),
                 free_bytes / BYTES_PER_MB
             ));
             let is_shutting_down =
@@ -131,10 +131,10 @@ impl Opening {
 
     /// The size of the largest replica on another node. `None` if no node reports a size.
     async fn largest_replica_bytes(&self) -> Option<u64> {
-        let site = &self.node.site;
+        let context = &self.node.context;
         let mut largest = None;
-        for replica in site.config.other_replicas() {
-            if let Some(address) = site.address_of(replica)
+        for replica in context.config.other_replicas() {
+            if let Some(address) = context.address_of(replica)
                 && let Ok(Some(bytes)) = self.node.copied_bytes(&address).await
                 && bytes > UNKNOWN_BYTES
             {
@@ -147,7 +147,7 @@ impl Opening {
     /// Learns from all other nodes whether one has continued this log in a later lineage. If so,
     /// moves the directory aside, and creates an empty log of that lineage.
     pub(super) async fn adopt(&self, storage: Storage) -> Result<Storage, ServerError> {
-        let site = &self.node.site;
+        let context = &self.node.context;
         let summary = storage.summary();
         self.node.report_waiting_for(
             "all other nodes, to check whether they have formed a new cluster without this node",
@@ -155,10 +155,10 @@ impl Opening {
         let own_log = LogIdentity { log_id: summary.log_id, directory: summary.incarnation };
         let mut events = self.receive_peer_events(Some(own_log));
         let deadline = Instant::now() + ADOPTION_TIMEOUT;
-        let mut adoption = Adoption::new(&summary, &lineage_file::load(&site.config.directory));
+        let mut adoption = Adoption::new(&summary, &lineage_file::load(&context.config.directory));
 
         let lineage_id = loop {
-            let event = if site.log_number() == 1 {
+            let event = if context.log_number() == 1 {
                 next_event(&mut events).await
             } else {
                 match timeout_at(deadline, events.recv()).await {
@@ -185,15 +185,15 @@ impl Opening {
             let Some((lineage_id, lineages)) = lineages_in(*message) else { continue };
             adoption.handle_lineages(peer, lineage_id, &lineages);
 
-            match adoption.choose(site.config.other_replicas()) {
+            match adoption.choose(context.config.other_replicas()) {
                 Choice::Join(lineage_id) => break lineage_id,
                 Choice::Stay => return Ok(storage),
                 Choice::GiveWay(lineages) => {
                     let lineage_id = summary.lineage_id;
-                    site.peers.send(peer, Message::Lineages { lineage_id, lineages });
+                    context.peers.send(peer, Message::Lineages { lineage_id, lineages });
                 }
                 Choice::Wait if adoption.is_foreign(peer) => {
-                    site.event_sink.emit(Event::new(EventKind::PeerIsStrange).node(peer));
+                    context.event_sink.emit(Event::new(EventKind::PeerIsStrange).node(peer));
                 }
                 Choice::Wait => {}
             }
@@ -201,18 +201,18 @@ impl Opening {
 
         let new_log = NewLog { log_id: summary.log_id, lineage_id };
         let storage = self.replace_log(storage, new_log).await?;
-        lineage_file::save(&site.config.directory, &adoption.lineages)?;
+        lineage_file::save(&context.config.directory, &adoption.lineages)?;
         Ok(storage)
     }
 
     /// Closes a log, moves its directory aside, and creates an empty log instead.
     async fn replace_log(&self, old: Storage, new_log: NewLog) -> Result<Storage, ServerError> {
-        let site = &self.node.site;
+        let context = &self.node.context;
         let identity = old.identity();
         old.close().map_err(StorageError::from)?;
-        let moved_to = set_aside(&site.config.directory, &identity)?.display().to_string();
-        site.event_sink.emit(Event::new(EventKind::SetAside).text("directory", moved_to));
-        create(site, new_log).await
+        let moved_to = set_aside(&context.config.directory, &identity)?.display().to_string();
+        context.event_sink.emit(Event::new(EventKind::SetAside).text("directory", moved_to));
+        create(context, new_log).await
     }
 }
 

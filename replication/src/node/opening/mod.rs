@@ -69,7 +69,7 @@ impl Opening {
     /// the other nodes to get its log continues in the background.
     pub(crate) fn begin(self, existing: Option<Storage>) -> Result<(), ServerError> {
         let node = Arc::clone(&self.node);
-        let config = &node.site.config;
+        let config = &node.context.config;
         let may_adopt = config.adopts && config.has_other_replicas();
         match existing {
             Some(storage) if !may_adopt => self.start_replica(storage)?,
@@ -78,7 +78,7 @@ impl Opening {
                 tokio::spawn(self.join_and_start(existing));
             }
         }
-        dial::spawn(&node.site);
+        dial::spawn(&node.context);
         clocks::spawn(&node);
         Ok(())
     }

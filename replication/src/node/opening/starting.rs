@@ -46,29 +46,30 @@ const ALONE_HEARTBEATS: u64 = 15;
 impl Opening {
     /// Starts a node that stores the log.
     pub(super) fn start_replica(&self, storage: Storage) -> Result<(), ServerError> {
-        let site = &self.node.site;
+        let context = &self.node.context;
         let storage = Arc::new(storage);
-        let cluster_state = cluster_state_of(&storage, site.config.node)?;
+        let cluster_state = cluster_state_of(&storage, context.config.node)?;
         let identity = storage.identity();
         let leader_id = LeaderId {
-            node: site.config.node.get(),
+            node: context.config.node.get(),
             incarnation: identity.incarnation,
             nonce: identity.nonce,
         };
-        let settings = protocol_settings(&site.config, site.log_number(), leader_id, cluster_state);
+        let settings =
+            protocol_settings(&context.config, context.log_number(), leader_id, cluster_state);
         let quorum_store = self.start_quorum_store(identity.incarnation);
         let setup = self.event_loop_setup(settings, &storage, quorum_store.as_ref());
         self.prepare_storage(&storage);
 
-        let (handle, task) = event_loop::start(setup, site.catch_up_throttle())?;
+        let (handle, task) = event_loop::start(setup, context.catch_up_throttle())?;
         *self.task.lock() = Some(task);
         self.monitor_event_loop(&handle);
         let handler = PeerHandler::Replica { handle: handle.clone(), quorum_store };
         let own_log = LogIdentity { log_id: identity.log_id, directory: identity.incarnation };
-        site.peers.require_version_for(storage.replica());
-        site.peers.set_handler(handler, Some(own_log));
+        context.peers.require_version_for(storage.replica());
+        context.peers.set_handler(handler, Some(own_log));
 
-        let (log, responder_task) = Log::start(site, storage, handle);
+        let (log, responder_task) = Log::start(context, storage, handle);
         tokio::spawn(tables::run(Arc::clone(&log)));
         roster::storing::spawn(&log);
         backup::spawn(&log)?;
@@ -86,10 +87,10 @@ impl Opening {
     /// # Errors
     /// Its directory cannot be created.
     pub(super) fn start_witness(&self) -> Result<(), ServerError> {
-        std::fs::create_dir_all(&self.node.site.config.directory)?;
+        std::fs::create_dir_all(&self.node.context.config.directory)?;
         // A witness has no log from which to take an incarnation, so it uses a random one.
         if let Some(store) = self.start_quorum_store(random()?) {
-            self.node.site.peers.set_handler(PeerHandler::RegisterOnly(store), None);
+            self.node.context.peers.set_handler(PeerHandler::RegisterOnly(store), None);
         }
         Ok(())
     }
@@ -100,7 +101,7 @@ impl Opening {
         storage: &Arc<Storage>,
         quorum_store: Option<&Arc<QuorumStore>>,
     ) -> Setup {
-        let config = &self.node.site.config;
+        let config = &self.node.context.config;
         let mut configured: BTreeSet<NodeId> = config.replicas().collect();
         configured.insert(config.node);
         let store = match &config.coordination {
@@ -121,32 +122,32 @@ impl Opening {
             degrade_after_ms: config.degrade_after.map(in_ms),
             round_trip_ms: in_ms(config.round_trip),
             store,
-            event_sink: Arc::clone(&self.node.site.event_sink),
+            event_sink: Arc::clone(&self.node.context.event_sink),
         }
     }
 
     /// Stops retention from removing records that the backup may need, and makes the log timestamp
     /// new records with the clock on which the nodes agree.
     fn prepare_storage(&self, storage: &Storage) {
-        if self.node.site.config.backup.is_some() {
+        if self.node.context.config.backup.is_some() {
             // Until its manifest is read, the backup may need every segment.
             storage.set_backup_segment(1);
         }
         let log = storage.replica().log();
-        let clocks = Arc::clone(&self.node.site.peers.clocks);
+        let clocks = Arc::clone(&self.node.context.peers.clocks);
         clocks.trust_newest_record_time(log.newest_time_ms());
         log.set_wall_clock(move || clocks.now_ms());
     }
 
     /// Starts this node's voter for the register. `None` without [`Coordination::Quorum`].
     fn start_quorum_store(&self, incarnation: u128) -> Option<Arc<QuorumStore>> {
-        let site = &self.node.site;
-        let config = &site.config;
+        let context = &self.node.context;
+        let config = &context.config;
         if !matches!(config.coordination, Coordination::Quorum) {
             return None;
         }
         // The reference is weak, because the peers also refer to the store.
-        let peers = Arc::downgrade(&site.peers);
+        let peers = Arc::downgrade(&context.peers);
         let exchange = Exchange::new(move |node, message| {
             peers.upgrade().is_some_and(|peers| peers.send(node, message))
         });
@@ -159,7 +160,7 @@ impl Opening {
             folder: config.directory.join(CONTROL_DIRECTORY),
         };
         let store = Arc::new(QuorumStore::start(voter, exchange));
-        site.set_quorum_store(Arc::clone(&store));
+        context.set_quorum_store(Arc::clone(&store));
         Some(store)
     }
 
@@ -168,7 +169,7 @@ impl Opening {
         let mut leaders = handle.leaders();
         let failing = self.failing.clone();
         let loop_task = Arc::clone(&self.task);
-        let ending = self.node.site.ending.subscribe();
+        let ending = self.node.context.ending.subscribe();
         tokio::spawn(async move {
             // The channel closes with the event loop. Appends do not change its value.
             while leaders.changed().await.is_ok() {}

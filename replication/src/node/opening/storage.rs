@@ -12,7 +12,7 @@ use crate::events::{Event, EventKind};
 use crate::lineage::{StoppedLog, compacting_id, founding_id};
 use crate::node::age_limit::AgeLimit;
 use crate::node::config::ServerConfig;
-use crate::node::{ServerError, Site};
+use crate::node::{NodeContext, ServerError};
 
 /// What identifies a new log.
 #[derive(Clone, Copy, Debug)]
@@ -53,12 +53,12 @@ pub(super) fn new_lineage_id(config: &ServerConfig) -> std::io::Result<u128> {
 }
 
 /// Creates the log on which the nodes have agreed.
-pub(super) async fn create(site: &Site, new_log: NewLog) -> Result<Storage, ServerError> {
-    let mut engine = engine_config(&site.config);
+pub(super) async fn create(context: &NodeContext, new_log: NewLog) -> Result<Storage, ServerError> {
+    let mut engine = engine_config(&context.config);
     engine.create = true;
     engine.log_id = Some(new_log.log_id);
     engine.lineage_id = Some(new_log.lineage_id);
-    open(&site.config, engine, &site.event_sink).await
+    open(&context.config, engine, &context.event_sink).await
 }
 
 fn engine_config(config: &ServerConfig) -> Config {

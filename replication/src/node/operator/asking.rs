@@ -19,7 +19,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 impl Log {
     /// This node, the members, and the configured or connected standbys (ERASURE-1).
     pub(super) fn nodes_with_records(&self) -> BTreeSet<NodeId> {
-        let config = &self.site.config;
+        let config = &self.context.config;
         let status = self.protocol_status();
         let mut nodes = BTreeSet::from([config.node]);
         nodes.extend(status.members);
@@ -40,7 +40,7 @@ impl Log {
             // Its LSNs are those of other records.
             return Err("it has another log, or another history of this log".to_owned());
         }
-        if !self.site.is_connected(node) {
+        if !self.context.is_connected(node) {
             let reason = if self.protocol_status().members.contains(&node) {
                 "not connected"
             } else {
@@ -48,9 +48,9 @@ impl Log {
             };
             return Err(reason.to_owned());
         }
-        let address = self.site.address_of(node).ok_or("its address is unknown")?;
+        let address = self.context.address_of(node).ok_or("its address is unknown")?;
         let response = own.other_nodes().request(own, &address, request);
-        match timeout(RESPONSE_TIMEOUT + 10 * self.site.config.round_trip, response).await {
+        match timeout(RESPONSE_TIMEOUT + 10 * self.context.config.round_trip, response).await {
             Ok(Ok(response)) => serde_json::from_value(response)
                 .map_err(|error| format!("its response is invalid: {error}")),
             Ok(Err(error)) => Err(error.to_string()),
@@ -60,7 +60,7 @@ impl Log {
 
     /// Fails if a request is meant for another node.
     pub(crate) fn check_node_id(&self, node_id: u64) -> Result<(), Failure> {
-        let own_id = self.site.config.node.get();
+        let own_id = self.context.config.node.get();
         if node_id != own_id {
             let text = format!("node {own_id} has the address of node {node_id}");
             return Err(failure(Outcome::Final, Reason::Invalid, text));

@@ -131,12 +131,12 @@ impl BackupState {
 
 /// Starts the backup thread, if a backup is configured.
 pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
-    let config = &log.site.config;
+    let config = &log.context.config;
     let Some(url) = config.backup.clone() else { return Ok(()) };
     log.backup.lock().started_ms = now_ms();
     let stalls = log.backup.lock().stalls.clone();
     let writer = writer_id(&config.directory)?;
-    log.site.peers.announce_backup_writer(&writer);
+    log.context.peers.announce_backup_writer(&writer);
     log.backup.lock().writer.clone_from(&writer);
 
     let watcher = Watcher::resume(log, BackupPlace::new(log.storage.identity().lineage_id, &url));
@@ -214,7 +214,7 @@ impl BackupThread {
         loop {
             sleep(self.interval.min(CHECK_INTERVAL_MAX));
             let Some(log) = self.source.open_log() else { return };
-            if log.site.is_shutting_down() {
+            if log.context.is_shutting_down() {
                 let request = log.backup.lock().last_copy_request.take();
                 drop(log);
                 match request {
@@ -328,8 +328,8 @@ impl BackupThread {
     fn step(&mut self, input: StepInput) -> Result<Copied, BackupError> {
         let log = self.source.required_log()?;
         let address = BackupPlace::new(log.storage.identity().lineage_id, &self.url);
-        let directory = log.site.config.directory.clone();
-        let is_announced = log.site.peers.knows_backup(&address.fingerprint());
+        let directory = log.context.config.directory.clone();
+        let is_announced = log.context.peers.knows_backup(&address.fingerprint());
         if let Some(copier) = &mut self.copier
             && input.leads
             && log.should_begin_paging(copier.head_info())
@@ -363,7 +363,7 @@ impl BackupThread {
         if let Some(copier) = &mut self.copier {
             log.backup.lock().found_complete_ms = copier.found_complete_ms();
             for note in copier.take_notes() {
-                log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
+                log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
             }
             log.backup.lock().head = copier.head_info();
         }
@@ -469,7 +469,7 @@ impl Log {
 
     /// The state of the backup for the status report. `None` if no backup is configured.
     pub(super) fn backup_status(&self) -> Option<BackupStatus> {
-        let url = self.site.config.backup.as_ref()?.to_string();
+        let url = self.context.config.backup.as_ref()?.to_string();
         let paging_supported = self.all_nodes_read_pages();
         let leads = self.leads();
         let settings = self.backup_scrub_settings();
@@ -489,7 +489,7 @@ impl Log {
             state_because: assessment.because,
             restorable: assessment.period,
             gaps: state.observations.gaps(),
-            interval_ms: in_ms(self.site.config.backup_interval),
+            interval_ms: in_ms(self.context.config.backup_interval),
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),
             age_ms: if is_complete { 0 } else { now_ms().saturating_sub(state.complete_ms()) },
@@ -531,13 +531,15 @@ impl Log {
     /// Reports to the other nodes, and records in a file next to the log, that this address has a
     /// backup.
     fn remember_backup(&self, address: &BackupPlace) {
-        self.site.peers.announce_backup(&address.fingerprint());
-        let directory = &self.site.config.directory;
+        self.context.peers.announce_backup(&address.fingerprint());
+        let directory = &self.context.config.directory;
         // If the directory was emptied or its disk unmounted, do not create a file in it.
         if has_log(directory) {
             // After an error, the next step tries again.
             if let Ok(Some(warning)) = repair_known_backups(directory) {
-                self.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+                self.context
+                    .event_sink
+                    .emit(Event::new(EventKind::Warning).text("reason", warning));
             }
             let _ = address.note_in(directory);
         }
@@ -549,12 +551,12 @@ impl Log {
 
     fn peer_writers(&self) -> PeerWriters {
         let is_complete = self.all_nodes_are_connected();
-        PeerWriters { ids: self.site.peers.backup_writers(), is_complete }
+        PeerWriters { ids: self.context.peers.backup_writers(), is_complete }
     }
 
     fn is_writer_of_cluster(&self, writer: &str) -> bool {
         let is_own = self.backup.lock().writer == writer;
-        is_own || self.site.peers.backup_writers().iter().any(|id| id == writer)
+        is_own || self.context.peers.backup_writers().iter().any(|id| id == writer)
     }
 
     fn record_backup_wait(&self) {
@@ -587,6 +589,6 @@ impl Log {
             None if was_failing => Event::new(EventKind::BackupWorks),
             _ => return,
         };
-        self.site.event_sink.emit(event);
+        self.context.event_sink.emit(event);
     }
 }

@@ -53,7 +53,7 @@ impl Log {
         // A deposed leader may not know all members.
         self.confirm_leadership().await?;
         let mut others = self.nodes_with_records();
-        others.remove(&self.site.config.node);
+        others.remove(&self.context.config.node);
         let mut responses = JoinSet::new();
         for node in others {
             let log = Arc::clone(self);
@@ -77,8 +77,8 @@ impl Log {
 
     /// A node that is down may return, but an older version needs an upgrade.
     fn state_without_response(&self, node: NodeId) -> CompactionState {
-        let is_older = self.site.is_connected(node)
-            && !self.site.peers.nodes_lacking_version(COMPACT_NOW_VERSION, [node]).is_empty();
+        let is_older = self.context.is_connected(node)
+            && !self.context.peers.nodes_lacking_version(COMPACT_NOW_VERSION, [node]).is_empty();
         if is_older { CompactionState::Blocked } else { CompactionState::Waiting }
     }
 
@@ -96,7 +96,7 @@ impl Log {
         let archive = self.engine().archive();
         let plain_bytes = self.engine().stats().segment_bytes.saturating_sub(archive.plain_bytes);
         let mut node = NodeCompaction {
-            node_id: self.site.config.node.get(),
+            node_id: self.context.config.node.get(),
             file_bytes: Some(plain_bytes + archive.bytes),
             freed_bytes: status.freed_bytes,
             ..NodeCompaction::default()

@@ -22,7 +22,7 @@ const REFUSALS_BEFORE_WARNING: u32 = 6;
 
 /// Starts the task, if the settings ask for compaction.
 pub(in crate::node) fn spawn(log: &Arc<Log>) {
-    if log.site.config.engine.compact.unwrap_or_else(|| log.was_created_compacting()) {
+    if log.context.config.engine.compact.unwrap_or_else(|| log.was_created_compacting()) {
         tokio::spawn(run(Arc::downgrade(log)));
     }
 }
@@ -31,7 +31,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) {
 async fn run(log: Weak<Log>) {
     let mut equal_refusals: u32 = 0;
     while let Some(log) = log.upgrade() {
-        let mut ending = log.site.ending.subscribe();
+        let mut ending = log.context.ending.subscribe();
         let result = tokio::select! {
             biased;
             _ = ending.wait_for(|ending| *ending) => return,
@@ -46,7 +46,7 @@ async fn run(log: Weak<Log>) {
             && equal_refusals == REFUSALS_BEFORE_WARNING
         {
             let text = format!("`compact` is set, but has no effect: {reason}");
-            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", text));
+            log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", text));
         }
         drop(log);
         sleep(RETRY_INTERVAL).await;
@@ -64,7 +64,7 @@ impl Log {
         if self.number() <= 1 {
             return Some(self.storage.identity().lineage_id);
         }
-        let first_node = self.site.sibling(1)?;
+        let first_node = self.context.sibling(1)?;
         first_node.log().map(|first_log| first_log.storage.identity().lineage_id)
     }
 

@@ -70,7 +70,7 @@ impl Log {
 
     /// Fails if records that are dated ahead may have this age.
     async fn check_age_is_known(self: &Arc<Self>, age: Duration) -> Result<(), Failure> {
-        let now_ms = self.site.peers.clocks.now_ms();
+        let now_ms = self.context.peers.clocks.now_ms();
         let time_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let search = self.run_blocking(move |log| {
             DatesAhead::of_clock(now_ms).doubt(time_ms, |ms| log.engine().lsn_at_time(ms))
@@ -208,7 +208,7 @@ impl Log {
         }
 
         let asked = self.nodes_with_records();
-        let removed = self.site.config.replicas().filter(|node| !asked.contains(node));
+        let removed = self.context.config.replicas().filter(|node| !asked.contains(node));
         let removed_nodes = removed.map(NodeId::get).collect();
         let mut responses = JoinSet::new();
         for node_id in asked {
@@ -230,7 +230,7 @@ impl Log {
             self.backup_erasure(end_lsn)
         } else {
             // A request alone must not destroy restore points (ERASURE-2).
-            self.site.config.backup.as_ref().map(|url| BackupErasure {
+            self.context.config.backup.as_ref().map(|url| BackupErasure {
                 url: url.to_string(),
                 progress: ErasureProgress::because(Waiting, "the erasure is not committed yet"),
                 restorable_from_lsn: None,
@@ -247,7 +247,7 @@ impl Log {
         end_lsn: Lsn,
         copies: Copies,
     ) -> Result<NodeErasure, String> {
-        if node == self.site.config.node {
+        if node == self.context.config.node {
             return self.own_erasure(end_lsn, copies).await.map_err(|failure| failure.text);
         }
         let request = JsonRequest::NodeErasure { node_id: Some(node.get()), end_lsn, copies };
@@ -260,7 +260,7 @@ impl Log {
         end_lsn: Lsn,
         copies: Copies,
     ) -> Result<NodeErasure, Failure> {
-        let node_id = self.site.config.node.get();
+        let node_id = self.context.config.node.get();
         let progress = self.own_progress(end_lsn, copies).await?;
         match self.run_blocking(Log::remembered_backups).await? {
             Ok(backups) => Ok(NodeErasure { node_id, progress, backups, reports_backups: true }),
@@ -277,9 +277,9 @@ impl Log {
 
     /// The backups that may have this log. Those of log 1 count too, because all logs share a URL.
     fn remembered_backups(&self) -> Result<Vec<String>, StoreError> {
-        let mut urls = BackupPlace::all_urls_in(&self.site.config.directory)?;
-        if let Some(first) = self.site.sibling(1) {
-            urls.extend(BackupPlace::all_urls_in(&first.site.config.directory)?);
+        let mut urls = BackupPlace::all_urls_in(&self.context.config.directory)?;
+        if let Some(first) = self.context.sibling(1) {
+            urls.extend(BackupPlace::all_urls_in(&first.context.config.directory)?);
         }
         Ok(urls.into_iter().collect())
     }

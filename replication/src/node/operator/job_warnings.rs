@@ -22,13 +22,13 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) {
 async fn run(log: Weak<Log>) {
     loop {
         tokio::time::sleep_until(ticks::next(CHECK_INTERVAL)).await;
-        let Some(log) = log.upgrade().filter(|log| !log.site.is_shutting_down()) else { return };
+        let Some(log) = log.upgrade().filter(|log| !log.context.is_shutting_down()) else { return };
         for job in log.jobs().take_warnings() {
             let has_own_event = WITH_OWN_EVENT.map(Job::name).contains(&job.name);
             if let Some(reason) = job.problem()
                 && (job.is_overdue || !has_own_event)
             {
-                log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+                log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
             }
         }
     }

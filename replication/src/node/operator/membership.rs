@@ -52,8 +52,8 @@ impl Log {
     /// If another node is the only member: that node, and the replicas in its setting `peer`. This
     /// node's own setting does not count, because it may be a standby.
     fn voters_intended_by_other_node(&self) -> Option<BTreeSet<NodeId>> {
-        let member = self.handle.sole_member().filter(|node| *node != self.site.config.node)?;
-        let mut voters = self.site.peers.replicas_configured_on(member).unwrap_or_default();
+        let member = self.handle.sole_member().filter(|node| *node != self.context.config.node)?;
+        let mut voters = self.context.peers.replicas_configured_on(member).unwrap_or_default();
         voters.insert(member);
         Some(voters)
     }
@@ -67,7 +67,7 @@ impl Log {
         if is_in_effect(&status, change) {
             return Ok(());
         }
-        let Some(text) = rejection_reason(&self.site.config, &status, change) else {
+        let Some(text) = rejection_reason(&self.context.config, &status, change) else {
             return Ok(());
         };
         // A new node opens the other logs only after log 1, so it may not have connected to them
@@ -111,7 +111,7 @@ impl Log {
         deadline: Instant,
     ) -> Result<Option<Response>, Failure> {
         let status = self.protocol_status();
-        self.site.peers.change_roster(|roster| roster.note_members(&status.members));
+        self.context.peers.change_roster(|roster| roster.note_members(&status.members));
         match status.role {
             Role::Leader => {}
             // The leader campaigns for a new epoch with the new members.
@@ -120,7 +120,7 @@ impl Log {
         }
 
         if is_in_effect(&status, change) {
-            if self.site.are_voters_changing() {
+            if self.context.are_voters_changing() {
                 // A removed node still votes in the register, and may be needed there.
                 return Ok(None);
             }
@@ -132,7 +132,7 @@ impl Log {
         }
 
         // `counts` is true to add a member, and false to remove one.
-        let removes_leader = change.node == self.site.config.node && !change.counts;
+        let removes_leader = change.node == self.context.config.node && !change.counts;
         // In log 1, the operator has to choose the next leader first.
         if removes_leader && self.number() > 1 {
             self.offer_leadership(&status, deadline.saturating_duration_since(Instant::now()));
@@ -152,7 +152,7 @@ impl Log {
             .filter(|(_, follower)| follower.connected && follower.in_service);
         let turn = usize::try_from(time_left.as_secs() / HANDOVER_TURN_SECONDS).unwrap_or(0);
         if let Some((successor, _)) = candidates.cycle().nth(turn) {
-            self.site.peers.send(*successor, Message::HandOver);
+            self.context.peers.send(*successor, Message::HandOver);
         }
     }
 }

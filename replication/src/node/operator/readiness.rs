@@ -6,8 +6,8 @@ use cairnlog_engine::{Epoch, Lsn};
 use crate::coordination::Register;
 use crate::driver::node_status::{MISSED_HEARTBEATS, NodeStatus, list_of};
 use crate::node::config::{Coordination, in_ms};
-use crate::node::site::NO_LEADER;
-use crate::node::{LocalNode, Log, Site, failure};
+use crate::node::context::NO_LEADER;
+use crate::node::{LocalNode, Log, NodeContext, failure};
 use crate::protocol::members::commit_quorum;
 use crate::protocol::node_id::NodeId;
 use crate::status::report::Role;
@@ -26,7 +26,7 @@ pub(super) struct RegisteredLeader {
 impl LocalNode {
     /// The failure for a request that any replica could serve.
     pub(crate) fn no_log_failure(&self) -> Failure {
-        if self.site.config.is_witness() {
+        if self.context.config.is_witness() {
             return self.not_leading();
         }
         failure(Outcome::Retryable, Reason::Busy, self.explain_no_log())
@@ -34,14 +34,18 @@ impl LocalNode {
 
     /// The failure for a request that only the leader can serve.
     pub(crate) fn not_leading(&self) -> Failure {
-        self.site.redirect(self.site.registered_leader().leader, || {
-            if self.site.config.is_witness() { NO_LEADER.to_owned() } else { self.explain_no_log() }
+        self.context.redirect(self.context.registered_leader().leader, || {
+            if self.context.config.is_witness() {
+                NO_LEADER.to_owned()
+            } else {
+                self.explain_no_log()
+            }
         })
     }
 
     fn explain_no_log(&self) -> String {
-        let reason = self.why_not_open(&self.site.certificates());
-        match self.site.log_number() {
+        let reason = self.why_not_open(&self.context.certificates());
+        match self.context.log_number() {
             1 => format!("this node cannot serve requests yet: {reason}"),
             log => format!("log {log} is not open on this node: {reason}"),
         }
@@ -55,14 +59,14 @@ impl LocalNode {
         if let Some(reason) = self.closed_reason() {
             return reason;
         }
-        if let Some(reason) = self.site.explain_duplicate_node_id() {
+        if let Some(reason) = self.context.explain_duplicate_node_id() {
             return reason;
         }
-        self.site.with_unreachable_nodes(&self.waiting_reason())
+        self.context.with_unreachable_nodes(&self.waiting_reason())
     }
 }
 
-impl Site {
+impl NodeContext {
     /// Whether a follower has received a heartbeat recently.
     pub(in crate::node) fn has_recent_heartbeat(&self, status: &NodeStatus) -> bool {
         let timeout_ms = in_ms(self.config.heartbeat_interval * MISSED_HEARTBEATS);
@@ -124,7 +128,7 @@ impl Log {
         if let Some(reason) = own_certificate_warning(certificates) {
             return Some(reason);
         }
-        if let Some(reason) = self.site.explain_duplicate_node_id() {
+        if let Some(reason) = self.context.explain_duplicate_node_id() {
             return Some(reason);
         }
         if let Some(conflict) = status.conflict {
@@ -135,7 +139,7 @@ impl Log {
             return Some(self.explain_no_members());
         }
         if let Some(reason) = &status.refused {
-            let directory = self.site.config.directory.display();
+            let directory = self.context.config.directory.display();
             let own = format!(
                 "this node cannot store records: {reason}. Fix the cause, for example by freeing \
                  space on the disk of {directory}: the node then continues without a restart"
@@ -146,7 +150,7 @@ impl Log {
             });
         }
         if status.is_disk_stalled {
-            let directory = self.site.config.directory.display();
+            let directory = self.context.config.directory.display();
             return Some(format!(
                 "the disk is not responding: check the device of {directory}, and the kernel's log"
             ));
@@ -177,7 +181,7 @@ impl Log {
         // Without any members, this node counts as the only one.
         let needed = commit_quorum(status.members.len().max(1));
         if available < needed {
-            let next_step = match &status.absent(self.site.config.node)[..] {
+            let next_step = match &status.absent(self.context.config.node)[..] {
                 [] => "the followers are connected, but are not keeping up with the leader: check \
                        their disks"
                     .to_owned(),
@@ -197,13 +201,13 @@ impl Log {
 
     /// Why a follower or learner is not ready. `None` if it is ready.
     fn why_follower_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
-        if status.leader.is_none() || !self.site.has_recent_heartbeat(status) {
+        if status.leader.is_none() || !self.context.has_recent_heartbeat(status) {
             return Some(self.explain_no_leader(status));
         }
         if status.role == Role::Follower {
             // Rolling restarts and node replacements proceed once a node is ready, so report
             // readiness only after the set of voters is stable.
-            if self.site.are_voters_changing() {
+            if self.context.are_voters_changing() {
                 return Some(
                     "a membership change is in progress: the set of voting nodes is still being \
                      updated"
@@ -230,7 +234,7 @@ impl Log {
 
     /// Whether this learner will become a voter without an operator, and waits only for itself.
     fn has_yet_to_join(&self, status: &NodeStatus) -> bool {
-        let config = &self.site.config;
+        let config = &self.context.config;
         if status.members.contains(&config.node) || config.other_replica().is_some() {
             return true;
         }
@@ -242,7 +246,7 @@ impl Log {
         }
         let lacks_log = status.lacks_lsn.is_some();
         // Its own `peer` does not tell a node whether it is a standby.
-        let Some(future_voters) = self.site.peers.replicas_configured_on(sole_member) else {
+        let Some(future_voters) = self.context.peers.replicas_configured_on(sole_member) else {
             return lacks_log;
         };
         // Without a majority, this node waits for others, which must not make it unready.
@@ -255,7 +259,7 @@ impl Log {
     /// The text for a leader that ran alone until its operator configured the `awaited` nodes.
     fn explain_awaited_members(&self, awaited: &[NodeId]) -> String {
         let nodes = list_of(awaited);
-        let advice = match self.site.config.coordination {
+        let advice = match self.context.config.coordination {
             Coordination::Manual => {
                 "Restart all nodes with `coordination = \"quorum\"`, and keep that setting until \
                  the new nodes are voters"
@@ -273,7 +277,8 @@ impl Log {
         let reason = if status.members.is_empty() {
             self.explain_no_members()
         } else {
-            status.explain_missing_leader(self.site.config.node, &self.site.unreachable_nodes())
+            status
+                .explain_missing_leader(self.context.config.node, &self.context.unreachable_nodes())
         };
         let which_log = match self.number() {
             1 => String::new(),
@@ -286,7 +291,7 @@ impl Log {
 
     /// The text for a node whose cluster has no members yet.
     fn explain_no_members(&self) -> String {
-        let foreign = self.site.peers.foreign();
+        let foreign = self.context.peers.foreign();
         if !foreign.is_empty() {
             return format!(
                 "this node's data belongs to a different cluster than that of {}. To join that \
@@ -294,7 +299,7 @@ impl Log {
                 list_of(&foreign)
             );
         }
-        let unreachable_nodes = self.site.unreachable_nodes();
+        let unreachable_nodes = self.context.unreachable_nodes();
         if !unreachable_nodes.is_empty() {
             let missing = explain_unreachable(&unreachable_nodes);
             return format!("this node has not formed or joined a cluster yet: {missing}");

@@ -8,7 +8,7 @@ use cairnlog_engine::{Lsn, Stats};
 
 use super::readiness::RegisteredLeader;
 use crate::driver::node_status::NodeStatus;
-use crate::node::{LocalNode, Log, Site};
+use crate::node::{LocalNode, Log, NodeContext};
 use crate::protocol::node_id::NodeId;
 use crate::status::report::{FollowerStatus, MismatchStatus, Role, Status, VERSION};
 use crate::transport::CertificateStatus;
@@ -20,23 +20,23 @@ impl LocalNode {
     pub(crate) fn status(&self) -> Status {
         match self.log() {
             Some(log) => log.status(),
-            None if self.site.config.is_witness() => self.witness_status(),
+            None if self.context.config.is_witness() => self.witness_status(),
             None => self.status_without_log(),
         }
     }
 
     fn witness_status(&self) -> Status {
-        let RegisteredLeader { epoch, leader } = self.site.registered_leader();
-        let is_ready = self.site.quorum_store().is_some_and(|store| store.is_settled());
+        let RegisteredLeader { epoch, leader } = self.context.registered_leader();
+        let is_ready = self.context.quorum_store().is_some_and(|store| store.is_settled());
         let not_ready_because = (!is_ready).then(|| {
-            self.site.with_unreachable_nodes(
+            self.context.with_unreachable_nodes(
                 "the witness is waiting for all nodes to join the election quorum",
             )
         });
         Status {
             role: Role::Witness,
             leader: leader.map(NodeId::get),
-            leader_address: leader.and_then(|leader| self.site.address_of(leader)),
+            leader_address: leader.and_then(|leader| self.context.address_of(leader)),
             epoch: epoch.get(),
             is_forming: false,
             is_ready,
@@ -46,28 +46,28 @@ impl LocalNode {
     }
 
     fn status_without_log(&self) -> Status {
-        let certificates = self.site.certificates();
+        let certificates = self.context.certificates();
         Status {
-            node_id: self.site.config.node.get(),
+            node_id: self.context.config.node.get(),
             version: VERSION,
-            build_commit: self.site.config.build_commit.clone(),
-            zone: self.site.config.zone.clone(),
-            leader_priority: self.site.config.leader_priority,
+            build_commit: self.context.config.build_commit.clone(),
+            zone: self.context.config.zone.clone(),
+            leader_priority: self.context.config.leader_priority,
             role: Role::Learner,
             is_forming: true,
             is_live: true,
             not_ready_because: Some(self.why_not_open(&certificates)),
-            record_bytes_max: self.site.record_bytes_max(),
+            record_bytes_max: self.context.record_bytes_max(),
             log_bytes: self.closed_bytes(),
             certificates,
-            links: self.site.peers.links(),
-            events: self.site.event_sink.counts(),
+            links: self.context.peers.links(),
+            events: self.context.event_sink.counts(),
             ..Status::default()
         }
     }
 }
 
-impl Site {
+impl NodeContext {
     /// The certificates of this node, and those of the connected nodes.
     pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
         let mut certificates = self.endpoint.security().certificates();
@@ -91,7 +91,7 @@ impl Log {
     pub(in crate::node) fn status(&self) -> Status {
         let protocol = self.protocol_status();
         let mut status = self.status_without_survival(&protocol);
-        status.segment_bytes = Some(self.site.config.engine.segment_bytes);
+        status.segment_bytes = Some(self.context.config.engine.segment_bytes);
         status.disk_id.clone_from(&self.disk_id);
         status.parity_backlog_bytes = Some(self.engine().backlogs().parity.waiting_bytes);
         status.append_limit_bytes_per_second = self.append_limit();
@@ -111,7 +111,7 @@ impl Log {
         let stats = self.engine().stats();
         let space = self.replica().disk_space();
         let latency = self.appends.latency();
-        let certificates = self.site.certificates();
+        let certificates = self.context.certificates();
 
         // `protocol.at` is the time at which the event loop last published its status.
         let is_live = self.storage.check().is_ok()
@@ -127,14 +127,14 @@ impl Log {
         };
 
         Status {
-            node_id: self.site.config.node.get(),
+            node_id: self.context.config.node.get(),
             version: VERSION,
-            build_commit: self.site.config.build_commit.clone(),
-            zone: self.site.config.zone.clone(),
-            leader_priority: self.site.config.leader_priority,
+            build_commit: self.context.config.build_commit.clone(),
+            zone: self.context.config.zone.clone(),
+            leader_priority: self.context.config.leader_priority,
             role: protocol.role,
             leader: protocol.leader.map(NodeId::get),
-            leader_address: protocol.leader.and_then(|leader| self.site.address_of(leader)),
+            leader_address: protocol.leader.and_then(|leader| self.context.address_of(leader)),
             epoch: protocol.epoch.get(),
             members: protocol.joined_members().map(NodeId::get).collect(),
             awaited: self.awaited_voters(protocol),
@@ -152,14 +152,14 @@ impl Log {
             is_live,
             is_ready: not_ready_because.is_none(),
             not_ready_because,
-            clock_ahead_ms: self.site.peers.clocks.ahead_ms(),
+            clock_ahead_ms: self.context.peers.clocks.ahead_ms(),
             dates_ahead_ms: self.dates_ahead_ms(),
             dates_ahead_because: self.dates_ahead_because(),
             log_bytes: stats.segment_bytes,
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),
             format_level: Some(ReplicaStreams::format_level(self.replica())),
-            record_bytes_max: self.site.record_bytes_max(),
+            record_bytes_max: self.context.record_bytes_max(),
             append_p50_ms: latency.map(|latency| latency.p50_ms),
             append_p99_ms: latency.map(|latency| latency.p99_ms),
             damaged_segments: self.replica().damaged_segments(),
@@ -176,8 +176,8 @@ impl Log {
             compaction_refused_because: self.compaction_refusal.lock().clone(),
             jobs: self.engine().jobs(),
             counters: counters(&stats, protocol),
-            links: self.site.peers.links(),
-            events: self.site.event_sink.counts(),
+            links: self.context.peers.links(),
+            events: self.context.event_sink.counts(),
             // The server adds what concerns the whole process.
             ..Status::default()
         }
@@ -187,7 +187,7 @@ impl Log {
     /// know.
     fn follower_statuses(&self, protocol: &NodeStatus) -> Vec<FollowerStatus> {
         let statuses = protocol.followers.iter().map(|(node, follower)| FollowerStatus {
-            address: self.site.address_of(*node).unwrap_or_default(),
+            address: self.context.address_of(*node).unwrap_or_default(),
             ..follower.clone()
         });
         statuses.collect()
@@ -196,7 +196,7 @@ impl Log {
     /// Whether this is the only replica, as far as this node knows.
     pub(in crate::node) fn is_only_replica(&self) -> bool {
         let protocol = self.protocol_status();
-        !self.site.config.has_other_replicas()
+        !self.context.config.has_other_replicas()
             && protocol.members.len() <= 1
             && protocol.connected.is_empty()
     }

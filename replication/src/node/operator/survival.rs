@@ -10,9 +10,9 @@ impl Log {
     /// `None` unless this node leads. `status` has all fields that do not derive from the result.
     pub(super) fn survival(&self, protocol: &NodeStatus, status: &Status) -> Option<Survival> {
         let voters = protocol.voters.as_ref()?;
-        let witness = self.site.config.witness;
+        let witness = self.context.config.witness;
         let witness =
-            witness.map(|node| Witness { node, is_connected: self.site.is_connected(node) });
+            witness.map(|node| Witness { node, is_connected: self.context.is_connected(node) });
         let acknowledged_lsn = status.commit_lsn.max(self.appends.unreplicated_ack_lsn());
         let records = Records {
             first_lsn: status.first_lsn,
@@ -24,9 +24,9 @@ impl Log {
                 .map_or(Some(0), |backup| self.restorable_lsn(backup)),
         };
         let store = self.epoch_store(protocol);
-        let cuts = self.site.peers.cuts();
+        let cuts = self.context.peers.cuts();
         let cluster = Cluster { voters, store, witness, cuts: &cuts };
-        let critical_zones = cluster.critical_zones(&self.site.peers.zones());
+        let critical_zones = cluster.critical_zones(&self.context.peers.zones());
         // A prune can drop records that the log still has.
         let start_lsn = self.backup_start_lsn().min(records.backup_lsn.unwrap_or(0));
         let pruned = start_lsn.saturating_sub(status.first_lsn);
@@ -43,17 +43,18 @@ impl Log {
         };
         // Until the first commit, an election may also need the votes of earlier members. A new
         // member gets its vote in the store some seconds after it is a member of the log.
-        if !protocol.has_committed || self.site.are_voters_changing() {
+        if !protocol.has_committed || self.context.are_voters_changing() {
             return EpochStore::Unavailable;
         }
-        let Some(store) = self.site.quorum_store() else {
+        let Some(store) = self.context.quorum_store() else {
             return EpochStore::External { latency_ms };
         };
         let Some(group) = store.group() else { return EpochStore::Unavailable };
 
         let voter_count = group.nodes.len();
         let mut connected = group.nodes;
-        connected.retain(|node| *node == self.site.config.node || self.site.is_connected(*node));
+        connected
+            .retain(|node| *node == self.context.config.node || self.context.is_connected(*node));
         EpochStore::OnNodes {
             latency_ms,
             voter_count,

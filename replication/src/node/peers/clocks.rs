@@ -30,7 +30,7 @@ use tokio::time::timeout;
 use crate::dates_ahead::SKEW_MS_MAX;
 use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind, now_ms as system_ms, utc};
-use crate::node::{LocalNode, Log, Site};
+use crate::node::{LocalNode, Log, NodeContext};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
@@ -189,19 +189,20 @@ impl Clocks {
 pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
     let node = Arc::clone(node);
     tokio::spawn(async move {
-        let site = &node.site;
-        let mut ending = site.ending.subscribe();
+        let context = &node.context;
+        let mut ending = context.ending.subscribe();
         let mut were_timestamps_ahead = false;
         // The timeout serves as a sleep that a shutdown interrupts.
         while timeout(SEND_INTERVAL, ending.wait_for(|ending| *ending)).await.is_err() {
-            site.peers.broadcast(&Clocks::message());
-            site.peers.clocks.update();
-            report_clock_skew(site);
+            context.peers.broadcast(&Clocks::message());
+            context.peers.clocks.update();
+            report_clock_skew(context);
 
             let ahead_ms = node.log().map_or(0, |log| log.dates_ahead_ms());
             let are_timestamps_ahead = ahead_ms > DIFFERENCE_MAX_MS;
             if are_timestamps_ahead && !were_timestamps_ahead {
-                site.event_sink
+                context
+                    .event_sink
                     .emit(Event::new(EventKind::DatesAhead).number("ahead_ms", ahead_ms));
             }
             were_timestamps_ahead = are_timestamps_ahead;
@@ -209,19 +210,19 @@ pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
     });
 }
 
-fn report_clock_skew(site: &Site) {
-    let unreported = site.peers.clocks.offsets.lock().take_newly_skewed(site.config.node);
+fn report_clock_skew(context: &NodeContext) {
+    let unreported = context.peers.clocks.offsets.lock().take_newly_skewed(context.config.node);
     for (node, ahead_ms) in unreported {
         let field = if ahead_ms > 0 { "ahead_ms" } else { "behind_ms" };
         let event = Event::new(EventKind::ClockDiffers).node(node);
-        site.event_sink.emit(event.number(field, ahead_ms.unsigned_abs()));
+        context.event_sink.emit(event.number(field, ahead_ms.unsigned_abs()));
     }
 }
 
 impl Log {
     /// How far the time of the newest record is ahead of the current time.
     pub(in crate::node) fn dates_ahead_ms(&self) -> u64 {
-        self.engine().newest_time_ms().saturating_sub(self.site.peers.clocks.now_ms())
+        self.engine().newest_time_ms().saturating_sub(self.context.peers.clocks.now_ms())
     }
 
     pub(in crate::node) fn dates_ahead_because(&self) -> Option<String> {

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::events::{Event, EventKind};
-use crate::node::Site;
+use crate::node::NodeContext;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{PeerConnection, TransportError};
 
@@ -42,10 +42,10 @@ pub(crate) fn lifetime(longest: Duration) -> Duration {
 }
 
 /// Starts a task for the connection to each other node.
-pub(in crate::node) fn spawn(site: &Arc<Site>) {
-    for peer in site.config.peers.keys() {
-        if *peer != site.config.node {
-            tokio::spawn(keep_connected(Arc::clone(site), *peer));
+pub(in crate::node) fn spawn(context: &Arc<NodeContext>) {
+    for peer in context.config.peers.keys() {
+        if *peer != context.config.node {
+            tokio::spawn(keep_connected(Arc::clone(context), *peer));
         }
     }
 }
@@ -58,10 +58,10 @@ struct DialBackoff {
 }
 
 impl DialBackoff {
-    fn for_peer(site: &Site, peer: NodeId) -> DialBackoff {
-        if peer < site.config.node {
+    fn for_peer(context: &NodeContext, peer: NodeId) -> DialBackoff {
+        if peer < context.config.node {
             // The peer should dial this node, so this node gives it time.
-            let pause = DIAL_BACK_DELAY.max(6 * site.config.round_trip);
+            let pause = DIAL_BACK_DELAY.max(6 * context.config.round_trip);
             DialBackoff { next: pause, min: pause, max: pause }
         } else {
             DialBackoff { next: Duration::ZERO, min: RETRY_MIN, max: RETRY_MAX }
@@ -81,23 +81,23 @@ impl DialBackoff {
 }
 
 /// Keeps a connection to a peer, until the node shuts down.
-async fn keep_connected(site: Arc<Site>, peer: NodeId) {
-    let mut ending = site.ending.subscribe();
+async fn keep_connected(context: Arc<NodeContext>, peer: NodeId) {
+    let mut ending = context.ending.subscribe();
     let mut failures = DialFailures::default();
-    let mut backoff = DialBackoff::for_peer(&site, peer);
+    let mut backoff = DialBackoff::for_peer(&context, peer);
     // The timeout serves as a sleep that a shutdown interrupts.
     while timeout(backoff.advance(), ending.wait_for(|ending| *ending)).await.is_err() {
-        if site.peers.is_connected(peer) {
+        if context.peers.is_connected(peer) {
             continue;
         }
-        match dial(&site, peer).await {
+        match dial(&context, peer).await {
             Some(Ok(connection)) => {
                 failures = DialFailures::default();
-                if serve_and_replace(&site, connection).await {
+                if serve_and_replace(&context, connection).await {
                     backoff.reset();
                 }
             }
-            Some(Err(error)) => failures.count_and_report(&site, peer, error.to_string()),
+            Some(Err(error)) => failures.count_and_report(&context, peer, error.to_string()),
             // The node is shutting down, which ends the loop.
             None => {}
         }
@@ -115,33 +115,36 @@ struct DialFailures {
 
 impl DialFailures {
     /// Counts a failure, and reports each new reason once.
-    fn count_and_report(&mut self, site: &Site, peer: NodeId, reason: String) {
+    fn count_and_report(&mut self, context: &NodeContext, peer: NodeId, reason: String) {
         self.count += 1;
         let without_digits: String = reason.chars().filter(|c| !c.is_ascii_digit()).collect();
         if self.count >= FAILURES_BEFORE_REPORT && without_digits != self.reported {
             let event = Event::new(EventKind::PeerUnreachable).node(peer);
-            site.event_sink.emit(event.text("reason", reason));
+            context.event_sink.emit(event.text("reason", reason));
             self.reported = without_digits;
         }
     }
 }
 
 /// Connects to a peer. `None` if the node shuts down first.
-async fn dial(site: &Site, peer: NodeId) -> Option<Result<PeerConnection, TransportError>> {
-    let addresses = site.config.peers.get(&peer).map_or(&[][..], Vec::as_slice);
-    let mut ending = site.ending.subscribe();
+async fn dial(
+    context: &NodeContext,
+    peer: NodeId,
+) -> Option<Result<PeerConnection, TransportError>> {
+    let addresses = context.config.peers.get(&peer).map_or(&[][..], Vec::as_slice);
+    let mut ending = context.ending.subscribe();
     tokio::select! {
         _ = ending.wait_for(|ending| *ending) => None,
-        result = site.endpoint.connect_peer(site.config.node, peer, addresses) => Some(result),
+        result = context.endpoint.connect_peer(context.config.node, peer, addresses) => Some(result),
     }
 }
 
 /// Serves a connection and its replacements, until one of them ends before it is replaced. Returns
 /// whether this node had admitted the peer on that last connection.
-async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool {
+async fn serve_and_replace(context: &Arc<NodeContext>, connection: PeerConnection) -> bool {
     let peer = connection.peer();
-    let replacement_age = site.config.connection_lifetime / 2;
-    let mut session = spawn_session(site, connection);
+    let replacement_age = context.config.connection_lifetime / 2;
+    let mut session = spawn_session(context, connection);
     let mut until_replacement = lifetime(replacement_age);
     let mut failures = DialFailures::default();
     loop {
@@ -149,15 +152,15 @@ async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool
             // A session task that panicked or was cancelled counts as not admitted.
             return was_admitted.unwrap_or(false);
         }
-        until_replacement = match dial(site, peer).await {
+        until_replacement = match dial(context, peer).await {
             Some(Ok(replacement)) => {
                 // The new session closes the previous connection.
-                session = spawn_session(site, replacement);
+                session = spawn_session(context, replacement);
                 failures = DialFailures::default();
                 lifetime(replacement_age)
             }
             Some(Err(error)) => {
-                failures.count_and_report(site, peer, error.to_string());
+                failures.count_and_report(context, peer, error.to_string());
                 RETRY_MAX
             }
             // The node is shutting down. Keep waiting for the current session to end.
@@ -166,7 +169,7 @@ async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool
     }
 }
 
-fn spawn_session(site: &Site, connection: PeerConnection) -> JoinHandle<bool> {
-    let peers = Arc::clone(&site.peers);
+fn spawn_session(context: &NodeContext, connection: PeerConnection) -> JoinHandle<bool> {
+    let peers = Arc::clone(&context.peers);
     tokio::spawn(async move { peers.serve(connection).await })
 }

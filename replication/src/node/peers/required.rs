@@ -14,7 +14,7 @@ use crate::wire::request::{Failure, Outcome, Reason};
 impl Log {
     /// The configured nodes, without those that were removed, and with the members that were added.
     pub(crate) fn current_peers(&self) -> BTreeMap<NodeId, Vec<String>> {
-        let config = &self.site.config;
+        let config = &self.context.config;
         let members = self.protocol_status().members;
         let mut peers = config.peers.clone();
         // A single member is about to add all configured nodes, also former members.
@@ -22,13 +22,13 @@ impl Log {
             return peers;
         }
 
-        let roster = self.site.peers.roster();
+        let roster = self.context.peers.roster();
         peers.retain(|node, _| {
             *node == config.node
                 || Some(*node) == config.witness
                 || !roster.is_removed(*node, &members)
         });
-        if let Some(first_node) = self.site.sibling(1)
+        if let Some(first_node) = self.context.sibling(1)
             && let Some(first_log) = first_node.log()
         {
             // A node may have been removed before this log was added.
@@ -36,7 +36,7 @@ impl Log {
             peers.retain(|node, _| of_first_log.contains_key(node));
         }
         for member in members {
-            peers.entry(member).or_insert_with(|| Vec::from_iter(self.site.address_of(member)));
+            peers.entry(member).or_insert_with(|| Vec::from_iter(self.context.address_of(member)));
         }
         peers
     }
@@ -44,12 +44,12 @@ impl Log {
     /// Whether these members would all choose themselves as the nodes of a new log. A version
     /// without a roster uses its setting `peer` instead of [`Log::current_peers`].
     pub(crate) fn can_found_log_with(&self, members: &[NodeId]) -> bool {
-        let config = &self.site.config;
+        let config = &self.context.config;
         if config.replicas().eq(members.iter().copied()) {
             return true;
         }
         let keeps_roster =
-            |node: &NodeId| *node == config.node || self.site.peers.keeps_roster(*node);
+            |node: &NodeId| *node == config.node || self.context.peers.keeps_roster(*node);
         self.current_peers().keys().eq(members) && members.iter().all(keeps_roster)
     }
 
@@ -58,14 +58,14 @@ impl Log {
     pub(in crate::node) fn all_nodes_read_pages(&self) -> bool {
         let mut nodes = self.current_peers().into_keys();
         nodes.all(|node| {
-            node == self.site.config.node
-                || self.site.peers.is_known_to_have(node, Ability::BackupPages)
+            node == self.context.config.node
+                || self.context.peers.is_known_to_have(node, Ability::BackupPages)
         })
     }
 
     pub(in crate::node) fn all_nodes_are_connected(&self) -> bool {
         let mut nodes = self.current_peers().into_keys();
-        nodes.all(|node| node == self.site.config.node || self.site.peers.is_connected(node))
+        nodes.all(|node| node == self.context.config.node || self.context.peers.is_connected(node))
     }
 
     /// Checks that all other nodes besides `except` have at least this protocol version, which is
@@ -76,7 +76,7 @@ impl Log {
         except: Option<NodeId>,
         feature: &str,
     ) -> Result<(), Failure> {
-        let roster = self.site.peers.roster();
+        let roster = self.context.peers.roster();
         let mut nodes = self.nodes_needing_features(version);
         nodes.retain(|node| Some(*node) != except && !roster.vouches_for(*node, version));
         self.require_version_of(nodes, version, feature)
@@ -94,9 +94,9 @@ impl Log {
     /// The other nodes that a new feature must not lock out. A configured standby counts only if it
     /// has run an older version, because it may be a node that a version without a roster removed.
     fn nodes_needing_features(&self, version: u8) -> BTreeSet<NodeId> {
-        let config = &self.site.config;
+        let config = &self.context.config;
         let members = self.protocol_status().members;
-        let roster = self.site.peers.roster();
+        let roster = self.context.peers.roster();
         let mut nodes: BTreeSet<NodeId> = self.current_peers().into_keys().collect();
         if members.len() >= 2 {
             nodes.retain(|node| Some(*node) == config.witness || roster.was_older(*node, version));
@@ -112,7 +112,7 @@ impl Log {
         version: u8,
         feature: &str,
     ) -> Result<(), Failure> {
-        let lacking = self.site.peers.nodes_lacking_version(version, nodes);
+        let lacking = self.context.peers.nodes_lacking_version(version, nodes);
         if lacking.is_empty() {
             return Ok(());
         }

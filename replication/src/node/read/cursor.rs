@@ -426,7 +426,7 @@ impl Log {
 
     async fn wait_until_streams_are_readable(&self) -> Result<(), Failure> {
         // A node without a leader serves the records that it has.
-        if self.cannot_follow() && self.site.has_recent_heartbeat(&self.protocol_status()) {
+        if self.cannot_follow() && self.context.has_recent_heartbeat(&self.protocol_status()) {
             return Err(self.not_leading());
         }
         self.wait_for_stream_table().await.map(drop)

@@ -132,7 +132,7 @@ impl Log {
         self.wait_for_first_commit().await?;
         let lsn = self.committed_lsn();
         self.confirm_leadership().await?;
-        Ok(Committed { node: self.site.config.node.get(), epoch: epoch.get(), lsn })
+        Ok(Committed { node: self.context.config.node.get(), epoch: epoch.get(), lsn })
     }
 
     /// Until a new leader has committed a record of its own, its commit LSN may not include all

@@ -71,7 +71,7 @@ impl Log {
         let decided = progress.wait_for(|progress| {
             progress.led.is_none() || self.handle.is_confirmed(progress, called_ms)
         });
-        match timeout(CONFIRMATION_TIMEOUT.max(3 * self.site.config.round_trip), decided).await {
+        match timeout(CONFIRMATION_TIMEOUT.max(3 * self.context.config.round_trip), decided).await {
             Ok(Ok(progress)) if progress.led.is_some() => Ok(()),
             Ok(_) => Err(self.not_leading()),
             Err(_) => {
@@ -103,7 +103,9 @@ impl Log {
             None => target_lsn.is_some_and(|lsn| self.committed_lsn() >= lsn),
         });
         let has_timed_out = timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err();
-        if has_timed_out && !self.leads() && self.site.has_recent_heartbeat(&self.protocol_status())
+        if has_timed_out
+            && !self.leads()
+            && self.context.has_recent_heartbeat(&self.protocol_status())
         {
             return Err(self.not_leading());
         }
@@ -144,7 +146,7 @@ impl Log {
                 // The event loop has ended. Without this wait, callers would spin until the node
                 // shuts down.
                 let _ = self
-                    .site
+                    .context
                     .ending
                     .subscribe()
                     .wait_for(|is_shutting_down| *is_shutting_down)
@@ -237,7 +239,7 @@ impl StallDetector {
         visibility: Visibility,
         min_lsn: Option<Lsn>,
     ) -> Result<Lsn, Failure> {
-        if log.site.is_shutting_down() {
+        if log.context.is_shutting_down() {
             let text = "this node is shutting down";
             return Err(failure(Outcome::Retryable, Reason::ShuttingDown, text));
         }
@@ -251,7 +253,7 @@ impl StallDetector {
         // Other nodes may have the awaited record, and only the leader knows whether it will ever
         // arrive.
         let lacks_record = !log.leads() && min_lsn.is_some_and(|lsn| lsn > visible_lsn);
-        let has_leader = log.leads() || log.site.has_recent_heartbeat(&log.protocol_status());
+        let has_leader = log.leads() || log.context.has_recent_heartbeat(&log.protocol_status());
 
         let is_healthy = has_leader && !is_stuck && !lacks_record;
         // A reader of durable records reads this node's own log, so it is never redirected.

@@ -223,7 +223,7 @@ impl StreamWatches {
     /// Waits for the next commit, or for the first reader, and wakes the readers that it concerns.
     async fn run_round(self: &Arc<Self>) -> WakeRound {
         let Some(node) = self.node.upgrade() else { return WakeRound::NodeEnded };
-        let mut ending = node.site.ending.subscribe();
+        let mut ending = node.context.ending.subscribe();
         let next_lsn = self.next_lsn_if_watched();
         let log = node.log().filter(|log| log.has_streams());
 

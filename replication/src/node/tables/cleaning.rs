@@ -47,7 +47,7 @@ impl Drop for Cleaning {
 }
 
 fn should_run(log: &Log, is_needed: &AtomicBool) -> bool {
-    is_needed.load(Ordering::Relaxed) && log.leads() && !log.site.is_shutting_down()
+    is_needed.load(Ordering::Relaxed) && log.leads() && !log.context.is_shutting_down()
 }
 
 async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
@@ -76,7 +76,7 @@ async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
 
 /// The logs get their turns in the order in which they have asked.
 async fn wait_for_turn(log: &Log) -> Option<OwnedSemaphorePermit> {
-    let mut permit = pin!(log.site.cleaning_turn().acquire_owned());
+    let mut permit = pin!(log.context.cleaning_turn().acquire_owned());
     loop {
         match timeout(SLEEP_MAX, &mut permit).await {
             Ok(permit) => return permit.ok(),

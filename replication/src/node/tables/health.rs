@@ -28,7 +28,7 @@ impl Health {
         if *self == Health::Failed {
             log.appends.set_table_error(None);
             log.handle.send(LoopEvent::TablesFailed(false));
-            log.site.event_sink.emit(Event::new(EventKind::TablesLoaded));
+            log.context.event_sink.emit(Event::new(EventKind::TablesLoaded));
         }
         *self = Health::Working;
     }
@@ -41,7 +41,7 @@ impl Health {
                 let reason = explain(log, error);
                 log.appends.set_table_error(Some(reason.clone()));
                 log.handle.send(LoopEvent::TablesFailed(true));
-                log.site
+                log.context
                     .event_sink
                     .emit(Event::new(EventKind::TablesFailed).text("reason", reason));
                 *self = Health::Failed;
@@ -54,7 +54,9 @@ impl Health {
 /// Logs the damage that the engine has found in checkpoints since the last call.
 pub(super) fn report_damaged_checkpoints(log: &Log) {
     for reason in log.replica().take_checkpoint_damage() {
-        log.site.event_sink.emit(Event::new(EventKind::CheckpointDamaged).text("reason", reason));
+        log.context
+            .event_sink
+            .emit(Event::new(EventKind::CheckpointDamaged).text("reason", reason));
     }
 }
 

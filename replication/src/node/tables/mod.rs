@@ -51,10 +51,10 @@ pub(super) async fn run(log: Arc<Log>) {
     let mut progress = log.ack_progress();
     // Unlike the progress, this does not wake the task for each append.
     let mut leaders = log.leaders();
-    let mut ending = log.site.ending.subscribe();
+    let mut ending = log.context.ending.subscribe();
     let mut task = Task::new(&log);
     let mut upkeep = Upkeep::new();
-    let mut pace = Pace::new(log.site.config.engine.hot_bytes_max, Instant::now());
+    let mut pace = Pace::new(log.context.config.engine.hot_bytes_max, Instant::now());
     loop {
         let before_update = progress.borrow().clone();
         let update = log.run_blocking(move |log| {
@@ -141,7 +141,7 @@ struct Task {
 impl Task {
     fn new(log: &Log) -> Task {
         Task {
-            tables: Tables::new(log.site.config.engine.segment_bytes, Pacing::SERVER),
+            tables: Tables::new(log.context.config.engine.segment_bytes, Pacing::SERVER),
             clock: Clock::start(),
             health: Health::default(),
             age_limit: AgeLimit::default(),
@@ -154,7 +154,7 @@ impl Task {
     fn update(&mut self, log: &Log) -> Result<Duration, StorageError> {
         // A batch or a snapshot may have raised the level. This is first, because loading a table
         // may take long or fail.
-        log.site.peers.require_version_for(log.replica());
+        log.context.peers.require_version_for(log.replica());
         let producers = self.update_producers(log);
         // An error in the table of streams is only recorded, so that appends outside of streams
         // continue.
@@ -173,7 +173,7 @@ impl Task {
         let checkpoint_due_in = self.finish_checkpoint(log);
         producers?;
 
-        let engine = &log.site.config.engine;
+        let engine = &log.context.config.engine;
         let has_retention = engine.retain_seconds.is_some()
             || engine.retain_bytes.is_some()
             || engine.retain_disk_bytes.is_some();
@@ -240,12 +240,12 @@ impl Task {
         let streams = open_streams(log)?;
         streams.follow()?;
         publish_list_of_logs(log, streams);
-        self.age_limit.update(log.replica(), &log.site.config.engine, streams);
+        self.age_limit.update(log.replica(), &log.context.config.engine, streams);
 
         if self.tables.lead_streams(log.replica(), streams)? {
             let (is_expiring, _) = streams.expires();
             if !is_expiring {
-                log.site.event_sink.emit(Event::new(EventKind::ExpiryPaused));
+                log.context.event_sink.emit(Event::new(EventKind::ExpiryPaused));
             }
             log.appends.notify_change();
         }
@@ -262,7 +262,8 @@ impl Task {
 fn epoch_of_running_leader(log: &Log) -> Option<Epoch> {
     log.led().or_else(|| {
         let status = log.protocol_status();
-        (status.leader.is_some() && log.site.has_recent_heartbeat(&status)).then_some(status.epoch)
+        (status.leader.is_some() && log.context.has_recent_heartbeat(&status))
+            .then_some(status.epoch)
     })
 }
 
@@ -283,7 +284,7 @@ fn open_streams(log: &Log) -> Result<&ReplicaStreams, StreamError> {
         return Ok(streams);
     }
     let streams = ReplicaStreams::open(log.replica())?;
-    if log.site.log_number() > 1 || !log.site.directories().is_empty() {
+    if log.context.log_number() > 1 || !log.context.directories().is_empty() {
         streams.expect_logs();
     }
     let streams = log.streams.get_or_init(|| streams);
@@ -296,7 +297,7 @@ fn open_streams(log: &Log) -> Result<&ReplicaStreams, StreamError> {
 fn publish_list_of_logs(log: &Log, streams: &ReplicaStreams) {
     let list = streams.logs();
     let CommittedLogs { list: published_list, is_newest: was_newest } =
-        log.site.logs.borrow().clone();
+        log.context.logs.borrow().clone();
     let is_same_list = list == published_list;
     // `has_newest_logs` may wait for the disk. Once it is true for a list, it stays true.
     if list.version > 0 && is_same_list && was_newest {
@@ -304,6 +305,6 @@ fn publish_list_of_logs(log: &Log, streams: &ReplicaStreams) {
     }
     let is_newest = streams.has_newest_logs();
     if !is_same_list || is_newest != was_newest {
-        log.site.logs.send_replace(CommittedLogs { list, is_newest });
+        log.context.logs.send_replace(CommittedLogs { list, is_newest });
     }
 }

@@ -94,8 +94,8 @@ impl Upkeep {
 
 /// A replicated state trims its stream in order to free the disk, which needs an undo window.
 fn follow_states(log: &Log) {
-    let first = log.site.sibling(1);
-    let states = first.as_ref().map_or(&log.site.states, |first| &first.site.states);
+    let first = log.context.sibling(1);
+    let states = first.as_ref().map_or(&log.context.states, |first| &first.context.states);
     if states.has_had_any() {
         log.engine().use_default_undo_window();
         states.end_job_if_none_is_left(log.jobs());
@@ -127,7 +127,7 @@ impl CompactionWarnings {
         if !is_repeated {
             self.last = Some((wait.name(), Clock::start()));
             let warning = format!("cannot compact the log: {wait}");
-            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+            log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
         }
     }
 }
@@ -147,7 +147,7 @@ fn maintain_index(log: &Log) {
     jobs.turn_on(Job::Index);
     jobs.record_round(Job::Index, &streams.keep_index());
     for warning in streams.take_warnings() {
-        log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+        log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
     }
 }
 

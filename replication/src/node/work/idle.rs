@@ -61,7 +61,7 @@ impl Log {
                 sleeping.retain(|worker| !claims.may_have_work(&worker.wanted));
                 Ok(())
             });
-            if round.await.is_err() || self.site.is_shutting_down() {
+            if round.await.is_err() || self.context.is_shutting_down() {
                 self.idle_workers.sleeping.lock().clear();
                 return;
             }

@@ -220,7 +220,7 @@ impl Log {
         copy_permits: Option<&Arc<Semaphore>>,
     ) -> Result<Option<Grant>, RequestError> {
         wanted.check_lengths().map_err(RequestError::Refused)?;
-        if let Some(node) = self.site.peers.replica_older_than(LOGS_VERSION) {
+        if let Some(node) = self.context.peers.replica_older_than(LOGS_VERSION) {
             let text = format!(
                 "cannot claim records: node {node} runs an old version that would lose consumer \
                  offsets{UPGRADE_ADVICE}"
@@ -252,7 +252,7 @@ impl Log {
             if granted.is_some() {
                 return Ok(granted);
             }
-            if Instant::now() >= deadline || self.site.is_shutting_down() {
+            if Instant::now() >= deadline || self.context.is_shutting_down() {
                 // Full followers keep records uncommitted that nobody has an acknowledgement for.
                 if table_lsn <= seen_lsn || has_awaited_commit || self.handle.is_ahead_of_capacity()
                 {

@@ -50,9 +50,9 @@ struct Leadership {
 /// fetches them in time. Runs until the node stops. The log must be open.
 pub(in crate::node) async fn hand_over_on_leader_change(node: Weak<LocalNode>) {
     let Some(log) = log_of(&node) else { return };
-    let this_node = log.site.config.node;
+    let this_node = log.context.config.node;
     let mut leaders = log.leaders();
-    let mut ending = log.site.ending.subscribe();
+    let mut ending = log.context.ending.subscribe();
     // The log closes when its last user is gone, so this task must not hold it.
     drop(log);
 
@@ -199,7 +199,7 @@ impl LocalNode {
         epoch: Epoch,
         fetched: &mut ClaimsPage,
     ) {
-        let Some(address) = self.site.address_of(source) else { return };
+        let Some(address) = self.context.address_of(source) else { return };
         while fetched.claims.len() <= Claims::PASSED_MAX {
             let skip = fetched.claims.len();
             match self.other_nodes().fetch_claims(self, &address, epoch, skip).await {
@@ -260,13 +260,13 @@ impl Log {
 
     /// Whether `node` is a different, connected node whose version supports the handover of claims.
     fn can_exchange_claims_with(&self, node: NodeId) -> bool {
-        node != self.site.config.node
-            && self.site.peers.is_connected(node)
-            && self.site.peers.nodes_lacking_version(CLAIMS_VERSION, [node]).is_empty()
+        node != self.context.config.node
+            && self.context.peers.is_connected(node)
+            && self.context.peers.nodes_lacking_version(CLAIMS_VERSION, [node]).is_empty()
     }
 
     async fn wait_until_disconnected(&self, node: NodeId) {
-        while self.site.peers.is_connected(node) {
+        while self.context.peers.is_connected(node) {
             sleep(POLL_INTERVAL).await;
         }
     }

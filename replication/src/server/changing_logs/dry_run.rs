@@ -91,7 +91,7 @@ impl Process {
         let (usage, readers) = self.find_affected_users(log, prefix).await?;
         // A symbolic link at this path may lead to another disk.
         let directory =
-            self.node.site.config.directory.join(LOGS_DIRECTORY).join(first.to_string());
+            self.node.context.config.directory.join(LOGS_DIRECTORY).join(first.to_string());
         let free_mb = free_bytes(&directory) / MB;
 
         let mut effects = Vec::new();
@@ -164,7 +164,7 @@ impl Process {
 
     /// Advice on restoring a lost log from a backup, instead of replacing the log.
     fn restore_advice(&self, log: u32) -> String {
-        let config = &self.node.site.config;
+        let config = &self.node.context.config;
         let url = config.backup.as_ref().map_or("URL".to_owned(), ToString::to_string);
         format!(
             "if a backup has log {log}, restore the log instead of replacing it: stop this node, \

@@ -37,7 +37,7 @@ impl Log {
     /// On the leader: reports on the erasure of the backup, and requests an attempt unless one is
     /// running or has succeeded. `None` if no backup is configured.
     pub(in crate::node) fn backup_erasure(&self, end_lsn: Lsn) -> Option<wire::BackupErasure> {
-        let url = self.site.config.backup.as_ref()?.to_string();
+        let url = self.context.config.backup.as_ref()?.to_string();
         let (progress, restorable_from_lsn) = match self.request_backup_erasure(end_lsn) {
             Stage::Working(Progress { done_bytes: done, total_bytes: total }) => (
                 ErasureProgress { done, total, ..ErasureProgress::new(ErasureState::Working) },
@@ -107,7 +107,7 @@ impl Log {
 /// The erasing thread. It does not keep the log open.
 fn erase(log: &Weak<Log>, store: &dyn Store, end_lsn: Lsn) {
     set_thread_nice(NICE);
-    let report = |stage| match log.upgrade().filter(|log| !log.site.is_shutting_down()) {
+    let report = |stage| match log.upgrade().filter(|log| !log.context.is_shutting_down()) {
         Some(log) => {
             log.set_backup_erasure(end_lsn, stage);
             Ok(())

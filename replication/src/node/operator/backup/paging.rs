@@ -16,7 +16,7 @@ impl Log {
         // With `level_max`, the operator keeps the way back to an older version.
         !head.is_paged
             && head.bytes > UNPAGED_BYTES_MAX
-            && self.site.config.engine.level_max.is_none()
+            && self.context.config.engine.level_max.is_none()
             && self.first_log_lineage_id().is_some_and(is_founding_id)
             && self.all_nodes_read_pages()
     }

@@ -87,7 +87,7 @@ impl Pruner {
         let reason = self.is_late(Instant::now()).then_some(LATE_REASON);
         let earlier = std::mem::replace(&mut log.backup.lock().falls_behind_because, reason);
         if let (None, Some(reason)) = (earlier, reason) {
-            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+            log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
         }
     }
 
@@ -171,7 +171,7 @@ impl Pruner {
 }
 
 fn may_prune(log: &Log) -> bool {
-    log.leads() && !log.site.is_shutting_down() && !log.is_erasing_backup()
+    log.leads() && !log.context.is_shutting_down() && !log.is_erasing_backup()
 }
 
 /// The pruning thread. It does not keep the log open.

@@ -24,7 +24,7 @@ impl ServerSource {
     /// The source of log 1 of the same server. Its reads fail if that log is not open.
     pub(super) fn of_first_log(&self) -> ServerSource {
         if let Some(log) = self.log.upgrade()
-            && let Some(first_node) = log.site.sibling(1)
+            && let Some(first_node) = log.context.sibling(1)
             && let Some(first_log) = first_node.log()
         {
             return ServerSource::new(Arc::downgrade(first_log));
@@ -35,7 +35,7 @@ impl ServerSource {
     /// `None` if the server is shutting down, and does not wait for a last copy.
     pub(super) fn open_log(&self) -> Option<Arc<Log>> {
         let log = self.log.upgrade()?;
-        let is_open = !log.site.is_shutting_down() || log.backup.lock().is_stop_planned;
+        let is_open = !log.context.is_shutting_down() || log.backup.lock().is_stop_planned;
         is_open.then_some(log)
     }
 
@@ -56,7 +56,7 @@ impl Source for ServerSource {
 
     fn now_ms(&self) -> u64 {
         let log = self.log.upgrade();
-        log.map_or_else(crate::events::now_ms, |log| log.site.peers.clocks.now_ms())
+        log.map_or_else(crate::events::now_ms, |log| log.context.peers.clocks.now_ms())
     }
 
     fn read(

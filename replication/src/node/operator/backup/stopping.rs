@@ -46,7 +46,7 @@ impl LastCopies {
     /// Must be called before the logs hand over.
     pub(crate) fn plan(logs: impl Iterator<Item = Arc<Log>>) -> LastCopies {
         let mut planned = Vec::new();
-        for log in logs.filter(|log| log.site.config.backup.is_some()) {
+        for log in logs.filter(|log| log.context.config.backup.is_some()) {
             log.backup.lock().is_stop_planned = true;
             planned.push(StoppingLog { has_led: log.leads(), log });
         }
@@ -145,7 +145,7 @@ impl Log {
     fn commit_what_needs_no_other_node(&self) {
         let is_synced = self.engine().sync().is_ok();
         let members = self.protocol_status().members;
-        let is_only_voter = members.len() == 1 && members.contains(&self.site.config.node);
+        let is_only_voter = members.len() == 1 && members.contains(&self.context.config.node);
         if is_synced && is_only_voter && self.replica().leads() {
             self.replica().set_commit_lsn(self.engine().durable_lsn());
         }
@@ -161,7 +161,7 @@ impl Log {
                 end_lsn.since(copied.end_lsn),
                 copied.end_lsn
             );
-            self.site.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
+            self.context.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
         }
     }
 
@@ -176,7 +176,7 @@ impl Log {
                  because the last copy has failed: {failure}",
                 end_lsn.since(first_lsn)
             );
-            self.site.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
+            self.context.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
         }
     }
 }

@@ -168,7 +168,7 @@ impl Log {
     }
 
     pub(super) fn backup_scrub_settings(&self) -> ScrubSettings {
-        let config = &self.site.config;
+        let config = &self.context.config;
         ScrubSettings {
             interval_ms: config.backup_verify_interval.map(in_ms),
             is_bucket: matches!(config.backup, Some(BackupUrl::Bucket(..))),
@@ -178,7 +178,7 @@ impl Log {
 }
 
 fn may_verify(log: &Log) -> bool {
-    log.leads() && !log.site.is_shutting_down() && !log.is_erasing_backup()
+    log.leads() && !log.context.is_shutting_down() && !log.is_erasing_backup()
 }
 
 fn publish(log: &Weak<Log>, state: &ScrubState) {
@@ -195,7 +195,9 @@ struct Host {
 impl Host {
     fn emit(&self, kind: EventKind, name: &str, fault: &str) {
         if let Some(log) = self.log.upgrade() {
-            log.site.event_sink.emit(Event::new(kind).text("object", name).text("reason", fault));
+            log.context
+                .event_sink
+                .emit(Event::new(kind).text("object", name).text("reason", fault));
         }
     }
 }

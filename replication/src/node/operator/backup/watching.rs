@@ -54,7 +54,7 @@ enum Step {
 impl Watcher {
     /// Gives the status what the note says.
     pub(super) fn resume(log: &Log, place: BackupPlace) -> Watcher {
-        let noted = place.extent_in(&log.site.config.directory);
+        let noted = place.extent_in(&log.context.config.directory);
         if let Some(noted) = noted {
             let mut state = log.backup.lock();
             state.copied.end_lsn = Lsn::new(noted.end_lsn);
@@ -82,7 +82,7 @@ impl Watcher {
             || !matches!(self.last_step, Step::Succeeded { .. })
             || self.noted.is_none_or(|noted| noted.is_broken != extent.is_broken)
             || self.noted_at.is_none_or(|time| time.elapsed() >= NOTE_INTERVAL);
-        let directory = &log.site.config.directory;
+        let directory = &log.context.config.directory;
         if is_due
             && self.noted != Some(extent)
             && let Some(place) = &self.place
@@ -152,7 +152,7 @@ impl BackupThread {
     }
 
     fn is_probe_due(&self, log: &Log) -> bool {
-        if self.watcher.last_step == Step::FoundNothing || log.site.is_shutting_down() {
+        if self.watcher.last_step == Step::FoundNothing || log.context.is_shutting_down() {
             return false;
         }
         let state = log.backup.lock();
@@ -209,7 +209,7 @@ impl BackupThread {
 impl Log {
     /// A follower goes on naming a leader that has stopped, so only its heartbeats count.
     pub(super) fn has_leader(&self) -> bool {
-        self.leads() || self.site.has_recent_heartbeat(&self.protocol_status())
+        self.leads() || self.context.has_recent_heartbeat(&self.protocol_status())
     }
 
     fn known_backup_extent(&self) -> KnownExtent {

@@ -46,7 +46,7 @@ layout! {
 
 /// Loads the file, and starts the task that updates it. A single server needs neither.
 pub(in crate::node) fn spawn(log: &Arc<Log>) {
-    let config = &log.site.config;
+    let config = &log.context.config;
     if !config.has_other_replicas() {
         return;
     }
@@ -54,10 +54,10 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) {
         if start_counter.saturating_add(1) != log.storage.identity().start_counter {
             roster.watched.clear();
         }
-        log.site.peers.change_roster(|known| known.merge(roster));
+        log.context.peers.change_roster(|known| known.merge(roster));
     }
 
-    let mut ending = log.site.ending.subscribe();
+    let mut ending = log.context.ending.subscribe();
     let log = Arc::downgrade(log);
     tokio::spawn(async move {
         tokio::select! {
@@ -75,12 +75,12 @@ async fn keep_stored(log: Weak<Log>) {
         let mut leaders = log.leaders();
         leaders.mark_unchanged();
         let members = log.protocol_status().members;
-        log.site.peers.change_roster(|roster| roster.note_members(&members));
+        log.context.peers.change_roster(|roster| roster.note_members(&members));
 
-        let mut changes = log.site.peers.roster.subscribe();
+        let mut changes = log.context.peers.roster.subscribe();
         let roster = changes.borrow_and_update().clone();
         if stored.as_ref() != Some(&roster) {
-            log.site.peers.broadcast_facts();
+            log.context.peers.broadcast_facts();
             let content = roster.clone();
             let saved = log.run_blocking(|log| save(log, content)).await;
             stored = matches!(saved, Ok(Ok(()))).then_some(roster);
@@ -107,7 +107,7 @@ fn load(directory: &Path) -> Option<Stored> {
 }
 
 fn save(log: &Log, roster: Roster) -> io::Result<()> {
-    let directory = &log.site.config.directory;
+    let directory = &log.context.config.directory;
     // If the directory was emptied or its disk unmounted, do not create a file in it.
     if !has_log(directory) {
         return Err(io::ErrorKind::NotFound.into());

@@ -1,5 +1,5 @@
-//! [`Site`]: the settings, connections and shared state of a node, which exist whether or not its
-//! log is open.
+//! [`NodeContext`]: the settings, connections and shared state of a node, which exist whether or
+//! not its log is open.
 
 use std::sync::{Arc, OnceLock};
 
@@ -41,7 +41,7 @@ impl CommittedLogs {
 }
 
 /// The context in which one log runs on this node: settings, connections and process-wide state.
-pub(crate) struct Site {
+pub(crate) struct NodeContext {
     pub(crate) config: ServerConfig,
     pub(crate) endpoint: Endpoint,
     pub(crate) peers: Arc<Peers>,
@@ -60,15 +60,15 @@ pub(crate) struct Site {
     catch_up_throttle: Arc<SharedThrottle>,
 }
 
-impl Site {
+impl NodeContext {
     pub(super) fn new(
         config: ServerConfig,
         endpoint: Endpoint,
         event_sink: Arc<EventSink>,
         request_permits: Arc<Semaphore>,
         siblings: Siblings,
-    ) -> Site {
-        Site {
+    ) -> NodeContext {
+        NodeContext {
             catch_up_throttle: Arc::new(SharedThrottle::new(config.catch_up_bytes_per_second)),
             peers: Peers::new(&config, endpoint.log(), &event_sink),
             config,
@@ -107,7 +107,7 @@ impl Site {
     /// The one permit for a pass of the cleaner. All logs of the process use that of log 1.
     pub(super) fn cleaning_turn(&self) -> Arc<Semaphore> {
         match self.sibling(1) {
-            Some(first) => Arc::clone(&first.site.cleaning_turn),
+            Some(first) => Arc::clone(&first.context.cleaning_turn),
             None => Arc::clone(&self.cleaning_turn),
         }
     }
@@ -115,7 +115,7 @@ impl Site {
     /// All logs of the process use the throttle of log 1.
     pub(super) fn catch_up_throttle(&self) -> Arc<SharedThrottle> {
         let Some(first) = self.sibling(1) else { return Arc::clone(&self.catch_up_throttle) };
-        Arc::clone(&first.site.catch_up_throttle)
+        Arc::clone(&first.context.catch_up_throttle)
     }
 
     /// This node's voter for the register. `None` before it has started, and without

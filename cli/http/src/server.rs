@@ -52,9 +52,9 @@ const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
 /// `GET`. axum adds `HEAD` by itself.
 const PROBE_METHODS: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
 
-/// The settings of a [`Site`].
-pub struct SiteConfig {
-    /// Shared with the server's other client protocols. The site reloads its token file.
+/// The settings of a [`HttpServer`].
+pub struct HttpServerConfig {
+    /// Shared with the server's other client protocols. The HTTP server reloads its token file.
     pub access: Arc<AccessPolicy>,
     /// Shared with the server's other client protocols.
     pub resources: Resources,
@@ -63,8 +63,8 @@ pub struct SiteConfig {
 }
 
 /// The HTTP server: both stream APIs, the web UI and the probes.
-pub struct Site {
-    config: SiteConfig,
+pub struct HttpServer {
+    config: HttpServerConfig,
     monitor: Monitor,
     group_lag: GroupLag,
     /// Set when the log is open.
@@ -74,10 +74,11 @@ pub struct Site {
     connections: Arc<Connections>,
 }
 
-/// A request extension that passes the site and the caller through the router to the handlers.
+/// A request extension that passes the HTTP server and the caller through the router to the
+/// handlers.
 #[derive(Clone)]
 struct RouteState {
-    site: Arc<Site>,
+    server: Arc<HttpServer>,
     caller: Caller,
     meter: Arc<Meter>,
 }
@@ -124,15 +125,16 @@ impl Api {
     }
 }
 
-impl Site {
-    /// Creates a site, which serves no streams until [`Site::open`] is called. `observe` takes a
-    /// snapshot of the node, and `recent_events` returns the node's newest events for the web UI.
+impl HttpServer {
+    /// Creates an HTTP server, which serves no streams until [`HttpServer::open`] is called.
+    /// `observe` takes a snapshot of the node, and `recent_events` returns the node's newest events
+    /// for the web UI.
     pub fn new(
         observe: impl Fn() -> NodeSnapshot + Send + Sync + 'static,
         recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
-        config: SiteConfig,
-    ) -> Arc<Site> {
-        Arc::new(Site {
+        config: HttpServerConfig,
+    ) -> Arc<HttpServer> {
+        Arc::new(HttpServer {
             config,
             monitor: Monitor::new(observe, recent_events),
             group_lag: GroupLag::default(),
@@ -146,14 +148,14 @@ impl Site {
     /// Serves until the process ends, on the current runtime and on `extra_runtimes`. `warn`
     /// logs a warning for the operator.
     pub async fn serve(
-        self: Arc<Site>,
+        self: Arc<HttpServer>,
         listener: TcpListener,
         warn: impl Fn(String) + Send + 'static,
         extra_runtimes: Vec<Handle>,
     ) {
         tokio::spawn(Arc::clone(&self).reload_tokens_periodically(warn));
-        let site = Arc::clone(&self);
-        tokio::spawn(async move { site.monitor.record_history().await });
+        let server = Arc::clone(&self);
+        tokio::spawn(async move { server.monitor.record_history().await });
         Arc::clone(&self.connections).serve(listener, self, extra_runtimes).await;
     }
 
@@ -169,13 +171,13 @@ impl Site {
     }
 
     /// Reloads the tokens regularly. Warns once about each new error.
-    async fn reload_tokens_periodically(self: Arc<Site>, warn: impl Fn(String)) {
+    async fn reload_tokens_periodically(self: Arc<HttpServer>, warn: impl Fn(String)) {
         let mut last_error = None;
         loop {
             sleep(AccessPolicy::RELOAD_INTERVAL).await;
-            let site = Arc::clone(&self);
+            let server = Arc::clone(&self);
             // Joining fails only if the task panicked or was cancelled. The next round tries again.
-            let Ok(reloaded) = spawn_blocking(move || site.config.access.reload()).await else {
+            let Ok(reloaded) = spawn_blocking(move || server.config.access.reload()).await else {
                 continue;
             };
 
@@ -332,7 +334,7 @@ impl Site {
     }
 }
 
-impl Handler for Site {
+impl Handler for HttpServer {
     fn meter(&self, peer: IpAddr) -> Meter {
         Meter::new(peer, self.streams.get())
     }
@@ -349,7 +351,7 @@ impl Handler for Site {
             return self.route(caller, &meter, request).await;
         }
 
-        request.extensions_mut().insert(RouteState { site: Arc::clone(&self), caller, meter });
+        request.extensions_mut().insert(RouteState { server: Arc::clone(&self), caller, meter });
         // The router's error type is `Infallible`.
         let Ok(response) = Box::pin(self.router.call(request)).await;
         response
@@ -370,8 +372,8 @@ fn not_open() -> HttpError {
     HttpError::retry_later("the node is still opening its log: retry")
 }
 
-/// Builds the router, which serves the probes, passes all other requests to [`Site::route`], and
-/// compresses responses.
+/// Builds the router, which serves the probes, passes all other requests to [`HttpServer::route`],
+/// and compresses responses.
 fn router() -> Router {
     let is_compressible = SizeAbove::new(COMPRESSED_BYTES_MIN)
         .and(NotForContentType::IMAGES)
@@ -387,18 +389,18 @@ fn router() -> Router {
         .route("/status", probe_route(probes::status))
         .route("/metrics", on(PROBE_METHODS, respond_with_metrics))
         .fallback(async |Extension(state): Extension<RouteState>, request: Request<Body>| {
-            state.site.route(state.caller, &state.meter, request).await
+            state.server.route(state.caller, &state.meter, request).await
         })
         .layer(compression)
 }
 
 async fn respond_with_metrics(Extension(state): Extension<RouteState>, head: Parts) -> Report {
-    state.site.metrics(state.caller, &head).await
+    state.server.metrics(state.caller, &head).await
 }
 
 fn probe_route(report: fn(&NodeSnapshot) -> Report) -> MethodRouter {
     on(PROBE_METHODS, async move |Extension(state): Extension<RouteState>, head: Parts| {
-        report(&state.site.observe_for_caller(state.caller, &head))
+        report(&state.server.observe_for_caller(state.caller, &head))
     })
 }
 
@@ -439,9 +441,10 @@ mod tests {
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
         let access = Arc::new(AccessPolicy::local_only());
-        let config = SiteConfig { access, resources: Resources::default(), tls: Arc::default() };
-        let site = Site::new(|| leader().into(), Vec::new, config);
-        runtime.spawn(site.serve(listener, drop, Vec::new()));
+        let config =
+            HttpServerConfig { access, resources: Resources::default(), tls: Arc::default() };
+        let server = HttpServer::new(|| leader().into(), Vec::new, config);
+        runtime.spawn(server.serve(listener, drop, Vec::new()));
         let send = |method: &str, path: &str| {
             let mut stream = TcpStream::connect(address).unwrap();
             let request =
