@@ -37,8 +37,8 @@ const STREAMS: &str =
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
     known_ends log_limits log_handle node_streams history
     notes leader_notes issued append transactions receipt ordered describe
-    consumers tree basins read counting read_index consumed prefix looks many claims chunks live
-    session
+    consumers tree basins read counting read_index consumed prefix descriptions many claims chunks
+    live session
     clients state released";
 
 /// A folder whose modules are in an order.

@@ -79,12 +79,12 @@ async fn create(streams: &NodeStreams, name: &str) -> Result<u32, ClientError> {
     Ok(streams.append(&[create], Ack::Quorum).await?.log)
 }
 
-async fn look(streams: &NodeStreams, name: &str) -> Result<StreamInfo, ClientError> {
+async fn describe(streams: &NodeStreams, name: &str) -> Result<StreamInfo, ClientError> {
     streams.look(name, StreamUse::Look).await
 }
 
 async fn texts(streams: &NodeStreams, name: &str) -> Vec<String> {
-    let info = look(streams, name).await.unwrap();
+    let info = describe(streams, name).await.unwrap();
     let read = streams.read(&info, 0, Vec::new(), |all, (.., record)| {
         all.push(String::from_utf8(record.to_vec()).unwrap());
         ControlFlow::Continue(())
@@ -137,7 +137,7 @@ async fn a_folder_has_a_log_of_its_own() {
     // It is deleted, and begins in the other log.
     let delete = StreamAppend::to("debug/old").deleting();
     streams.append(&[delete], Ack::Quorum).await.unwrap();
-    assert!(matches!(look(&streams, "debug/old").await, Err(ClientError::Stream(_))));
+    assert!(matches!(describe(&streams, "debug/old").await, Err(ClientError::Stream(_))));
     assert_eq!(create(&streams, "debug/old").await.unwrap(), 2);
     let owned = |all: &[(u32, &str)]| -> Vec<(u32, String)> {
         all.iter().map(|(log, name)| (*log, (*name).to_owned())).collect()
@@ -172,7 +172,7 @@ async fn a_folder_moves_to_newer_logs() {
         assert_eq!(streams.append(&[append], Ack::Quorum).await.unwrap().log, log, "{name}");
         assert_eq!(texts(&streams, name).await, [name, "more"]);
     }
-    let missing = look(&streams, "a/none").await.unwrap_err();
+    let missing = describe(&streams, "a/none").await.unwrap_err();
     assert!(matches!(missing, ClientError::Stream(StreamError::Unknown(_))), "{missing:?}");
     // It begins again in the newest log, which has asked the others.
     for name in ["a/1", "a/x2"] {
@@ -191,7 +191,7 @@ async fn a_folder_moves_to_newer_logs() {
     until("the other logs are open", || is_ready(1) && is_ready(2)).await;
     assert_eq!(texts(&streams, "a/x4").await, ["a/x4", "more"]);
     for name in ["a/x3", "a/none"] {
-        let unknown = look(&streams, name).await.unwrap_err();
+        let unknown = describe(&streams, name).await.unwrap_err();
         assert!(!matches!(unknown, ClientError::Stream(_)), "log 2 may have it: {unknown:?}");
     }
     server.shutdown().await.unwrap();
@@ -305,7 +305,7 @@ async fn a_log_that_is_missing_stays_closed() {
         })
         .await;
         for (name, is_open) in ["a/1", "b/1"].into_iter().zip(is_open) {
-            let found = look(&streams, name).await;
+            let found = describe(&streams, name).await;
             assert_eq!(found.is_ok(), is_open, "{name}: {found:?}");
             assert!(!matches!(found, Err(ClientError::Stream(_))), "it may be there: {found:?}");
         }
@@ -356,8 +356,8 @@ async fn a_log_keeps_what_its_limits_say() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(is_cut(), "old records are gone");
-    assert_eq!(look(&streams, "orders").await.unwrap().sequences, 0..61);
-    assert!(look(&streams, "debug/a").await.unwrap().sequences.start > 0);
+    assert_eq!(describe(&streams, "orders").await.unwrap().sequences, 0..61);
+    assert!(describe(&streams, "debug/a").await.unwrap().sequences.start > 0);
     // The limit goes, and everything stays.
     let client = connect(&server, None).await;
     let limits = LogLimits { log: 2, retain_bytes: Some(0), confirm: true, ..LogLimits::default() };
@@ -392,7 +392,7 @@ async fn a_log_that_was_cut_back_gets_the_newest_list() {
     let streams = server.streams();
     // Until log 1 has the list, it does not know which streams are missing.
     let found = loop {
-        match look(&streams, "a/1").await {
+        match describe(&streams, "a/1").await {
             Err(ClientError::Retryable(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
             found => break found.unwrap(),
         }
@@ -400,7 +400,7 @@ async fn a_log_that_was_cut_back_gets_the_newest_list() {
     assert_eq!(found.log, 2);
     assert_eq!(create(&streams, "a/2").await.unwrap(), 2);
     assert_eq!(texts(&streams, "orders").await, ["orders"]);
-    let missing = look(&streams, "a/3").await.unwrap_err();
+    let missing = describe(&streams, "a/3").await.unwrap_err();
     assert!(matches!(missing, ClientError::Stream(StreamError::Unknown(_))), "{missing:?}");
     server.shutdown().await.unwrap();
 }
@@ -448,7 +448,7 @@ async fn every_node_has_every_log() {
         assert_eq!(create(&streams, &format!("debug/{number}")).await.unwrap(), 2);
         assert_eq!(create(&streams, &format!("debug/api/{number}")).await.unwrap(), 3);
         assert!(create(&streams, "debug/old").await.is_err(), "log 1 has it");
-        let missing = look(&streams, "debug/api/none").await.unwrap_err();
+        let missing = describe(&streams, "debug/api/none").await.unwrap_err();
         assert!(matches!(missing, ClientError::Stream(StreamError::Unknown(_))), "{missing:?}");
     }
     until("all nodes have all logs", || {
@@ -724,7 +724,7 @@ async fn a_client_finds_the_log_of_a_stream() {
         let sequences = client.append_to_stream("debug/api", &["line"]).await.unwrap();
         assert_eq!(sequences, number..number + 1);
     }
-    assert_eq!(look(&server.streams(), "debug/api").await.unwrap().log, 2);
+    assert_eq!(describe(&server.streams(), "debug/api").await.unwrap().log, 2);
     // Another client does not know the place yet.
     let client = connect(&server, None).await;
     let mut reader = client.read_stream("debug/api", StreamReadOptions::default()).await.unwrap();

@@ -48,7 +48,7 @@ async fn append(streams: &NodeStreams, name: &str, text: &str) {
     streams.append(&[StreamAppend::to(name).record(text)], Ack::Quorum).await.unwrap();
 }
 
-async fn look(streams: &NodeStreams, name: &str) -> StreamInfo {
+async fn describe(streams: &NodeStreams, name: &str) -> StreamInfo {
     streams.look(name, StreamUse::Look).await.unwrap()
 }
 
@@ -87,14 +87,14 @@ async fn every_node_has_what_was_acknowledged() {
         append(&streams[number % 3], "a", &text).await;
         all.push(text);
         for streams in &streams {
-            let info = look(streams, "a").await;
+            let info = describe(streams, "a").await;
             assert_eq!(info.sequences, 0..all.len() as u64);
             assert_eq!(texts(streams, &info).await, all);
         }
     }
     // What an append expects reaches the leader.
     for streams in of(&servers) {
-        let id = look(&streams, "a").await.id;
+        let id = describe(&streams, "a").await.id;
         let late = StreamAppend::to("a").record("late");
         for wrong in [late.clone().expecting(59), late.expecting(60).identified(id.next())] {
             let refused = streams.append(&[wrong], Ack::Quorum).await.unwrap_err();
@@ -106,7 +106,7 @@ async fn every_node_has_what_was_acknowledged() {
                 "{refused:?}"
             );
         }
-        assert_eq!(look(&streams, "a").await.sequences.end, 60);
+        assert_eq!(describe(&streams, "a").await.sequences.end, 60);
     }
 }
 
@@ -124,7 +124,7 @@ async fn a_node_that_is_behind_reads_elsewhere() {
     let streams = servers[some_leader(&servers).await].streams();
     create(&streams, "b", StreamSettings::default()).await;
     append(&streams, "b", "one").await;
-    let info = look(&streams, "b").await;
+    let info = describe(&streams, "b").await;
     let back = start_again(&configs[away]).await;
     assert_eq!(texts(&back.streams(), &info).await, ["one"], "before it is connected");
 }
@@ -161,7 +161,7 @@ async fn a_stopping_node_finishes_appends() {
             .collect();
         // With more records than writers, at least one append was acknowledged.
         let under_way = async {
-            while look(&streams, &name).await.sequences.end <= 4 * writers.len() as u64 {
+            while describe(&streams, &name).await.sequences.end <= 4 * writers.len() as u64 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -175,7 +175,7 @@ async fn a_stopping_node_finishes_appends() {
         }
         assert!(appended > 0);
         servers.insert(gone, start_again(&configs[gone]).await);
-        let info = look(&servers[gone].streams(), &name).await;
+        let info = describe(&servers[gone].streams(), &name).await;
         assert_eq!(info.sequences, 0..appended);
     }
 }
@@ -189,7 +189,7 @@ async fn a_watch_is_woken_by_its_stream() {
         create(&streams[0], name, StreamSettings::default()).await;
     }
     for streams in &streams {
-        let info = look(streams, "a").await;
+        let info = describe(streams, "a").await;
         let watch = streams.watch(&info);
         let changed = watch.changed();
         append(streams, "a", "one").await;
@@ -206,7 +206,7 @@ async fn a_watch_is_woken_by_its_stream() {
         timeout(Duration::from_secs(20), changed).await.expect("a record behind a trimmed one");
     }
     until_committed(&servers).await;
-    let info = look(&streams[1], "a").await;
+    let info = describe(&streams[1], "a").await;
     let watch = streams[1].watch(&info);
     let changed = watch.changed();
     streams[2].append(&[StreamAppend::to("a").deleting()], Ack::Quorum).await.unwrap();
@@ -251,7 +251,7 @@ async fn a_witness_passes_on() {
     for text in ["one", "two"] {
         append(&streams, "a", text).await;
     }
-    let info = look(&streams, "a").await;
+    let info = describe(&streams, "a").await;
     assert_eq!(texts(&streams, &info).await, ["one", "two"]);
     assert_eq!(streams.list("", None, 9).await.unwrap()[0].name, "a");
 }
@@ -276,7 +276,7 @@ async fn many_workers_wait_at_a_follower() {
     let appended = timeout(Duration::from_secs(20), async {
         append(&streams, "a", "one").await;
         append(&streams, "a", "two").await;
-        assert_eq!(look(&streams, "a").await.sequences, 0..2);
+        assert_eq!(describe(&streams, "a").await.sequences, 0..2);
     });
     appended.await.expect("other requests go on");
     let is_done = || workers.iter().filter(|worker| worker.is_finished()).count() == 200;
@@ -303,7 +303,7 @@ async fn a_request_leaves_a_lost_leader() {
     let requests = async {
         tokio::join!(
             append(&streams[2], "a", "one"),
-            look(&streams[2], "a"),
+            describe(&streams[2], "a"),
             append(&streams[1], "a", "two")
         )
     };
@@ -312,5 +312,5 @@ async fn a_request_leaves_a_lost_leader() {
         promote(folder.path(), &servers, 1).await;
     };
     tokio::join!(requests, change);
-    assert_eq!(look(&streams[2], "a").await.sequences, 0..2, "each is stored once");
+    assert_eq!(describe(&streams[2], "a").await.sequences, 0..2, "each is stored once");
 }

@@ -136,7 +136,7 @@ pub(super) async fn delete_records(
 /// Refuses a topic that reports the policy `compact` alone, as Kafka does. So a tool that purges
 /// all topics spares those with schemas, offsets and other state.
 async fn check_policy(client: &Client, topic: &str) -> Result<(), Refusal> {
-    let found = if_present(Partitions::look(client, topic).await)?;
+    let found = if_present(Partitions::describe(client, topic).await)?;
     if found.is_some_and(|topic| topic.configs(&client.broker).keeps_last_values()) {
         return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, "cleanup.policy lacks `delete`"));
     }

@@ -45,19 +45,19 @@ impl Partitions {
     pub(super) async fn find(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
         client.check(Permission::Manage, &stream_of_topic(topic)?)?;
         let lock = client.broker.lock_topic(topic).await;
-        Ok(Partitions { _lock: Some(lock), ..Partitions::look(client, topic).await? })
+        Ok(Partitions { _lock: Some(lock), ..Partitions::describe(client, topic).await? })
     }
 
     /// Finds a topic that the client may know of, to describe it.
-    pub(super) async fn look(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
+    pub(super) async fn describe(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
         let stream = stream_of_topic(topic)?;
         client.check_describe(&stream)?;
-        let mut head = look_if_present(client, &stream).await?;
+        let mut head = describe_if_present(client, &stream).await?;
         let mut candidates = Vec::new();
         if head.is_none() {
             candidates = remnants::find(client, &stream).await?;
             // The names may be those of a topic that was created just now.
-            head = look_if_present(client, &stream).await?;
+            head = describe_if_present(client, &stream).await?;
         }
         let count = head
             .as_ref()
@@ -340,7 +340,7 @@ pub(super) fn if_present<T>(found: Result<T, Refusal>) -> Result<Option<T>, Refu
     }
 }
 
-async fn look_if_present(client: &Client, stream: &str) -> Result<Option<StreamInfo>, Refusal> {
+async fn describe_if_present(client: &Client, stream: &str) -> Result<Option<StreamInfo>, Refusal> {
     match client.streams().look(stream, StreamUse::Look).await {
         Err(error) if is_missing(&error) => Ok(None),
         found => Ok(Some(found?)),

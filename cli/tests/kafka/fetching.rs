@@ -83,7 +83,7 @@ fn a_fetch_has_the_codec_of_its_topic() {
     assert_eq!(before_zstd.responses[0].partitions[1].records.as_ref().unwrap()[CODEC_AT], 0);
 }
 
-/// LOOKS-2.
+/// DESCRIPTIONS-2.
 #[test]
 fn a_connection_sees_each_change_of_its_partitions() {
     let scratch = Scratch::new();

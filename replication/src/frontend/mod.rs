@@ -124,6 +124,7 @@ mod consumed;
 mod consumers;
 mod counting;
 mod describe;
+mod descriptions;
 mod history;
 mod incoming;
 mod issued;
@@ -132,7 +133,6 @@ mod leader_notes;
 mod live;
 mod log_handle;
 mod log_limits;
-mod looks;
 mod many;
 mod memory;
 mod monitor;
@@ -196,13 +196,13 @@ pub use chunks::{
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
 #[doc(hidden)]
 pub use consumed::ConsumedStreams;
+#[doc(hidden)]
+pub use descriptions::LastLook;
 pub use incoming::IncomingRequest;
 pub use issued::TokenError;
 #[doc(hidden)]
 pub use leader_notes::LeaderNotes;
 pub use live::PollOutcome;
-#[doc(hidden)]
-pub use looks::LastLook;
 pub use many::MergedVisitor;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use monitor::NodeMonitor;

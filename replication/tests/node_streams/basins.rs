@@ -13,7 +13,7 @@ use cairnlog_replication::{
     StreamSettings, StreamUse,
 };
 
-use super::{append, create, look, of, texts};
+use super::{append, create, describe, of, texts};
 use crate::common::clocked::clocked_tests;
 use crate::common::{electing, some_leader, start_again, start_cluster};
 
@@ -204,7 +204,7 @@ async fn a_deletion_reaches_all_logs_and_branches() {
 
     streams.delete_basin(&Permissions::all(), BASIN).await.unwrap();
     assert_eq!(names(&streams).await, ["outside"]);
-    assert_eq!(texts(&streams, &look(&streams, "outside").await).await, ["inherited"]);
+    assert_eq!(texts(&streams, &describe(&streams, "outside").await).await, ["inherited"]);
     streams.create_basin(&Permissions::all(), BASIN, BasinConfig::default()).await.unwrap();
     create(&streams, "web-shop/b", StreamSettings::default()).await;
 }

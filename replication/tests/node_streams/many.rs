@@ -5,7 +5,7 @@ use cairnlog_replication::frontend::{
 };
 use cairnlog_replication::{Ack, OptionsChange, StreamAppend, StreamSettings, StreamUse};
 
-use super::{create, look, of, texts};
+use super::{create, describe, of, texts};
 use crate::common::clocked::clocked_tests;
 use crate::common::{electing as configs, start_cluster};
 
@@ -62,7 +62,7 @@ async fn many_streams_read_like_single_ones() {
         let (read, errors) = streams.read_many(&reads, collect(usize::MAX)).await.unwrap();
         assert_eq!(errors, []);
         for (info, merged) in infos.iter().zip(read.by_stream) {
-            assert_eq!(*info, look(streams, &info.name).await);
+            assert_eq!(*info, describe(streams, &info.name).await);
             assert_eq!(merged, texts(streams, info).await[2..], "{}", info.name);
         }
         let (read, _) = streams.read_many(&reads, collect(40)).await.unwrap();
@@ -84,7 +84,7 @@ async fn descriptions_have_the_selected_consumers() {
             .await
             .unwrap();
     }
-    let all = look(&nodes[0], "s").await.consumers;
+    let all = describe(&nodes[0], "s").await.consumers;
     assert_eq!(all.len(), 2);
 
     let filters = [
@@ -96,7 +96,7 @@ async fn descriptions_have_the_selected_consumers() {
     let leader = nodes.iter().find(|node| node.led_epoch().is_some()).unwrap();
     for (filter, expected) in filters {
         let streams = leader.with_consumers(filter);
-        assert_eq!(look(&streams, "s").await.consumers, expected);
+        assert_eq!(describe(&streams, "s").await.consumers, expected);
         assert_eq!(streams.list("", None, 1).await.unwrap()[0].consumers, expected);
         let mut found = streams.look_many(&["s".to_owned()], StreamUse::Look, |info| info).await;
         assert_eq!(found.remove(0).unwrap().consumers, expected);
@@ -109,10 +109,10 @@ async fn known_ends_equal_the_log() {
     let nodes = of(&servers);
     create(&nodes[0], "s", StreamSettings::default()).await;
     let streams = nodes.iter().find(|node| node.led_epoch().is_some()).unwrap();
-    let mut previous = look(streams, "s").await;
+    let mut previous = describe(streams, "s").await;
     for sequence in 0..3 {
         streams.append(&[StreamAppend::to("s").record("text")], Ack::Quorum).await.unwrap();
-        let info = look(streams, "s").await;
+        let info = describe(streams, "s").await;
         assert_eq!(streams.lsn_before(&info, sequence).await.unwrap(), Some(previous.last_lsn));
         let time_ms = streams.stream_time_at(info.log, info.last_lsn).await.unwrap();
         for _ in 0..2 {

@@ -3,7 +3,7 @@
 use cairnlog_replication::frontend::{MemoryBudget, OrderedWriter, Piece};
 use cairnlog_replication::{Ack, ProducerBatch, StreamAppend, StreamSettings};
 
-use super::{create, look, texts};
+use super::{create, describe, texts};
 use crate::common::clocked::clocked_tests;
 use crate::common::{electing, start_cluster};
 
@@ -20,7 +20,7 @@ async fn a_writer_outlives_a_refusal_and_its_stream() {
     let servers = start_cluster(&electing(folder.path(), 3)).await;
     let streams = servers[0].streams();
     create(&streams, "a", StreamSettings::default()).await;
-    let writer = OrderedWriter::new(&streams, &look(&streams, "a").await, Ack::Quorum);
+    let writer = OrderedWriter::new(&streams, &describe(&streams, "a").await, Ack::Quorum);
     let mut writer = writer.following_name().outliving_refusals();
     streams.append(&[StreamAppend::to("a").deleting()], Ack::Quorum).await.unwrap();
     create(&streams, "a", StreamSettings::default()).await;
@@ -37,5 +37,5 @@ async fn a_writer_outlives_a_refusal_and_its_stream() {
         }
     }
     assert_eq!(offsets, [Some(0), Some(0), None, Some(1)]);
-    assert_eq!(texts(&streams, &look(&streams, "a").await).await, ["first", "second"]);
+    assert_eq!(texts(&streams, &describe(&streams, "a").await).await, ["first", "second"]);
 }

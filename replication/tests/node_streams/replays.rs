@@ -8,7 +8,7 @@ use cairnlog_replication::{Ack, StreamAppend, StreamSettings};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{create, look, of, texts};
+use super::{create, describe, of, texts};
 use crate::common::{electing as configs, start_cluster};
 
 /// REPLAYS-1. Each replay stops inside its read, as it would on a slow disk.
@@ -38,7 +38,7 @@ async fn a_live_read_passes_waiting_replays() {
     let mut replays = JoinSet::new();
     for _ in 0..40 {
         let (streams, disk, began) = (streams.clone(), Arc::clone(&disk), began.clone());
-        let old = look(&streams, "old").await;
+        let old = describe(&streams, "old").await;
         replays.spawn(async move {
             let mut cursor = ReadCursor::at(0);
             let read =
@@ -55,7 +55,7 @@ async fn a_live_read_passes_waiting_replays() {
     // The stalled replays outlast their turns, so they have to continue with new ones.
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
 
-    assert_eq!(texts(&streams, &look(&streams, "new").await).await.len(), 100);
+    assert_eq!(texts(&streams, &describe(&streams, "new").await).await.len(), 100);
     drop(stall);
     for offsets in replays.join_all().await {
         assert!(offsets.into_iter().eq(0..100));

@@ -180,7 +180,7 @@ pub(super) const RETENTION: Row = Row {
 const FIRST_HALF: &str = "largest size in the first half";
 const LOST: &str = "records that log 1 lost";
 const FILL_BYTES: u64 = 256 << 20;
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// About 10 MB/s.
 const STEADY: Load = Load { ack: "quorum", record_bytes: 8 * RECORD_BYTES, in_flight: 1 };
 
@@ -199,7 +199,7 @@ impl Experiment for Retention {
                 let _ = ended.send(());
                 loaded
             });
-            while loading.recv_timeout(LOOK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while loading.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let half = usize::from(started.elapsed() > duration / 2);
                 let bytes = cluster.status_of(1)?["logs"][0]["log_bytes"].as_u64();
                 largest[half] = largest[half].max(bytes.ok_or("log 2 has no size")?);

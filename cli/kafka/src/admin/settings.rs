@@ -144,7 +144,7 @@ async fn describe(
 ) -> Result<Vec<Entry>, Refusal> {
     match resource.resource_type {
         RESOURCE_TOPIC => {
-            let partitions = Partitions::look(client, &resource.resource_name).await?;
+            let partitions = Partitions::describe(client, &resource.resource_name).await?;
             let mut entries: Vec<Entry> = entries_of(&partitions.configs(&client.broker)).collect();
             for entry in &mut entries {
                 // Tools copy a topic's own settings to other clusters, where they delete records.

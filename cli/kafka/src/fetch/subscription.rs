@@ -205,15 +205,15 @@ impl Subscription {
 
         let last_look = std::mem::take(&mut self.last_look);
         let names = Arc::clone(&self.streams);
-        let look =
+        let describing =
             client.streams().look_at_changed(names, last_look, StreamUse::Read, Description::of);
-        let looked = tokio::select! {
+        let described = tokio::select! {
             biased;
             () = location.sent_back(client, &self.streams) => None,
-            looked = look => Some(looked),
+            described = describing => Some(described),
             () = client.broker.cluster.stranded() => None,
         };
-        let Some((changed, last_look)) = looked else {
+        let Some((changed, last_look)) = described else {
             self.descriptions.fill_with(|| Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
             self.has_errors = true;
             return;

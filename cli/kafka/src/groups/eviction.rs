@@ -91,7 +91,7 @@ impl Groups {
     /// Evicts the groups with the oldest commits from a full partition, and returns their names.
     async fn evict(&self, client: &Client, stream: &str) -> Result<Vec<String>, ErrorCode> {
         let _turn = self.wait_in(Queue::Eviction).await;
-        let before = look(client, stream).await?;
+        let before = describe(client, stream).await?;
         let mut load = Load::of(&before);
         if !load.reaches(FULL) {
             return Ok(Vec::new());
@@ -125,7 +125,7 @@ impl Groups {
         choice.await??;
 
         // A group may have committed before its turn was taken.
-        let current = look(client, stream).await?;
+        let current = describe(client, stream).await?;
         chosen.retain(|one| {
             current.consumers.iter().any(|now| now.time_ms == one.time_ms && now.name == one.name)
         });
@@ -155,7 +155,7 @@ fn removing_unless_moved<'a>(part: StreamAppend<'a>, seen: &'a ConsumerInfo) -> 
     }
 }
 
-async fn look(client: &Client, stream: &str) -> Result<StreamInfo, ErrorCode> {
+async fn describe(client: &Client, stream: &str) -> Result<StreamInfo, ErrorCode> {
     let streams = client.streams().with_consumers(ConsumerFilter::All);
     let found = streams.look(stream, StreamUse::Look).await;
     found.map_err(|error| code_for_group(&error.into()))

@@ -126,7 +126,7 @@ pub(super) async fn find_oldest(
     client: &Client,
     request: FindOldest,
 ) -> Result<Option<TransactionReport>, OperatorError> {
-    oldest_at_leader(client, &Partitions::look(client, &request.topic).await?).await
+    oldest_at_leader(client, &Partitions::describe(client, &request.topic).await?).await
 }
 
 async fn oldest_at_leader(

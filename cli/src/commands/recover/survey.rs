@@ -192,7 +192,7 @@ impl Stored {
         own_lineage: Option<u128>,
     ) -> Result<(), Failure> {
         let folders = read_folders(url)?;
-        let writers = Writers::look(&folders);
+        let writers = Writers::find(&folders);
         let (folders, _) = self.folders.insert((folders, writers));
         let is_first = folders.count() == 0;
         let time_ms = args.to_time.map(|moment| moment.ms());

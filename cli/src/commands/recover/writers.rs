@@ -10,18 +10,18 @@ use crate::output::print_message;
 
 /// With the default interval, an idle leader saves its manifest within this time.
 const WAIT_MS_MAX: u64 = 13_000;
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The last write to each folder, as it was when the command began.
 pub(super) struct Writers(Vec<Option<LastWrite>>);
 
 impl Writers {
-    pub(super) fn look(folders: &Folders) -> Writers {
+    pub(super) fn find(folders: &Folders) -> Writers {
         Writers((0..=folders.count()).map(|number| folders.last_write(number)).collect())
     }
 
     pub(super) fn have_written(&self, folders: &Folders) -> bool {
-        let now = Writers::look(folders);
+        let now = Writers::find(folders);
         self.0.iter().zip(now.0).any(|(before, now)| now.is_some() && now != *before)
     }
 
@@ -40,7 +40,7 @@ impl Writers {
             if left.is_zero() {
                 return false;
             }
-            sleep(left.min(LOOK_PAUSE));
+            sleep(left.min(POLL_PAUSE));
         }
         true
     }

@@ -51,7 +51,7 @@ impl StreamChanges {
     pub(crate) fn add(
         &mut self,
         part: &StreamAppend<'_>,
-        look: impl FnOnce(&str) -> Option<StreamInfo>,
+        describe: impl FnOnce(&str) -> Option<StreamInfo>,
     ) {
         // A plain append ends here.
         if !part.frees_space() && !part.needs_preparation() {
@@ -65,7 +65,7 @@ impl StreamChanges {
         }
 
         let stream = part.stream_name();
-        let present = stream.and_then(look);
+        let present = stream.and_then(describe);
         let trims = changes.iter().map(|change| &change["trim"]).chain([&description["trim_hint"]]);
         let before = trims.filter_map(|trim| trim["first_sequence"].as_u64()).max();
         let start = present.as_ref().map_or(0, |info| info.sequences.start);

@@ -84,7 +84,7 @@ pub(super) async fn step(
     }
 
     let partitions = search.partitions(context, operator).await?;
-    let infos = look(context, &first, &partitions).await?;
+    let infos = describe(context, &first, &partitions).await?;
     let mut ends = Vec::new();
     let mut cursor = match search.cursor.take() {
         Some(cursor) => cursor,
@@ -209,7 +209,7 @@ impl Search {
 }
 
 /// Describes the partitions, if the client may read all of them.
-async fn look(
+async fn describe(
     context: &Context<'_>,
     first: &str,
     partitions: &[i32],
@@ -224,8 +224,8 @@ async fn look(
         context.permissions.check(Permission::Read, &name)?;
         names.push(name);
     }
-    let looked = context.streams.look_many(&names, StreamUse::Look, |info| info).await;
-    Ok(looked.into_iter().collect::<Result<_, _>>()?)
+    let described = context.streams.look_many(&names, StreamUse::Look, |info| info).await;
+    Ok(described.into_iter().collect::<Result<_, _>>()?)
 }
 
 /// Fails if an offset from an earlier response refers to other records now. An id is unique only in

@@ -40,7 +40,8 @@ const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<Body>) -> Reply {
     check_no_unsupported_options(&request)?;
     check_no_content_encoding(request.headers())?;
-    let info = OnDemand::for_append(request.headers()).look(context, name, StreamUse::Look).await?;
+    let info =
+        OnDemand::for_append(request.headers()).describe(context, name, StreamUse::Look).await?;
 
     let closing = Closing::of(request.extensions());
     let memory = context.resources.request_memory();

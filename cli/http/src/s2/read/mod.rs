@@ -45,7 +45,7 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     let wants_events = wants_events(&head.headers)?;
     context.permissions.check_operation(Operation::Read, name)?;
 
-    let info = OnDemand::for_read(&head.headers).look(context, name, StreamUse::Read).await?;
+    let info = OnDemand::for_read(&head.headers).describe(context, name, StreamUse::Read).await?;
     if is_session(&head.headers) {
         session::respond(context, &info, &query, head).await
     } else if wants_events {
@@ -60,7 +60,7 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
 /// Responds with the tail of a stream: its next sequence number, and the time of its last record.
 pub(super) async fn get_tail(context: &Context<'_>, name: &str, head: &Parts) -> Reply {
     context.permissions.check_operation(Operation::CheckTail, name)?;
-    let info = OnDemand::for_read(&head.headers).look(context, name, StreamUse::Look).await?;
+    let info = OnDemand::for_read(&head.headers).describe(context, name, StreamUse::Look).await?;
     let tail = if info.stable_sequence.is_some() && stable::is_requested(&head.uri) {
         let end = stable::end(context.streams, &info).await?;
         position(end.sequence, end.last_record.map_or(0, |last| last.stream_time_ms))

@@ -75,7 +75,7 @@ impl OnDemand {
     }
 
     /// Describes the stream `name`, and first creates it if necessary.
-    pub(in crate::s2) async fn look(
+    pub(in crate::s2) async fn describe(
         &self,
         context: &Context<'_>,
         name: &str,

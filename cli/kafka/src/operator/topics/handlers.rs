@@ -138,7 +138,7 @@ pub(in crate::operator) async fn describe(
     request: DescribeTopic,
 ) -> Result<TopicDescription, OperatorError> {
     client.check(Permission::Read, &stream_of_topic(&request.topic)?)?;
-    let partitions = Partitions::look(client, &request.topic).await?;
+    let partitions = Partitions::describe(client, &request.topic).await?;
     let mut description = description_of(client, &partitions).await?;
     match transactions::oldest_in(client, &partitions).await {
         Ok(oldest) => description.oldest_transaction = oldest,
@@ -240,7 +240,8 @@ pub(in crate::operator) async fn change(
         }
     }
 
-    let described = async { description_of(client, &Partitions::look(client, name).await?).await };
+    let described =
+        async { description_of(client, &Partitions::describe(client, name).await?).await };
     let mut description = described.await.map_err(|refusal| {
         let text = format!("the topic was changed, but cannot be described: {}", refusal.text);
         Refusal::new(refusal.code, text)
@@ -317,7 +318,7 @@ pub(in crate::operator) async fn preview_trim(
     request: PreviewTrim,
 ) -> Result<TrimPreview, OperatorError> {
     client.check(Permission::Read, &stream_of_topic(&request.topic)?)?;
-    let topic = Partitions::look(client, &request.topic).await?;
+    let topic = Partitions::describe(client, &request.topic).await?;
     let planned = plan_trim(client, &topic, request.before, &request.partitions).await?;
     let mut warnings = Vec::new();
     if removes_open_records(&planned) {

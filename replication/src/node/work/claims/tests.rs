@@ -25,7 +25,7 @@ impl Workplace {
             let next = streams.keys().find(behind).map(|name| Arc::from(&**name));
             SearchPage { streams: next.iter().cloned().collect(), last_name: next }
         };
-        let look = |stream: &str, limit| {
+        let describe = |stream: &str, limit| {
             let (from, end) = streams[stream];
             let to = end.min(from + limit);
             let stream = stream.to_owned();
@@ -36,7 +36,7 @@ impl Workplace {
         let wanted = ClaimOptions::of_folder("c", "");
         let mut claims = self.claims.borrow_mut();
         claims.expire(now_ms);
-        claims.grant_next(&wanted, now_ms, find, look, &mut Vec::new()).unwrap()
+        claims.grant_next(&wanted, now_ms, find, describe, &mut Vec::new()).unwrap()
     }
 
     fn commit(&self, claim: &Claim, to: u64, now_ms: u64) {

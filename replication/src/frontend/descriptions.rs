@@ -1,9 +1,9 @@
 //! Describes many streams at once, with one request to the leader of each log.
 //!
 //! Invariants
-//!  LOOKS-1. The results equal those of `look` for each stream. Test:
+//!  DESCRIPTIONS-1. The results equal those of `look` for each stream. Test:
 //!      `many_streams_read_like_single_ones` in tests/node_streams.
-//!  LOOKS-2. A stream is left out only if its last description still holds. Test:
+//!  DESCRIPTIONS-2. A stream is left out only if its last description still holds. Test:
 //!      `a_connection_sees_each_change_of_its_partitions` in cli/tests/kafka.
 
 use std::collections::{BTreeMap, HashMap};
@@ -21,11 +21,11 @@ use crate::client::error::ClientError;
 
 /// Lets [`NodeStreams::look_at_changed`] leave out unchanged streams. The default leaves out none.
 #[derive(Debug, Default)]
-pub struct LastLook(BTreeMap<u32, LogLook>);
+pub struct LastLook(BTreeMap<u32, WatchedStreams>);
 
 /// The streams of one log, by their index among the names.
 #[derive(Debug, Default)]
-struct LogLook {
+struct WatchedStreams {
     indices: Arc<Vec<usize>>,
     /// When this node's replica last had all of them.
     mark: Option<ChangeMark>,
@@ -44,7 +44,7 @@ struct Question<F> {
     summarize: F,
 }
 
-impl LogLook {
+impl WatchedStreams {
     /// The indices of the streams that may have changed since the mark, which this moves.
     fn take_changed(&mut self, streams: &ReplicaStreams) -> Vec<usize> {
         let (ids, mark) = streams.changed_since(self.mark.as_ref());
@@ -56,7 +56,7 @@ impl LogLook {
         ids.iter().filter_map(|id| self.index_by_id.remove(id)).collect()
     }
 
-    /// Whether the next look can find each change by its id.
+    /// Whether the next call can find each change by its id.
     fn is_complete(&self) -> bool {
         self.mark.is_some() && self.index_by_id.len() == self.indices.len()
     }
@@ -112,13 +112,14 @@ impl NodeStreams {
         let mut logs = if last.0.is_empty() { self.group_by_log(&names) } else { last.0 };
         let question = Question { names, kind, consumers: self.consumers.clone(), summarize };
         let mut found: Found<T> = Vec::new();
-        for (number, look) in &mut logs {
-            let indices = Arc::clone(&look.indices);
-            let looked = self.look_in_replica(*number, std::mem::take(look), question.clone());
-            match with_time_limit(looked).await {
+        for (number, watched) in &mut logs {
+            let indices = Arc::clone(&watched.indices);
+            let described =
+                self.describe_in_replica(*number, std::mem::take(watched), question.clone());
+            match with_time_limit(described).await {
                 Ok(Some((results, next))) => {
                     found.extend(results);
-                    *look = next;
+                    *watched = next;
                 }
                 Ok(None) => found.extend(indices.iter().map(|index| (*index, None))),
                 Err(error) => {
@@ -126,7 +127,7 @@ impl NodeStreams {
                 }
             }
         }
-        if !logs.values().all(LogLook::is_complete) {
+        if !logs.values().all(WatchedStreams::is_complete) {
             logs.clear();
         }
         found.sort_by_key(|(index, _)| *index);
@@ -151,9 +152,9 @@ impl NodeStreams {
         (results, LastLook(logs))
     }
 
-    fn group_by_log(&self, names: &[String]) -> BTreeMap<u32, LogLook> {
+    fn group_by_log(&self, names: &[String]) -> BTreeMap<u32, WatchedStreams> {
         let process = self.process();
-        let mut logs: BTreeMap<u32, LogLook> = BTreeMap::new();
+        let mut logs: BTreeMap<u32, WatchedStreams> = BTreeMap::new();
         for (index, name) in names.iter().enumerate() {
             // If the server has stopped, any log reports that.
             let number = process.as_ref().map_or(1, |process| search_log_of(name, process).log);
@@ -163,12 +164,12 @@ impl NodeStreams {
     }
 
     /// `None` if this node has no replica of the log that is up to date.
-    async fn look_in_replica<T: Send + 'static>(
+    async fn describe_in_replica<T: Send + 'static>(
         &self,
         number: u32,
-        mut look: LogLook,
+        mut watched: WatchedStreams,
         question: Question<impl Fn(StreamInfo) -> T + Send + 'static>,
-    ) -> Result<Option<(Found<T>, LogLook)>, ClientError> {
+    ) -> Result<Option<(Found<T>, WatchedStreams)>, ClientError> {
         let log = self.log(number)?;
         let node = log.node()?;
         let _permit = request_permit(&node)?;
@@ -181,15 +182,15 @@ impl NodeStreams {
         let described = replica.committed_view(move |streams| {
             let is_only_log = knows_all_logs && streams.logs().logs.is_empty();
             let mut found = Vec::new();
-            for index in look.take_changed(streams) {
+            for index in watched.take_changed(streams) {
                 let mut result = question.describe(streams, &question.names[index], is_only_log);
                 if let Some(Ok(info)) = &mut result {
                     info.log = number;
-                    look.index_by_id.insert(info.id, index);
+                    watched.index_by_id.insert(info.id, index);
                 }
                 found.push((index, result.map(|result| result.map(&question.summarize))));
             }
-            Ok((found, look))
+            Ok((found, watched))
         });
         Ok(described.await?)
     }
