@@ -256,7 +256,7 @@ impl Replica {
         self.log.sync()?;
 
         // Another promise may have been stored during the sync.
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         let mut maintenance = shared.maintenance.lock_for_change()?;
         let current = stored_promise(&maintenance);
         if promise.epoch <= current.epoch && promise != current {
@@ -300,7 +300,7 @@ impl Replica {
     /// # Errors
     /// As for [`Log::set_cell`]. The change may or may not be stored.
     pub fn clear_data_loss(&self) -> Result<(), ChangeError> {
-        let _turn = self.shared().take_turn();
+        let _guard = self.shared().lock_calls();
         self.shared().maintenance.change_superblock(|store| {
             store.change(|superblock| superblock.missing = Missing::default())
         })

@@ -143,20 +143,20 @@ impl Broker {
         self.config.compacts.unwrap_or_else(|| self.cluster.monitor.was_created_compacting())
     }
 
-    /// Waits for one of the `turns`, and then for the estimated memory of a response that grows
+    /// Waits for one of the `permits`, and then for the estimated memory of a response that grows
     /// with the cluster.
     pub(super) async fn prepare_listing<'a>(
         &self,
-        turns: &'a Semaphore,
+        permits: &'a Semaphore,
     ) -> Result<(SemaphorePermit<'a>, Reservation), Refusal> {
-        let turn = turns.acquire().await.expect("the semaphore is never closed");
+        let permit = permits.acquire().await.expect("the semaphore is never closed");
         let streams: u64 = logs_of(&self.cluster.status())
             .filter_map(|(_, log)| Some(log.streams.as_ref()?.streams))
             .sum();
         let bytes =
             usize::try_from(streams).unwrap_or(usize::MAX).saturating_mul(LISTED_STREAM_BYTES);
         let memory = self.config.resources.response_memory();
-        Ok((turn, memory.reserve(bytes.min(LISTING_BYTES_MAX)).await?))
+        Ok((permit, memory.reserve(bytes.min(LISTING_BYTES_MAX)).await?))
     }
 
     /// Waits until no other request to this node changes the topic.

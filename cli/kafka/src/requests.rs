@@ -33,7 +33,7 @@ const PRODUCE_ENTRY_BYTES: usize = 1024;
 /// The memory for the ids of the client and of the transaction.
 const PRODUCE_IDS_BYTES: usize = 64 << 10;
 
-/// Metadata for up to this many topics does not wait for its turn.
+/// Metadata for up to this many topics does not wait for a permit.
 const FEW_TOPICS_MAX: usize = 64;
 
 /// What a connection does about a request.
@@ -262,7 +262,7 @@ fn api_versions(error_code: ErrorCode) -> ApiVersionsResponse {
     ApiVersionsResponse { error_code, api_keys: supported_versions(), throttle_time_ms: 0 }
 }
 
-/// The turns for a request whose response grows with the cluster.
+/// The permits for a request whose response grows with the cluster.
 fn turns_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<&'a Semaphore> {
     let is_listing = match request {
         Request::Metadata(request) => match &request.topics {
@@ -282,7 +282,7 @@ fn turns_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<
 }
 
 /// The size of such a response is unknown until it is built. So it reserves an estimate first, only
-/// a few are built at a time, and each keeps its turn until the budget has memory for its frame.
+/// a few are built at a time, and each keeps its permit until the budget has memory for its frame.
 async fn handle_in_turn(
     client: Client,
     groups: Arc<Groups>,
@@ -291,11 +291,11 @@ async fn handle_in_turn(
     request: Request,
 ) -> Reply {
     let broker = Arc::clone(&client.broker);
-    let turns = turns_for(&broker, header.version, &request);
-    let Some(turns) = turns.filter(|_| client.permissions.is_ok()) else {
+    let permits = turns_for(&broker, header.version, &request);
+    let Some(permits) = permits.filter(|_| client.permissions.is_ok()) else {
         return handle(client, groups, header, request).await;
     };
-    let Ok((_turn, mut reserved)) = broker.prepare_listing(turns).await else {
+    let Ok((_permit, mut reserved)) = broker.prepare_listing(permits).await else {
         return Reply::Close;
     };
     let memory = broker.config.resources.response_memory();

@@ -53,7 +53,7 @@ async fn search(
         return Ok(());
     }
 
-    let _turn = broker.id_search.lock().await;
+    let _guard = broker.id_search.lock().await;
     // The consumers of a topic arrive together, so the previous search may have had the same ids.
     let unknown = broker.known_ids.look_up(ids, names);
     let mut after = None;

@@ -76,7 +76,7 @@ fn cluster_driver(programs: &Path, script: &str, scratch: &Scratch) -> Command {
 #[ignore = "needs outside clients"]
 fn groups_of_node_clients_outlast_retention_and_a_failover() {
     let programs = needs::clients();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let scratch = Scratch::new();
     let script = include_str!("../programs/kafka/node-groups.mjs");
     fs::write(scratch.path().join("node-groups.mjs"), script).unwrap();
@@ -88,7 +88,7 @@ fn groups_of_node_clients_outlast_retention_and_a_failover() {
 #[ignore = "needs outside clients"]
 fn libraries_read_cleaned_keys_and_quix_rebuilds_its_state() {
     let programs = needs::clients();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let scratch = Scratch::new();
     let script = include_str!("../programs/kafka/node-keys.mjs");
     fs::write(scratch.path().join("node-keys.mjs"), script).unwrap();
@@ -100,13 +100,13 @@ fn libraries_read_cleaned_keys_and_quix_rebuilds_its_state() {
 #[ignore = "needs outside clients"]
 fn a_consumer_with_a_rack_reads_in_its_zone() {
     let programs = needs::clients();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let scratch = Scratch::new();
     assert!(passes(&mut cluster_driver(&programs, "zones.py", &scratch)));
 }
 
 fn check_history(programs: &Path, arguments: &[&str]) {
-    let _turn = take_processors();
+    let _lock = take_processors();
     let scratch = Scratch::new();
     assert!(passes(cluster_driver(programs, "history.py", &scratch).args(arguments)));
 }
@@ -144,7 +144,7 @@ fn transactions_copy_each_number_once() {
 #[ignore = "deep: takes ten minutes"]
 fn transactions_copy_each_number_once_in_long_histories() {
     let programs = needs::clients();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let seconds = std::env::var("CAIRNLOG_KAFKA_SECONDS").unwrap_or_else(|_| "600".to_owned());
     std::thread::scope(|scope| {
         for seed in ["1", "2", "3", "4", "5"] {

@@ -26,7 +26,7 @@ use std::process::{Command, Stdio};
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{Random, Scratch, bare, cairnlog, needs, stdout_of, take_turn};
+use crate::common::{Random, Scratch, bare, cairnlog, needs, stdout_of, take_lock};
 use axum::http::StatusCode;
 use ring::digest::{SHA256, digest};
 use routes::Site;
@@ -112,7 +112,7 @@ fn curl_reaches_a_protected_server() {
 
 /// The conformance suite has limits of time, so no test may keep all processors busy meanwhile.
 fn take_processors() -> File {
-    take_turn("processors")
+    take_lock("processors")
 }
 
 /// A follower is asked, which passes most requests on.
@@ -120,7 +120,7 @@ fn take_processors() -> File {
 #[ignore = "needs outside clients"]
 fn the_protocol_is_kept() {
     let programs = needs::clients();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let cluster = Cluster::automatic(Loopback, &[]);
     let leader = cluster.leader();
     let (_, follower) = cluster.nodes.iter().find(|(number, _)| **number != leader).unwrap();
@@ -142,7 +142,7 @@ const TEXT: &str = "Content-Type: text/plain; charset=utf-8";
 #[ignore = "needs outside clients"]
 fn every_client_reads_20_mb() {
     let programs = needs::clients();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let site = Site::new();
     let scratch = Scratch::new();
     site.ask("PUT", "text", &[TEXT], "");
@@ -190,7 +190,7 @@ fn every_client_reads_20_mb() {
 #[test]
 #[ignore = "needs curl, nginx and haproxy"]
 fn a_cut_response_never_counts_as_whole() {
-    let _turn = take_processors();
+    let _lock = take_processors();
     let mut site = Site::new();
     let mut random = Random::new();
     site.ask("PUT", "text", &[TEXT], "");

@@ -95,7 +95,7 @@ fn every_operation_gives_its_documented_responses() {
 #[ignore = "needs outside clients"]
 fn generated_requests_get_documented_responses() {
     let programs = needs::clients();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let server = Server::start();
     let setting = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
 

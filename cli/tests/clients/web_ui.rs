@@ -40,7 +40,7 @@ fn a_browser_runs_topics_and_groups() {
 fn a_browser_shows_the_cluster() {
     let programs = needs::clients();
     needs::browser();
-    let _turn = take_processors();
+    let _lock = take_processors();
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
     let admin = add_token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);

@@ -25,10 +25,10 @@ pub(crate) const SEGMENT: [&str; 2] = ["--segment-bytes", "64KiB"];
 /// Leaves old segments uncompressed.
 pub(crate) const NO_PACKING: [&str; 2] = ["--pack", "off"];
 
-/// Waits until no other test has the turn with this name, and has it until the result is dropped.
+/// Waits until no other test has the lock with this name, and has it until the result is dropped.
 /// It is the lock of a file, because each test may have a process of its own.
 #[must_use]
-pub(crate) fn take_turn(name: &str) -> File {
+pub(crate) fn take_lock(name: &str) -> File {
     let file = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name)).unwrap();
     file.lock().unwrap();
     file

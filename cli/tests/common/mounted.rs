@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::serving::text;
-use crate::common::{needs, take_turn};
+use crate::common::{needs, take_lock};
 
 const IMAGE_BYTES: u64 = 320 << 20;
 
@@ -17,7 +17,7 @@ fn run(command: &mut Command) -> String {
 /// Runs a command that takes a free loop device, while no other test does. Both would open the same
 /// device, and one that is open while it is attached keeps its old block size.
 fn run_attaching(command: &mut Command) -> String {
-    let _turn = take_turn("loop-devices");
+    let _lock = take_lock("loop-devices");
     run(command)
 }
 
@@ -131,7 +131,7 @@ pub(crate) struct Mirrored {
     images: [PathBuf; 2],
     devices: Vec<LoopDevice>,
     /// `btrfs device scan --forget` affects the whole machine.
-    _turn: File,
+    _lock: File,
 }
 
 impl Mirrored {
@@ -140,8 +140,8 @@ impl Mirrored {
         let folder = make_mount_point(scratch);
         let images = [scratch.join("first"), scratch.join("second")];
         images.iter().for_each(|image| make_image(image));
-        let turn = take_turn("btrfs-devices");
-        let mut mirrored = Mirrored { folder, images, devices: Vec::new(), _turn: turn };
+        let lock = take_lock("btrfs-devices");
+        let mut mirrored = Mirrored { folder, images, devices: Vec::new(), _lock: lock };
         mirrored.attach(2);
         let devices = mirrored.devices.iter().map(|device| &device.0);
         run(mkfs("btrfs").args(["-q", "-d", "raid1", "-m", "raid1"]).args(devices));

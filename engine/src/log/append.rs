@@ -27,12 +27,12 @@ use crate::wal::writer::payload_bytes;
 use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
 
 /// The lock guard that serializes calls in a log without threads. `None` in a log with threads.
-pub(crate) type Turn<'a> = Option<MutexGuard<'a, Option<Box<dyn WriteQueue>>>>;
+pub(crate) type CallGuard<'a> = Option<MutexGuard<'a, Option<Box<dyn WriteQueue>>>>;
 
-/// Held during an append. Fields drop in order, so on a panic the turn is released before the log
-/// is poisoned.
+/// Held during an append. Fields drop in order, so on a panic the call lock is released before the
+/// log is poisoned.
 struct AppendGuard<'a> {
-    _turn: Turn<'a>,
+    _guard: CallGuard<'a>,
     _poison_on_panic: PoisonOnPanic<'a>,
 }
 
@@ -45,12 +45,12 @@ impl LogShared {
         caller: Caller<'_>,
     ) -> Result<Lsn, AppendError> {
         let _guard = self.begin_append(records, runs)?;
-        self.append_holding_turn(records, runs, caller)
+        self.append_holding_lock(records, runs, caller)
     }
 
     /// Like `append`, but does not check the size of the records, and the caller must already hold
-    /// the turn.
-    pub(super) fn append_holding_turn<R: Payload>(
+    /// the call lock.
+    pub(super) fn append_holding_lock<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -127,7 +127,7 @@ impl LogShared {
     /// Waits until the records of [`LogShared::try_append`] are durable.
     pub(crate) fn wait_for_append(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
         let _guard = self.health.poison_on_panic();
-        let _turn = self.take_turn();
+        let _guard = self.lock_calls();
         match commit.try_result() {
             Some(result) => result,
             None => self.drive_or_wait(self.state.lock(), commit),
@@ -185,12 +185,12 @@ impl LogShared {
         self.replication_buffer.announce();
     }
 
-    /// Acquires the turn: in a log without threads, blocks until no other call uses the log.
-    pub(crate) fn take_turn(&self) -> Turn<'_> {
+    /// Acquires the call lock: in a log without threads, blocks until no other call uses the log.
+    pub(crate) fn lock_calls(&self) -> CallGuard<'_> {
         if self.has_threads { None } else { Some(self.inline_queue.lock()) }
     }
 
-    /// Acquires the turn, and checks the sizes of the records. A panic while the guard exists
+    /// Acquires the call lock, and checks the sizes of the records. A panic while the guard exists
     /// poisons the log.
     fn begin_append<R: Payload>(
         &self,
@@ -199,9 +199,9 @@ impl LogShared {
     ) -> Result<AppendGuard<'_>, AppendError> {
         self.health.check_process().map_err(AppendError::Poisoned)?;
         let poison_on_panic = self.health.poison_on_panic();
-        let turn = self.take_turn();
+        let guard = self.lock_calls();
         self.check_sizes(records, runs)?;
-        Ok(AppendGuard { _turn: turn, _poison_on_panic: poison_on_panic })
+        Ok(AppendGuard { _guard: guard, _poison_on_panic: poison_on_panic })
     }
 
     /// Checks that there are records, that none is too long, and that they fit into one batch.

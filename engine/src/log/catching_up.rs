@@ -58,7 +58,7 @@ impl Horizon {
     pub(crate) fn install_checkpoint(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
         let _guard = log.health.poison_on_panic();
         let _one_at_a_time = log.checkpoints.lock();
-        let _turn = log.take_turn();
+        let _guard = log.lock_calls();
         let mut maintenance = log.maintenance.lock_for_change()?;
         self.install_locked(log, &mut maintenance, lsn)
     }

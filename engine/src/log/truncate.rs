@@ -491,7 +491,7 @@ impl LogShared {
         let records: Vec<_> = records.collect();
         let runs = runs_within(header, bytes, start..end);
         self.clock.begin_restore(header.time_ms);
-        let appended = self.append_holding_turn(&records, &runs, Caller::default());
+        let appended = self.append_holding_lock(&records, &runs, Caller::default());
         self.clock.end_restore();
 
         appended.map(drop).map_err(|error| match error {

@@ -51,7 +51,7 @@ impl LogShared {
     pub(super) fn sync_for(&self, caller: Caller<'_>) -> Result<Lsn, AppendError> {
         self.health.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.health.poison_on_panic();
-        let _turn = self.take_turn();
+        let _guard = self.lock_calls();
 
         let state = self.state.lock();
         let SyncTarget { end_lsn, commit } = SyncTarget::from_state(&state)?;
@@ -184,7 +184,7 @@ impl LogShared {
     pub(crate) fn wait_for_room(&self) -> Result<(), AppendError> {
         self.health.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.health.poison_on_panic();
-        let _turn = self.take_turn();
+        let _guard = self.lock_calls();
 
         let mut state = self.state.lock();
         state.check_accepts_records(Caller::default())?;

@@ -93,7 +93,7 @@ impl Replica {
     fn begin_epoch(&self, epoch: Epoch, start: EpochStart) -> Result<Ticket, AppendError> {
         let shared = self.shared();
         let _guard = shared.health.poison_on_panic();
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         let commit = Arc::new(Commit::default());
         shared.pool.make_space_for_election();
         loop {
@@ -128,7 +128,7 @@ impl Replica {
     /// As for [`Log::append`](crate::Log::append).
     pub fn place_all(&self) -> Result<(), AppendError> {
         let shared = self.shared();
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         loop {
             let close_result = shared.state.lock().writer.close(shared.clock.now_ms());
             if close_result.is_ok() {
@@ -145,7 +145,7 @@ impl Replica {
     /// these records.
     pub fn place_if_idle(&self) {
         let shared = self.shared();
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         let mut state = shared.state.lock();
         if state.writer.writes_in_flight() == 0 && !state.writer.has_ready() {
             // This fails if a new segment is needed. The commit thread then prepares one.
@@ -187,7 +187,7 @@ impl Replica {
         let shared = self.shared();
         let writes = self.parse_raw(bytes)?;
         let _guard = shared.health.poison_on_panic();
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         let (state, ticket) = self.push_all(&writes)?;
         Ok(shared.drive_or_wait(state, &ticket.commit)?)
     }
@@ -200,7 +200,7 @@ impl Replica {
         let shared = self.shared();
         let writes = self.parse_raw(bytes)?;
         let _guard = shared.health.poison_on_panic();
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         let (state, ticket) = self.push_all(&writes)?;
         // If another thread is already driving writes, it picks up these too.
         let is_idle = !state.has_driver();
@@ -280,7 +280,7 @@ impl Replica {
     /// # Errors
     /// [`ChangeError::NotTaken`] if a segment cannot be rewritten.
     pub fn pack_compacted_segments(&self) -> Result<(), ChangeError> {
-        let _turn = self.shared().take_turn();
+        let _guard = self.shared().lock_calls();
         self.shared().compressor.pack_compacted_segments()
     }
 

@@ -73,7 +73,7 @@ impl Replica {
         if self.state_lsn() > self.durable_place().lsn {
             return shared.discard_snapshot_state(change);
         }
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         shared.maintenance.change_superblock(|store| store.change(change))
     }
 

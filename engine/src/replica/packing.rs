@@ -12,7 +12,7 @@ impl Replica {
     #[doc(hidden)]
     pub fn pack_sealed_segments(&self) -> Result<(), ChangeError> {
         let shared = &self.log().shared;
-        let _turn = shared.take_turn();
+        let _guard = shared.lock_calls();
         shared.seal_now()?;
         shared.compressor.pack_sealed_segments()
     }

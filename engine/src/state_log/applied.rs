@@ -3,8 +3,8 @@
 //! lists the invariants.
 //!
 //! Threads: appenders, tasks that wait for tickets, and the checkpoint thread. Only the holder of
-//! the lock `turn` applies records or saves the state.
-//! Lock order: `Checkpoints::in_progress`, `turn`, `applied`, `task_reader`.
+//! the lock `apply_lock` applies records or saves the state.
+//! Lock order: `Checkpoints::in_progress`, `apply_lock`, `applied`, `task_reader`.
 
 use std::io::{self, Write};
 use std::panic::{self, AssertUnwindSafe};
@@ -34,11 +34,11 @@ pub(super) struct Shared<S> {
     pub(super) thread: CheckpointThread<S>,
     /// Held while records are applied or the state is saved. Appenders queue on this lock and not
     /// on `applied`, because a writer that waits for that `RwLock` would block all readers.
-    turn: Mutex<()>,
-    /// Tasks that wait for the turn.
+    apply_lock: Mutex<()>,
+    /// Tasks that wait for the lock.
     waiting_tasks: Mutex<Vec<Waker>>,
     /// The reader that async tasks apply records from, kept between polls. Locked only by the
-    /// holder of the turn.
+    /// holder of the lock.
     task_reader: Mutex<Option<TaskReader<Records>>>,
     /// True while the application's own code in [`StateMachine::save`] runs, and false while that
     /// code waits for a disk write. Lets a close tell a slow state machine from a stalled disk.
@@ -58,13 +58,13 @@ pub(super) struct Shared<S> {
 }
 
 /// The permission to apply records or to save the state. Dropping it wakes the waiting tasks.
-struct Turn<'a> {
+struct ApplyGuard<'a> {
     /// This is an `Option` only so that `drop` can unlock before it wakes the tasks.
     guard: Option<MutexGuard<'a, ()>>,
     waiting_tasks: &'a Mutex<Vec<Waker>>,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ApplyGuard<'_> {
     fn drop(&mut self) {
         self.guard = None;
         let waiting_tasks = std::mem::take(&mut *self.waiting_tasks.lock());
@@ -217,7 +217,7 @@ impl<S: StateMachine> Shared<S> {
                 log.shared().reads.progress().finished_truncations(),
             ),
             log,
-            turn: Mutex::new(()),
+            apply_lock: Mutex::new(()),
             waiting_tasks: Mutex::default(),
             task_reader: Mutex::default(),
             is_in_save: AtomicBool::new(false),
@@ -231,29 +231,29 @@ impl<S: StateMachine> Shared<S> {
         Ok((shared, report))
     }
 
-    fn take_turn(&self) -> Turn<'_> {
-        Turn { guard: Some(self.turn.lock()), waiting_tasks: &self.waiting_tasks }
+    fn lock_applying(&self) -> ApplyGuard<'_> {
+        ApplyGuard { guard: Some(self.apply_lock.lock()), waiting_tasks: &self.waiting_tasks }
     }
 
-    fn try_take_turn(&self) -> Option<Turn<'_>> {
-        let guard = self.turn.try_lock()?;
-        Some(Turn { guard: Some(guard), waiting_tasks: &self.waiting_tasks })
+    fn try_lock_applying(&self) -> Option<ApplyGuard<'_>> {
+        let guard = self.apply_lock.try_lock()?;
+        Some(ApplyGuard { guard: Some(guard), waiting_tasks: &self.waiting_tasks })
     }
 
     /// Applies durable records, at least up to `end`.
     pub(super) fn catch_up(&self, end: Lsn) -> Result<(), StateError> {
-        self.catch_up_locked(&self.take_turn(), end)
+        self.catch_up_locked(&self.lock_applying(), end)
     }
 
-    /// The async form of `catch_up`. Returns `Pending` while another thread has the turn, or while
+    /// The async form of `catch_up`. Returns `Pending` while another thread has the lock, or while
     /// a worker thread reads the records from the disk.
     pub(super) fn poll_applied(
         &self,
         end: Lsn,
         context: &Context<'_>,
     ) -> Poll<Result<(), StateError>> {
-        if let Some(turn) = self.try_take_turn() {
-            return self.poll_applied_locked(&turn, end, context);
+        if let Some(apply_lock) = self.try_lock_applying() {
+            return self.poll_applied_locked(&apply_lock, end, context);
         }
 
         let mut waiting_tasks = self.waiting_tasks.lock();
@@ -262,10 +262,10 @@ impl<S: StateMachine> Shared<S> {
         }
         drop(waiting_tasks);
 
-        // Try again: the turn may have been released before the waker was registered, and then
+        // Try again: the lock may have been released before the waker was registered, and then
         // nothing would wake this task.
-        match self.try_take_turn() {
-            Some(turn) => self.poll_applied_locked(&turn, end, context),
+        match self.try_lock_applying() {
+            Some(apply_lock) => self.poll_applied_locked(&apply_lock, end, context),
             None => Poll::Pending,
         }
     }
@@ -273,7 +273,7 @@ impl<S: StateMachine> Shared<S> {
     /// Applies up to [`READY_IN_A_ROW_MAX`] records that are in memory.
     fn poll_applied_locked(
         &self,
-        _turn: &Turn<'_>,
+        _apply_lock: &ApplyGuard<'_>,
         end: Lsn,
         context: &Context<'_>,
     ) -> Poll<Result<(), StateError>> {
@@ -335,7 +335,7 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Applies all durable records in the calling thread, unless the state has reached `end`.
-    fn catch_up_locked(&self, _turn: &Turn<'_>, end: Lsn) -> Result<(), StateError> {
+    fn catch_up_locked(&self, _apply_lock: &ApplyGuard<'_>, end: Lsn) -> Result<(), StateError> {
         let mut applied = self.applied.write();
         self.check_can_apply()?;
         if self.applied_lsn() >= end {
@@ -362,7 +362,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// Writes a checkpoint of everything applied, and returns its LSN.
     pub(super) fn write_checkpoint(&self) -> Result<Lsn, StateError> {
-        let turn = self.take_turn();
+        let apply_lock = self.lock_applying();
         let applied = self.applied.read();
         self.check_can_apply()?;
         let lsn = self.applied_lsn();
@@ -370,10 +370,10 @@ impl<S: StateMachine> Shared<S> {
         // The state is a function of the records, so an existing checkpoint at this LSN has the
         // same content and need not be written again.
         // The `Option` lets the closure take ownership of the locks.
-        let mut locks = Some((turn, applied));
+        let mut locks = Some((apply_lock, applied));
         self.log.checkpoint_unless_taken(lsn, |out| {
             // Release the locks as soon as the state is saved, before the sync.
-            let (_turn, applied) = locks.take().expect("a checkpoint is saved once");
+            let (_apply_lock, applied) = locks.take().expect("a checkpoint is saved once");
             self.save_state(&applied, out)
         })?;
         Ok(lsn)

@@ -151,12 +151,12 @@ impl NodeStreams {
         let workers = &self.first_log().workers;
 
         // The first request returns immediately. Later requests wait for records at the leader, but
-        // only while this worker has the turn and a permit.
-        let mut turn = None;
+        // only while this worker has the lock and a permit.
+        let mut guard = None;
         loop {
             let logs = self.candidate_logs(&wanted, copies).await?;
             let mut permit = None;
-            if turn.is_some() {
+            if guard.is_some() {
                 // If the deadline passes first, send one last request, which does not wait.
                 permit = timeout_at(deadline, workers.wait_permits.acquire()).await.ok();
             }
@@ -177,8 +177,8 @@ impl NodeStreams {
             };
             drop(permit);
 
-            if turn.is_none() {
-                turn = workers.turns.wait_for_turn(&wanted, deadline).await;
+            if guard.is_none() {
+                guard = workers.locks.wait_for_lock(&wanted, deadline).await;
             }
             if Instant::now() >= deadline {
                 return match failure {

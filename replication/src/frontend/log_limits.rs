@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::client::error::ClientError;
 use crate::node::Log;
 use crate::node::append::Responder;
-use crate::node::work::turns::Turns;
+use crate::node::work::locks::WorkerLocks;
 
 /// The most bytes of appends in flight to one of several logs. It is half of the memory that the
 /// HTTP server has for requests, so a log whose disk hangs leaves memory for the other logs.
@@ -77,7 +77,7 @@ impl AppendState {
 /// Limits the requests of the workers that wait for records.
 #[derive(Debug)]
 pub(super) struct WaitingWorkers {
-    pub(super) turns: Turns,
+    pub(super) locks: WorkerLocks,
     /// One permit for each request that waits.
     pub(super) wait_permits: Semaphore,
     /// One permit for each claim that holds copies of its records.
@@ -87,7 +87,7 @@ pub(super) struct WaitingWorkers {
 impl WaitingWorkers {
     pub(super) fn new() -> WaitingWorkers {
         WaitingWorkers {
-            turns: Turns::default(),
+            locks: WorkerLocks::default(),
             wait_permits: Semaphore::new(WAITING_REQUESTS_MAX),
             copy_permits: Arc::new(Semaphore::new(COPIED_CLAIMS_MAX)),
         }

@@ -20,7 +20,7 @@ use super::route::{Need, local_log, with_time_limit};
 use super::{NodeStreams, RecordView};
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
-use crate::node::read::replays::ReplayTurn;
+use crate::node::read::replays::ReplayPermit;
 
 /// One step of a list of topics describes this many.
 const TOPICS_PER_STEP: usize = 256;
@@ -64,12 +64,12 @@ struct Merge<V> {
 
 impl<V: MergedVisitor> Merge<V> {
     /// Reads from the replica of this node, and returns the streams that have failed. `None` if
-    /// nothing was read, because the read needs a turn.
+    /// nothing was read, because the read needs a permit.
     fn read(
         &mut self,
         streams: &ReplicaStreams,
         wanted: &[Wanted],
-        turn: Option<&ReplayTurn>,
+        replay_permit: Option<&ReplayPermit>,
     ) -> Option<Vec<(usize, StreamError)>> {
         let mut failed = Vec::new();
         let mut readers = Vec::new();
@@ -78,7 +78,7 @@ impl<V: MergedVisitor> Merge<V> {
             match streams.read_identified(name, *id, sequences.start) {
                 Ok(mut reader) => {
                     reader.end_before(sequences.end);
-                    if turn.is_none() && reader.is_replay() {
+                    if replay_permit.is_none() && reader.is_replay() {
                         return None;
                     }
                     readers.push(reader);
@@ -88,12 +88,12 @@ impl<V: MergedVisitor> Merge<V> {
             }
         }
 
-        let turn = turn.filter(|_| self.visitor.may_end_early());
+        let replay_permit = replay_permit.filter(|_| self.visitor.may_end_early());
         let failed_readers = read_merged_batches(&mut readers, |reader, next, ends_batch| {
             let (index, end) = ends[reader];
             let step =
                 self.visit(index, end, RecordView::of(next.sequence, next.record.borrowed()));
-            if ends_batch && turn.is_some_and(ReplayTurn::is_over) {
+            if ends_batch && replay_permit.is_some_and(ReplayPermit::is_over) {
                 return MergeStep::EndAll;
             }
             match step {
@@ -319,12 +319,12 @@ impl LogHandle {
 
         let mut is_replay = false;
         let failed = loop {
-            let turn = replica.turn_if(is_replay).await;
+            let replay_permit = replica.replay_permit_if(is_replay).await;
             let read_permit = self.read_permit().await;
             let read = replica.with_streams(move |streams: &ReplicaStreams| {
                 let _read_permit = read_permit;
                 streams.follow()?;
-                let failed = merge.read(streams, &wanted, turn.as_ref());
+                let failed = merge.read(streams, &wanted, replay_permit.as_ref());
                 Ok((merge, wanted, failed))
             });
             let failed;

@@ -313,10 +313,13 @@ impl PrefixReader {
         let need = Need::RecordsBefore(self.read_index.lsn_of(number));
         let scanned = async {
             if let Some(replica) = local_log(&node, need) {
-                let turn = replica.turn_for_scan(scan.from).await;
+                let replay_permit = replica.permit_for_scan(scan.from).await;
                 let permit =
                     Arc::clone(&log.read_permits).acquire_many_owned(READ_PERMITS_PER_SCAN).await;
-                match replica.scan(scan.clone(), log.lineage_digest(), (turn, permit)).await {
+                match replica
+                    .scan(scan.clone(), log.lineage_digest(), (replay_permit, permit))
+                    .await
+                {
                     Ok(Some(scanned)) => return Ok(scanned),
                     Ok(None) => {}
                     Err(error) if !replica.leads() && replica.may_read_elsewhere(&error) => {}

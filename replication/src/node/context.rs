@@ -56,7 +56,7 @@ pub(crate) struct NodeContext {
     pub(crate) states: States,
     quorum_store: OnceLock<Arc<QuorumStore>>,
     siblings: Siblings,
-    cleaning_turn: Arc<Semaphore>,
+    cleaning_permits: Arc<Semaphore>,
     catch_up_throttle: Arc<SharedThrottle>,
 }
 
@@ -80,7 +80,7 @@ impl NodeContext {
             states: States::default(),
             quorum_store: OnceLock::new(),
             siblings,
-            cleaning_turn: Arc::new(Semaphore::new(1)),
+            cleaning_permits: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -105,10 +105,10 @@ impl NodeContext {
     }
 
     /// The one permit for a pass of the cleaner. All logs of the process use that of log 1.
-    pub(super) fn cleaning_turn(&self) -> Arc<Semaphore> {
+    pub(super) fn cleaning_permits(&self) -> Arc<Semaphore> {
         match self.sibling(1) {
-            Some(first) => Arc::clone(&first.context.cleaning_turn),
-            None => Arc::clone(&self.cleaning_turn),
+            Some(first) => Arc::clone(&first.context.cleaning_permits),
+            None => Arc::clone(&self.cleaning_permits),
         }
     }
 

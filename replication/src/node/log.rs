@@ -32,10 +32,10 @@ use super::append::Appends;
 use super::context::NO_LEADER;
 use super::operator::backup::BackupState;
 use super::read::following::Following;
-use super::read::replays::ReplayTurns;
+use super::read::replays::ReplayPermits;
 use super::work::LeaderClaims;
 use super::work::idle::IdleWorkers;
-use super::work::turns::Turns;
+use super::work::locks::WorkerLocks;
 use super::{NodeContext, failure};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::event::Event;
@@ -66,16 +66,16 @@ pub(crate) struct Log {
     pub(super) history: OnceLock<Arc<History>>,
     /// Whether this replica keeps up with its leader.
     pub(super) following: Mutex<Following>,
-    pub(super) replay_turns: ReplayTurns,
+    pub(super) replay_permits: ReplayPermits,
     /// The claims of workers. A thread may block on the disk while it holds this lock.
     pub(super) claims: Mutex<LeaderClaims>,
-    pub(super) worker_turns: Turns,
+    pub(super) worker_locks: WorkerLocks,
     pub(super) idle_workers: IdleWorkers,
     pub(super) backup: Mutex<BackupState>,
     /// Why this leader cannot turn compaction on, although its settings ask for it.
     pub(super) compaction_refusal: Mutex<Option<String>>,
     /// Held while the disk usage is measured.
-    pub(super) usage_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) usage_lock: Arc<tokio::sync::Mutex<()>>,
     /// The number of the newest request for a membership change.
     pub(super) newest_member_request: AtomicU64,
     /// The last epoch that this node won because an operator promoted it. 0 if that never happened.
@@ -101,12 +101,12 @@ impl Log {
             history: OnceLock::new(),
             following: Mutex::default(),
             claims: Mutex::default(),
-            worker_turns: Turns::default(),
+            worker_locks: WorkerLocks::default(),
             idle_workers: IdleWorkers::default(),
             backup: Mutex::default(),
             compaction_refusal: Mutex::default(),
-            usage_turn: Arc::default(),
-            replay_turns: ReplayTurns::new(),
+            usage_lock: Arc::default(),
+            replay_permits: ReplayPermits::new(),
             newest_member_request: AtomicU64::new(0),
             promoted_epoch: AtomicU64::new(0),
         });

@@ -57,7 +57,7 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "transactions: two instances get one epoch",
-        edits: &[(TRANSACTIONS, "let _turn = groups.take_turn_of_id(id).await;", "")],
+        edits: &[(TRANSACTIONS, "let _guard = groups.lock_id(id).await;", "")],
         test: "all::each_instance_gets_its_own_epoch_and_a_retry_the_same_one",
     },
     Mutation {
@@ -80,7 +80,7 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "transactions: a successor overtakes checked offsets",
-        edits: &[(COMMITS, "let _turn = self.share_turn(group).await;", "")],
+        edits: &[(COMMITS, "let _guard = self.lock_group_shared(group).await;", "")],
         test: "all::a_read_of_offsets_waits_for_those_that_are_checked_but_not_stored",
     },
     Mutation {

@@ -25,7 +25,7 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct GroupLag {
     /// Locked during a listing, and during the pause after it.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    lock: Arc<tokio::sync::Mutex<()>>,
     /// The greatest lag comes first. `None` before the first listing, and after a failed one.
     rows: Arc<Mutex<Option<Vec<GroupRow>>>>,
 }
@@ -52,7 +52,7 @@ impl GroupLag {
     }
 
     async fn refresh(&self, operator: &Arc<Operator>) {
-        let Ok(turn) = Arc::clone(&self.turn).try_lock_owned() else { return };
+        let Ok(guard) = Arc::clone(&self.lock).try_lock_owned() else { return };
         let operator = Arc::clone(operator);
         let rows = Arc::clone(&self.rows);
         // A task of its own finishes the listing even if the scrape ends first.
@@ -65,7 +65,7 @@ impl GroupLag {
             let next = Instant::now() + PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR);
             tokio::spawn(async move {
                 sleep_until(next).await;
-                drop(turn);
+                drop(guard);
             });
         });
         let _ = timeout(WAIT_MAX, listing).await;

@@ -193,10 +193,10 @@ impl Groups {
             instance_id: request.group_instance_id.as_deref(),
             generation: request.generation_id_or_member_epoch,
         };
-        let _turn = if member.member_id.is_empty() {
-            self.take_turn_after_adoption(group).await
+        let _guard = if member.member_id.is_empty() {
+            self.lock_calls_after_adoption(group).await
         } else {
-            self.take_turn(group).await
+            self.lock_group(group).await
         };
         let allowed = self
             .handle(&client, group, |coordinator, now| coordinator.handle_commit(member, now))
@@ -227,7 +227,7 @@ impl Groups {
             request.producer_id,
             request.producer_epoch,
         );
-        let _turn = self.share_turn(group).await;
+        let _guard = self.lock_group_shared(group).await;
         let allowed = async {
             let transaction = transaction.as_ref().map_err(|refusal| refusal.code)?;
             let (epoch, _) = self.term_of(&client)?;

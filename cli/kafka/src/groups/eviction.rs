@@ -90,7 +90,7 @@ impl Groups {
 
     /// Evicts the groups with the oldest commits from a full partition, and returns their names.
     async fn evict(&self, client: &Client, stream: &str) -> Result<Vec<String>, ErrorCode> {
-        let _turn = self.wait_in(Queue::Eviction).await;
+        let _guard = self.wait_in(Queue::Eviction).await;
         let before = describe(client, stream).await?;
         let mut load = Load::of(&before);
         if !load.reaches(FULL) {
@@ -101,7 +101,7 @@ impl Groups {
         candidates.sort_by_key(|one| one.time_ms);
 
         let mut chosen: Vec<ConsumerInfo> = Vec::new();
-        let mut turns = Vec::new();
+        let mut guards = Vec::new();
         let choice = self.with_lease(|term, now_ms| {
             // No group is known to be empty yet, and new ones must not use up the last capacity.
             if term.coordinator.is_adopting(now_ms) {
@@ -112,11 +112,11 @@ impl Groups {
                     break;
                 }
                 if term.coordinator.check_empty(&one.name, now_ms).is_ok()
-                    && let Some(turn) = self.take_free_turn(&one.name)
+                    && let Some(guard) = self.try_lock_group(&one.name)
                 {
                     load.consumers -= 1;
                     load.metadata_bytes -= one.metadata.len();
-                    turns.push(turn);
+                    guards.push(guard);
                     chosen.push(one);
                 }
             }
@@ -124,7 +124,7 @@ impl Groups {
         });
         choice.await??;
 
-        // A group may have committed before its turn was taken.
+        // A group may have committed before its lock was taken.
         let current = describe(client, stream).await?;
         chosen.retain(|one| {
             current.consumers.iter().any(|now| now.time_ms == one.time_ms && now.name == one.name)
@@ -140,13 +140,13 @@ impl Groups {
         Ok(chosen.into_iter().map(|one| one.name).collect())
     }
 
-    /// Like [`Groups::take_turn`], but `None` instead of a wait.
-    fn take_free_turn(&self, group: &str) -> Option<OwnedRwLockWriteGuard<()>> {
+    /// Like [`Groups::lock_group`], but `None` instead of a wait.
+    fn try_lock_group(&self, group: &str) -> Option<OwnedRwLockWriteGuard<()>> {
         self.lock_of(Queue::Offsets(group.to_owned())).try_write_owned().ok()
     }
 }
 
-/// Native clients take no turns. If one has moved the position, the append is refused.
+/// Native clients take no locks. If one has moved the position, the append is refused.
 fn removing_unless_moved<'a>(part: StreamAppend<'a>, seen: &'a ConsumerInfo) -> StreamAppend<'a> {
     match seen.next {
         // `committing_from` refuses a move from 0 to 0.

@@ -63,7 +63,7 @@ impl Groups {
         requires_stable: bool,
     ) -> OffsetFetchResponseGroup {
         let group = group_id.as_str();
-        drop(self.take_turn(group).await);
+        drop(self.lock_group(group).await);
         let mut status = self.handle(client, group, |_, _| Ok(())).await;
         let mut topics = Vec::new();
         if wanted.is_none() && status.is_ok() {

@@ -64,7 +64,7 @@ pub(super) struct Groups {
     /// One permit for each commit that adds a group to a partition.
     newcomers: Semaphore,
     /// The lock that orders the requests in each queue that is in use.
-    turns: Mutex<HashMap<Queue, Weak<RwLock<()>>>>,
+    locks: Mutex<HashMap<Queue, Weak<RwLock<()>>>>,
 }
 
 /// Requests of the named group that keep their order.
@@ -116,7 +116,7 @@ impl Groups {
             changed: Notify::new(),
             inherited_at: watch::Sender::new(0),
             newcomers: Semaphore::new(NEWCOMERS_MAX),
-            turns: Mutex::default(),
+            locks: Mutex::default(),
         }
     }
 
@@ -129,7 +129,7 @@ impl Groups {
     async fn keep_time(&self) {
         loop {
             self.with_term(|term, now_ms| term.coordinator.handle_time(now_ms));
-            self.turns.lock().retain(|_, turn| turn.strong_count() > 0);
+            self.locks.lock().retain(|_, lock| lock.strong_count() > 0);
             // A term begins at once: if it ended without its stamp, all groups would rebalance.
             let _ = timeout(TICK_INTERVAL, self.broker.streams.leader_changed()).await;
         }
@@ -256,29 +256,29 @@ impl Groups {
     }
 
     /// Waits until no other request begins an epoch of this transactional id.
-    pub(super) async fn take_turn_of_id(&self, id: &str) -> OwnedRwLockWriteGuard<()> {
+    pub(super) async fn lock_id(&self, id: &str) -> OwnedRwLockWriteGuard<()> {
         self.wait_in(Queue::TransactionalId(id.to_owned())).await
     }
 
     /// Waits until the earlier requests about the offsets of `group` have ended.
-    async fn take_turn(&self, group: &str) -> OwnedRwLockWriteGuard<()> {
+    async fn lock_group(&self, group: &str) -> OwnedRwLockWriteGuard<()> {
         self.wait_in(Queue::Offsets(group.to_owned())).await
     }
 
-    /// Like [`Groups::take_turn`], for offsets that join a transaction. They need no order among
+    /// Like [`Groups::lock_group`], for offsets that join a transaction. They need no order among
     /// themselves, because they take effect at the commit.
-    async fn share_turn(&self, group: &str) -> OwnedRwLockReadGuard<()> {
+    async fn lock_group_shared(&self, group: &str) -> OwnedRwLockReadGuard<()> {
         self.lock_of(Queue::Offsets(group.to_owned())).read_owned().await
     }
 
-    /// Like [`Groups::take_turn`], but first waits until it is known whether the group is empty,
+    /// Like [`Groups::lock_group`], but first waits until it is known whether the group is empty,
     /// while adopted members commit. Some clients would soon give up if they were told to retry.
-    async fn take_turn_after_adoption(&self, group: &str) -> OwnedRwLockWriteGuard<()> {
+    async fn lock_calls_after_adoption(&self, group: &str) -> OwnedRwLockWriteGuard<()> {
         let _place = self.wait_in(Queue::ForEmptyGroup(group.to_owned())).await;
         while self.with_term(|term, now_ms| term.coordinator.is_adopting(now_ms)) == Some(true) {
             sleep(TICK_INTERVAL).await;
         }
-        self.take_turn(group).await
+        self.lock_group(group).await
     }
 
     async fn wait_in(&self, queue: Queue) -> OwnedRwLockWriteGuard<()> {
@@ -286,10 +286,10 @@ impl Groups {
     }
 
     fn lock_of(&self, queue: Queue) -> Arc<RwLock<()>> {
-        let mut turns = self.turns.lock();
-        let turn = turns.get(&queue).and_then(Weak::upgrade).unwrap_or_default();
-        turns.insert(queue, Arc::downgrade(&turn));
-        turn
+        let mut locks = self.locks.lock();
+        let lock = locks.get(&queue).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(queue, Arc::downgrade(&lock));
+        lock
     }
 
     fn code_of(&self, error: GroupError) -> ErrorCode {

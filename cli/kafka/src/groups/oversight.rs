@@ -37,7 +37,7 @@ impl Groups {
     /// Waits until all members of the group are known. Its clients cannot commit or read offsets
     /// while the result lives.
     pub(crate) async fn hold_offsets(&self, group: &str) -> Option<OwnedRwLockWriteGuard<()>> {
-        if self.serves_clients() { Some(self.take_turn_after_adoption(group).await) } else { None }
+        if self.serves_clients() { Some(self.lock_calls_after_adoption(group).await) } else { None }
     }
 
     pub(super) fn serves_clients(&self) -> bool {

@@ -182,9 +182,9 @@ impl Submission<'_> {
         let parsed = Parsed::new(self.client, self.transactional_id, bytes)?;
         let broker = &self.client.broker;
         let budget = broker.config.resources.request_memory();
-        let mut _turn = None;
+        let mut _guard = None;
         let unpacked = if parsed.is_compressed() {
-            _turn = self.deliver_before_waiting(broker.unpacking.acquire()).await.ok();
+            _guard = self.deliver_before_waiting(broker.unpacking.acquire()).await.ok();
             self.deliver_before_waiting(parsed.unpack(budget)).await
         } else {
             parsed.plain_records().map(|records| (records, Reservation::default()))

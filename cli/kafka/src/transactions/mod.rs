@@ -73,8 +73,8 @@ async fn init(
         return Err(client.deny(ErrorCode::INVALID_REQUEST, text).code);
     }
 
-    // Without the turn, two new instances could both read the epoch of the second one.
-    let _turn = groups.take_turn_of_id(id).await;
+    // Without the lock, two new instances could both read the epoch of the second one.
+    let _guard = groups.lock_id(id).await;
     let (epoch, _) = groups.term_of(client)?;
     submit(client, epoch, id, TransactionRequest::Init { timeout_ms, new_producer, known }).await?;
     let found = client.streams().transactions(epoch, TransactionQuery::Id(id.clone()), 1).await;

@@ -1,6 +1,6 @@
 //! Stops appends, checkpoints and background work while the log is truncated.
 
-use crate::log::append::Turn;
+use crate::log::append::CallGuard;
 use crate::log::health::PoisonOnPanic;
 use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
@@ -11,7 +11,7 @@ use crate::{AppendError, ChangeError};
 /// order, which is the reverse of their acquisition.
 pub(crate) struct ChangesStopped<'a> {
     _appends: AppendsPaused<'a>,
-    _turn: Turn<'a>,
+    _guard: CallGuard<'a>,
     _checkpoint_lock: MutexGuard<'a, ()>,
     _poison_on_panic: PoisonOnPanic<'a>,
 }
@@ -32,11 +32,11 @@ impl LogShared {
         self.health.check_process().map_err(ChangeError::Poisoned)?;
         let poison_on_panic = self.health.poison_on_panic();
         let checkpoint_lock = self.checkpoints.lock();
-        let turn = self.take_turn();
+        let guard = self.lock_calls();
         let appends = self.pause_appends()?;
         Ok(ChangesStopped {
             _appends: appends,
-            _turn: turn,
+            _guard: guard,
             _checkpoint_lock: checkpoint_lock,
             _poison_on_panic: poison_on_panic,
         })

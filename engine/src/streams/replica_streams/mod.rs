@@ -69,7 +69,7 @@ pub struct ReplicaStreams {
     stored_bytes: Mutex<StoredBytes>,
     pub(super) compactor: Arc<Compactor>,
     /// Held while index files are written, merged or purged. Locked before the index.
-    index_turn: Mutex<()>,
+    index_lock: Mutex<()>,
     /// Set by [`ReplicaStreams::expect_logs`].
     expects_logs: AtomicBool,
 }
@@ -104,7 +104,7 @@ impl ReplicaStreams {
             streams,
             summary: Mutex::default(),
             stored_bytes: Mutex::default(),
-            index_turn: Mutex::default(),
+            index_lock: Mutex::default(),
             expects_logs: AtomicBool::new(false),
             compactor,
         };
@@ -557,7 +557,7 @@ impl ReplicaStreams {
         let _guard = self.shared().health.poison_on_panic();
         self.streams.index_new_batches()?;
 
-        let _turn = self.index_turn.lock();
+        let _guard = self.index_lock.lock();
         let rebuilt = self.streams.rebuild_blanks();
         let mut index = self.streams.index.lock();
         if index.is_file_due() || (flush == IndexFlush::Now && index.has_recent_entries()) {

@@ -2,7 +2,7 @@
 //! purges files.
 //!
 //! Threads: any thread extends the index and rebuilds blanks. Only the background work calls
-//! [`Streams::write_index`]. The index is never locked while the disk is read: see [`IndexTurns`].
+//! [`Streams::write_index`]. The index is never locked while the disk is read: see [`IndexLocks`].
 
 mod rewriting;
 
@@ -37,7 +37,7 @@ const UNWRITTEN_FILES_MAX: usize = 4;
 /// The locks that are held during slow work on the index. A thread waits for them in this order,
 /// and before it locks the index.
 #[derive(Debug, Default)]
-pub(super) struct IndexTurns {
+pub(super) struct IndexLocks {
     /// Held while files of the index are written or replaced. No reader waits for it.
     files: Mutex<Upgrade>,
     /// Held during each step of the rebuild of a blank.
@@ -50,7 +50,7 @@ impl Streams {
     /// Adds the newly committed batches to the index. This is cheap while they are still in memory.
     pub(in crate::streams) fn index_new_batches(&self) -> Result<(), ReadError> {
         let view = self.view();
-        let _turn = self.index_turns.extension.lock();
+        let _guard = self.index_locks.extension.lock();
         self.index.lock().drop_before(view.first_lsn());
         self.extend_index(&view)
     }
@@ -60,11 +60,11 @@ impl Streams {
         if self.index.lock().end_lsn() >= lsn {
             return Ok(());
         }
-        let _turn = lock_for_read(view, &self.index_turns.extension)?;
+        let _guard = lock_for_read(view, &self.index_locks.extension)?;
         Ok(self.extend_index(view)?)
     }
 
-    /// Adds the committed batches after the end of the index. The caller has the turn for that.
+    /// Adds the committed batches after the end of the index. The caller has the lock for that.
     fn extend_index(&self, view: &View) -> Result<(), ReadError> {
         let end_lsn = self.committed_lsn();
         let mut index = self.index.lock();
@@ -87,7 +87,7 @@ impl Streams {
             self.index.lock().seal();
             sealed_count += 1;
             if sealed_count >= UNWRITTEN_FILES_MAX
-                && let Some(_turn) = self.index_turns.files.try_lock()
+                && let Some(_guard) = self.index_locks.files.try_lock()
             {
                 self.try_write_files(&self.index, view, from_lsn);
             }
@@ -139,7 +139,7 @@ impl Streams {
         view: &View,
         start_lsn: Lsn,
     ) -> Result<Lsn, StreamError> {
-        let _turn = lock_for_read(view, &self.index_turns.rebuild)?;
+        let _guard = lock_for_read(view, &self.index_locks.rebuild)?;
         let blank = self.index.lock().blanks_in(&(start_lsn..start_lsn.next())).first().cloned();
         // Another thread may have done this step meanwhile.
         let Some(blank) = blank else { return Ok(start_lsn) };
@@ -163,7 +163,7 @@ impl Streams {
         let rebuilt = rebuilt.into_inner();
         let end_lsn = rebuilt.end_lsn();
         self.index.lock().fill_blank(view.disk(), start_lsn, rebuilt);
-        if let Some(_turn) = self.index_turns.files.try_lock() {
+        if let Some(_guard) = self.index_locks.files.try_lock() {
             self.index.lock().close_old_files(view.shared_disk(), self.log_id);
         }
         Ok(end_lsn)
@@ -173,7 +173,7 @@ impl Streams {
     pub(in crate::streams) fn write_index(&self) -> io::Result<()> {
         let view = self.view();
         let disk = view.disk();
-        let mut upgrade = self.index_turns.files.lock();
+        let mut upgrade = self.index_locks.files.lock();
         // Remove obsolete files first, because a new file may reuse the name of one of them.
         self.remove_obsolete_files(disk);
 
@@ -233,7 +233,7 @@ impl Streams {
     pub(in crate::streams) fn purge_index_file(&self) -> bool {
         let mut pending = self.index_purge.lock();
         let Some(purge) = &mut *pending else { return false };
-        let _turn = self.index_turns.files.lock();
+        let _guard = self.index_locks.files.lock();
         let Some(file) = purge.next_file(&self.index.lock()) else {
             *pending = None;
             return false;

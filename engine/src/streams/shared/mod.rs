@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 
 use self::first_records::FirstRecords;
 pub(super) use self::guard::TableGuard;
-use self::indexing::IndexTurns;
+use self::indexing::IndexLocks;
 use self::last_times::LastTimes;
 use super::error::StreamError;
 use super::index::{Index, Purge};
@@ -45,8 +45,8 @@ pub(super) struct Streams {
     /// Neither the table nor the index is locked while this is.
     pub(super) first_records: Mutex<FirstRecords>,
     pub(super) index: Mutex<Index>,
-    index_turns: IndexTurns,
-    /// The unfinished removal of dead entries from the index. Locked before `index_turns`.
+    index_locks: IndexLocks,
+    /// The unfinished removal of dead entries from the index. Locked before `index_locks`.
     pub(super) index_purge: Mutex<Option<Purge>>,
 }
 
@@ -164,7 +164,7 @@ impl Streams {
             }),
             first_records: Mutex::default(),
             index: Mutex::new(index),
-            index_turns: IndexTurns::default(),
+            index_locks: IndexLocks::default(),
             index_purge: Mutex::default(),
         })
     }

@@ -57,7 +57,7 @@ impl NodeStreams {
             result => return Ok(result?),
         }
         let id = id_in_secret(secret).ok_or(AccessError::IssuedTokenUnknown)?;
-        let _turn = self.token_cache().wait_for_turn(&id, secret).await?;
+        let _permit = self.token_cache().wait_for_permit(&id, secret).await?;
         let token = self.find_token(&id, |token| token.has_secret(secret)).await?;
         let issuer = policy.issuer(&token.issuer_sha256).ok_or(AccessError::IssuedTokenUnknown)?;
         Ok(Permissions::of_issued(token, issuer))

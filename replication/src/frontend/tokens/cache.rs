@@ -19,8 +19,8 @@ use crate::client::error::ClientError;
 const FRESH_TIME: Duration = Duration::from_secs(1);
 const TOKENS_MAX: usize = 4096;
 const NEW_LOOKUPS_MAX: usize = 16;
-/// How long the lookup of a new secret waits for its turn.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long the lookup of a new secret waits for a permit.
+const PERMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(in crate::frontend) struct TokenCache {
@@ -47,9 +47,9 @@ impl TokenCache {
         TokenCache { entries: Mutex::default(), new_lookups: Semaphore::new(NEW_LOOKUPS_MAX) }
     }
 
-    /// Waits until `secret` may be looked up. One that was valid before needs no turn, so guessed
+    /// Waits until `secret` may be looked up. One that was valid before needs no permit, so guessed
     /// secrets do not delay it.
-    pub(in crate::frontend) async fn wait_for_turn(
+    pub(in crate::frontend) async fn wait_for_permit(
         &self,
         id: &str,
         secret: &str,
@@ -58,12 +58,12 @@ impl TokenCache {
         if known.is_some_and(|token| token.has_secret(secret)) {
             return Ok(None);
         }
-        match timeout(TURN_WAIT_MAX, self.new_lookups.acquire()).await {
+        match timeout(PERMIT_WAIT_MAX, self.new_lookups.acquire()).await {
             Ok(permit) => Ok(permit.ok()),
             Err(_) => Err(ClientError::retryable(format!(
                 "the access token could not be looked up within {} s, because log 1 has no leader \
                  or too many new tokens wait: try again",
-                TURN_WAIT_MAX.as_secs()
+                PERMIT_WAIT_MAX.as_secs()
             ))),
         }
     }
@@ -116,11 +116,11 @@ mod tests {
     async fn guesses_wait_for_each_other_and_delay_no_known_token() {
         let cache = TokenCache::new();
         cache.put("a", Some(token_with("right")), Instant::now());
-        let turn = |secret| cache.wait_for_turn("a", secret).now_or_never();
-        let guesses: Vec<_> = (0..NEW_LOOKUPS_MAX).map(|_| turn("wrong").unwrap()).collect();
-        assert!(turn("wrong").is_none() && turn("right").is_some());
+        let permit = |secret| cache.wait_for_permit("a", secret).now_or_never();
+        let guesses: Vec<_> = (0..NEW_LOOKUPS_MAX).map(|_| permit("wrong").unwrap()).collect();
+        assert!(permit("wrong").is_none() && permit("right").is_some());
         drop(guesses);
-        assert!(turn("wrong").is_some());
+        assert!(permit("wrong").is_some());
     }
 
     #[test]

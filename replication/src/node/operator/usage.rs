@@ -17,10 +17,10 @@ impl Log {
         if self.has_streams() {
             self.wait_for_stream_table().await?;
         }
-        let turn = Arc::clone(&self.usage_turn).lock_owned().await;
+        let guard = Arc::clone(&self.usage_lock).lock_owned().await;
         let measured = self.run_blocking(move |log| {
-            // The work continues if its caller is cancelled, so the work itself holds the turn.
-            let _turn = turn;
+            // The work continues if its caller is cancelled, so the work itself holds the lock.
+            let _guard = guard;
             match log.streams.get() {
                 Some(streams) => streams.usage(&query),
                 None => {

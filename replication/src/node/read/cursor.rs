@@ -17,7 +17,7 @@ use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
 use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
 
-use super::replays::ReplayTurn;
+use super::replays::ReplayPermit;
 use super::visibility::out_of_range;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
@@ -73,15 +73,15 @@ pub(crate) enum ReadAttempt<T> {
 pub struct RecordCursor {
     position: CursorPosition,
     source: Option<RecordSource>,
-    /// Whether the next read needs a turn.
+    /// Whether the next read needs a permit.
     is_replay: bool,
 }
 
 /// How one stretch of a read has ended.
 enum Stretch {
     Ended(ReadEnd),
-    /// The read goes on with a new turn.
-    NeedsTurn,
+    /// The read goes on with a new permit.
+    NeedsPermit,
 }
 
 #[derive(Debug)]
@@ -179,11 +179,11 @@ impl RecordCursor {
         matches!(self.position, CursorPosition::Stream { .. })
     }
 
-    /// Reads one stretch, which a replay does only with a turn. May wait for the disk.
+    /// Reads one stretch, which a replay does only with a permit. May wait for the disk.
     fn read(
         &mut self,
         log: &Log,
-        turn: Option<&ReplayTurn>,
+        replay_permit: Option<&ReplayPermit>,
         has_read: &mut bool,
         mut visit: impl FnMut(u64, RecordRef<'_>) -> Visit,
     ) -> Result<Stretch, StreamError> {
@@ -203,15 +203,16 @@ impl RecordCursor {
             (_, RecordSource::Stream(records)) => records.is_replay(),
             (_, RecordSource::Log(_)) => false,
         };
-        if self.is_replay && turn.is_none() {
+        if self.is_replay && replay_permit.is_none() {
             // No budget counts the buffers of a waiting read, so it keeps no source.
-            return Ok(Stretch::NeedsTurn);
+            return Ok(Stretch::NeedsPermit);
         }
 
         let mut is_turn_over = false;
         let end = self.read_from(log, source, has_read, |sequence, record| {
             let decision = visit(sequence, record);
-            is_turn_over = decision == Visit::Continue && turn.is_some_and(ReplayTurn::is_over);
+            is_turn_over =
+                decision == Visit::Continue && replay_permit.is_some_and(ReplayPermit::is_over);
             if is_turn_over { Visit::Stop } else { decision }
         })?;
         if !is_turn_over {
@@ -219,7 +220,7 @@ impl RecordCursor {
         }
         *has_read = true;
         self.close();
-        Ok(Stretch::NeedsTurn)
+        Ok(Stretch::NeedsPermit)
     }
 
     /// Reads until `visit` stops or the records run out. `has_read` is whether it has got a record.
@@ -396,12 +397,12 @@ impl Log {
 
         let mut has_read = false;
         loop {
-            let turn = self.turn_if(cursor.is_replay).await;
+            let replay_permit = self.replay_permit_if(cursor.is_replay).await;
             let permit = permit().await;
             let read = self.run_blocking(move |log| {
                 let _permit = permit;
                 let pass = |sequence, record: RecordRef<'_>| visit(&mut state, sequence, record);
-                let result = match cursor.read(log, turn.as_ref(), &mut has_read, pass) {
+                let result = match cursor.read(log, replay_permit.as_ref(), &mut has_read, pass) {
                     Ok(stretch) => Ok(stretch),
                     // The visitor keeps its records, and the next read returns the error.
                     Err(_) if has_read => Ok(Stretch::Ended(ReadEnd::Paused)),
@@ -415,7 +416,7 @@ impl Log {
             let result;
             (cursor, state, visit, has_read, result) = read.await?;
             match result {
-                Ok(Stretch::NeedsTurn) => {}
+                Ok(Stretch::NeedsPermit) => {}
                 Ok(Stretch::Ended(end)) => {
                     return Ok(ReadAttempt::Read(ReadStep { cursor, state, end }));
                 }

@@ -77,7 +77,7 @@ impl Log {
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
         let lineage = self.run_blocking(Log::lineage).await?;
-        let permits = (self.turn_for_scan(scan.from).await, permit.await);
+        let permits = (self.permit_for_scan(scan.from).await, permit.await);
         let Some(scanned) = self.scan(scan, lineage, permits).await? else {
             return Err(self.not_leading().into());
         };

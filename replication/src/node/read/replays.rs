@@ -1,12 +1,12 @@
 //! Lets the replays of a log take turns, so that they leave processors and permits to live reads.
 //!
-//! A read first runs without a turn. If it finds itself far behind the end of the log, it reads
-//! nothing, gives up its permits, and waits for a turn.
+//! A read first runs without a replay permit. If it finds itself far behind the end of the log, it
+//! reads nothing, gives up its other permits, and waits for a replay permit.
 //!
-//! Invariant REPLAYS-1. A read that waits for a turn holds nothing that a live read needs. Test:
-//! `a_live_read_passes_waiting_replays` in tests/node_streams.
+//! Invariant REPLAYS-1. A read that waits for a replay permit holds nothing that a live read needs.
+//! Test: `a_live_read_passes_waiting_replays` in tests/node_streams.
 //!
-//! Bounds: one turn for each processor, from [`TURNS_MIN`] to [`TURNS_MAX`].
+//! Bounds: one permit for each processor, from [`PERMITS_MIN`] to [`PERMITS_MAX`].
 
 use std::num::NonZero;
 use std::sync::{Arc, Weak};
@@ -19,15 +19,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::node::Log;
 
 /// One replay can wait for the disk while another one unpacks.
-const TURNS_MIN: usize = 2;
+const PERMITS_MIN: usize = 2;
 /// Half of the reads that the front ends may have at a time.
-const TURNS_MAX: usize = 8;
-/// A turn ends after this time, if another replay waits.
-const TURN_DURATION: Duration = Duration::from_millis(20);
+const PERMITS_MAX: usize = 8;
+/// A permit ends after this time, if another replay waits.
+const PERMIT_DURATION: Duration = Duration::from_millis(20);
 
-/// The turns of one log.
+/// The permits of one log.
 #[derive(Debug)]
-pub(in crate::node) struct ReplayTurns {
+pub(in crate::node) struct ReplayPermits {
     free: Arc<Semaphore>,
     /// Each waiting replay holds a clone. Unlike a counter, this is cancel-safe.
     waiting: Arc<()>,
@@ -35,24 +35,24 @@ pub(in crate::node) struct ReplayTurns {
 
 /// The right to replay.
 #[derive(Debug)]
-pub(crate) struct ReplayTurn {
+pub(crate) struct ReplayPermit {
     /// `None` is impossible, because the semaphore is never closed.
     _permit: Option<OwnedSemaphorePermit>,
     waiting: Weak<()>,
     began: Instant,
 }
 
-impl ReplayTurns {
-    pub(in crate::node) fn new() -> ReplayTurns {
+impl ReplayPermits {
+    pub(in crate::node) fn new() -> ReplayPermits {
         let processors = available_parallelism().map_or(1, NonZero::get);
-        let free = Arc::new(Semaphore::new(processors.clamp(TURNS_MIN, TURNS_MAX)));
-        ReplayTurns { free, waiting: Arc::default() }
+        let free = Arc::new(Semaphore::new(processors.clamp(PERMITS_MIN, PERMITS_MAX)));
+        ReplayPermits { free, waiting: Arc::default() }
     }
 
-    async fn take(&self) -> ReplayTurn {
+    async fn take(&self) -> ReplayPermit {
         let _waiting = Arc::clone(&self.waiting);
         let permit = Arc::clone(&self.free).acquire_owned().await.ok();
-        ReplayTurn {
+        ReplayPermit {
             _permit: permit,
             waiting: Arc::downgrade(&self.waiting),
             began: Instant::now(),
@@ -60,22 +60,22 @@ impl ReplayTurns {
     }
 }
 
-impl ReplayTurn {
+impl ReplayPermit {
     /// Whether the replay should pause, to let another one read.
     pub(crate) fn is_over(&self) -> bool {
-        self.waiting.strong_count() > 1 && self.began.elapsed() >= TURN_DURATION
+        self.waiting.strong_count() > 1 && self.began.elapsed() >= PERMIT_DURATION
     }
 }
 
 impl Log {
-    /// Waits for a turn, if the read `is_replay`.
-    pub(crate) async fn turn_if(&self, is_replay: bool) -> Option<ReplayTurn> {
-        if is_replay { Some(self.replay_turns.take().await) } else { None }
+    /// Waits for a permit, if the read `is_replay`.
+    pub(crate) async fn replay_permit_if(&self, is_replay: bool) -> Option<ReplayPermit> {
+        if is_replay { Some(self.replay_permits.take().await) } else { None }
     }
 
-    /// Waits for a turn, if a scan from this LSN on is a replay.
-    pub(crate) async fn turn_for_scan(&self, from: Lsn) -> Option<ReplayTurn> {
-        self.turn_if(self.engine().is_replay(&(from..Lsn::MAX))).await
+    /// Waits for a permit, if a scan from this LSN on is a replay.
+    pub(crate) async fn permit_for_scan(&self, from: Lsn) -> Option<ReplayPermit> {
+        self.replay_permit_if(self.engine().is_replay(&(from..Lsn::MAX))).await
     }
 }
 
@@ -87,15 +87,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_turn_ends_only_for_a_waiting_replay() {
-        let turns = ReplayTurns { free: Arc::new(Semaphore::new(1)), waiting: Arc::default() };
-        let mut turn = turns.take().await;
-        turn.began -= TURN_DURATION;
-        assert!(!turn.is_over());
+        let permits = ReplayPermits { free: Arc::new(Semaphore::new(1)), waiting: Arc::default() };
+        let mut permit = permits.take().await;
+        permit.began -= PERMIT_DURATION;
+        assert!(!permit.is_over());
 
-        let mut next = Box::pin(turns.take());
+        let mut next = Box::pin(permits.take());
         assert!((&mut next).now_or_never().is_none());
-        assert!(turn.is_over());
-        drop(turn);
+        assert!(permit.is_over());
+        drop(permit);
         assert!(!next.await.is_over());
     }
 }

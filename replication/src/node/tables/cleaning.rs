@@ -18,7 +18,7 @@ use crate::node::streams::DueAppend;
 
 /// The longest time for which the task does not notice that it should end.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// A pass whose log takes or commits nothing for this time leaves the turn to other logs.
+/// A pass whose log takes or commits nothing for this time leaves the permit to other logs.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// The task of the cleaner. Dropping this ends it.
@@ -51,11 +51,11 @@ fn should_run(log: &Log, is_needed: &AtomicBool) -> bool {
 }
 
 async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
-    let mut turn = None;
+    let mut permit = None;
     let mut driver = Box::<Driver>::default();
     while should_run(&log, &is_needed) {
-        if driver.cleaner.has_pass() && turn.is_none() {
-            turn = wait_for_turn(&log).await;
+        if driver.cleaner.has_pass() && permit.is_none() {
+            permit = wait_for_permit(&log).await;
         }
         let stepped = log.run_blocking(move |log| (driver.step(log), driver)).await;
         let Ok((pause, returned)) = stepped else {
@@ -65,7 +65,7 @@ async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
         };
         driver = returned;
         if !driver.cleaner.has_pass() {
-            drop(turn.take());
+            drop(permit.take());
         }
         if !pause.is_zero() {
             sleep(pause.min(SLEEP_MAX)).await;
@@ -74,9 +74,9 @@ async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
     log.jobs().turn_off(Job::KeyCleaning);
 }
 
-/// The logs get their turns in the order in which they have asked.
-async fn wait_for_turn(log: &Log) -> Option<OwnedSemaphorePermit> {
-    let mut permit = pin!(log.context.cleaning_turn().acquire_owned());
+/// The logs get their permits in the order in which they have asked.
+async fn wait_for_permit(log: &Log) -> Option<OwnedSemaphorePermit> {
+    let mut permit = pin!(log.context.cleaning_permits().acquire_owned());
     loop {
         match timeout(SLEEP_MAX, &mut permit).await {
             Ok(permit) => return permit.ok(),
@@ -142,7 +142,7 @@ mod tests {
             NewLogs { folder: "b/".to_owned(), count: 1, confirm: Some(2), ..NewLogs::default() };
         assert!(client.add_logs(&second).await.unwrap().is_done);
 
-        let turn = wait_for_turn(log(&server)).await.unwrap();
+        let permit = wait_for_permit(log(&server)).await.unwrap();
         let streams = server.streams();
         let names = ["a", "b/a"];
         for name in names {
@@ -160,7 +160,7 @@ mod tests {
             assert_eq!(streams.look(name, StreamUse::Look).await.unwrap().removed_records, 0);
         }
 
-        drop(turn);
+        drop(permit);
         let deadline = Instant::now() + Duration::from_secs(60);
         for name in names {
             while streams.look(name, StreamUse::Look).await.unwrap().kept_records() > 1 {

@@ -16,8 +16,8 @@
 
 mod claims;
 pub(super) mod idle;
+pub(crate) mod locks;
 pub(super) mod passing;
-pub(crate) mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -230,7 +230,7 @@ impl Log {
 
         let wanted = Arc::new(wanted);
         let deadline = Instant::now() + wait;
-        let mut turn = None;
+        let mut guard = None;
         let mut has_awaited_commit = false;
         loop {
             let options = Arc::clone(&wanted);
@@ -263,9 +263,9 @@ impl Log {
                 continue;
             }
 
-            // Of all workers with equal options, only the one that has the turn polls for records.
-            if turn.is_none() {
-                turn = self.worker_turns.wait_for_turn(&wanted, deadline).await;
+            // Of all workers with equal options, only the one that has the lock polls for records.
+            if guard.is_none() {
+                guard = self.worker_locks.wait_for_lock(&wanted, deadline).await;
                 continue;
             }
             sleep(ATTEMPT_PAUSE).await;

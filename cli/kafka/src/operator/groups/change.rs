@@ -35,7 +35,7 @@ pub(in crate::operator) async fn seek(
     let group = request.group.as_str();
     client.check_group(group)?;
     // A member that joins later reads its offsets after the change.
-    let _turn = if request.is_dry_run { None } else { groups.hold_offsets(group).await };
+    let _guard = if request.is_dry_run { None } else { groups.hold_offsets(group).await };
     let refusal = refusal_by_members(groups, client, group, None).await?;
     if !request.is_dry_run
         && let Some(text) = refusal
@@ -70,7 +70,7 @@ pub(in crate::operator) async fn delete(
 ) -> Result<GroupChange, OperatorError> {
     let group = request.group.as_str();
     client.check_group(group)?;
-    let _turn = groups.hold_offsets(group).await;
+    let _guard = groups.hold_offsets(group).await;
     let mut selection = Selection::of(client, group, &request.topics, &request.streams).await?;
     if let Some(text) = refusal_by_members(groups, client, group, selection.named()).await? {
         return Err(OperatorError::new(Conflict, text));

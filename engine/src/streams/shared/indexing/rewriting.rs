@@ -104,7 +104,7 @@ impl Streams {
         let end_lsn = live.horizon_lsn().max(erased.first_lsn);
         let mut next_lsn = Lsn::NONE;
         loop {
-            let _turn = self.index_turns.files.lock();
+            let _guard = self.index_locks.files.lock();
             let Some(file) = self.index.lock().first_file_in(&(next_lsn..end_lsn)) else { break };
             next_lsn = file.lsns().end;
             match erased.rewrite(disk, self.log_id, &file) {
@@ -119,8 +119,8 @@ impl Streams {
         }
 
         // The removal of an obsolete file may have failed earlier, so the directory is listed.
-        let mut upgrade = self.index_turns.files.lock();
-        let _no_rebuild = self.index_turns.rebuild.lock();
+        let mut upgrade = self.index_locks.files.lock();
+        let _no_rebuild = self.index_locks.rebuild.lock();
         upgrade.unfinished = None;
         for name in disk.names()? {
             let final_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(&name);
@@ -135,9 +135,9 @@ impl Streams {
 
     /// Ensures that all entries for the batches that were read so far are in files of the index.
     fn settle_entries(&self) {
-        let mut upgrade = self.index_turns.files.lock();
-        drop(self.index_turns.rebuild.lock());
-        drop(self.index_turns.extension.lock());
+        let mut upgrade = self.index_locks.files.lock();
+        drop(self.index_locks.rebuild.lock());
+        drop(self.index_locks.extension.lock());
         let mut index = self.index.lock();
         if let Some(unfinished) = upgrade.unfinished.take() {
             index.abandon(unfinished.index);

@@ -12,12 +12,12 @@ use crate::wire::streams::ClaimOptions;
 
 /// One lock for each set of options with which a worker waits.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<HashMap<ClaimOptions, Arc<tokio::sync::Mutex<()>>>>);
+pub(crate) struct WorkerLocks(Mutex<HashMap<ClaimOptions, Arc<tokio::sync::Mutex<()>>>>);
 
-impl Turns {
-    /// Waits for the turn of a worker, which lasts until the guard is dropped. `None` if the
+impl WorkerLocks {
+    /// Waits for the lock of a worker, which it holds until the guard is dropped. `None` if the
     /// deadline comes first.
-    pub(crate) async fn wait_for_turn(
+    pub(crate) async fn wait_for_lock(
         &self,
         wanted: &ClaimOptions,
         deadline: Instant,
