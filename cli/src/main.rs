@@ -1,7 +1,7 @@
 //! The `cairnlog` binary: the log, its server and its clients, for scripts and operators.
 //!
 //! `args` defines the command line, and `commands` has one module per command. `exit` defines the
-//! exit codes, and `shortfall` denies the code 0 to a result that lacks records. The servers for
+//! exit codes, and `completeness` denies the code 0 to a result that lacks records. The servers for
 //! HTTP and for Kafka's clients are the libraries `cairnlog-http` and `cairnlog-kafka`. Data goes
 //! to standard output, messages go to standard error.
 
@@ -9,10 +9,10 @@
 
 mod args;
 mod commands;
+mod completeness;
 mod exit;
 mod output;
 mod progress;
-mod shortfall;
 mod signals;
 mod tcp;
 
@@ -24,13 +24,13 @@ use commands::{
     fork, group, inspect, leading, log, man, member, read, recover, repair, restore, rollback,
     serve, status, stream, token, topic, transaction, trim, unpack, verify, work,
 };
+use completeness::Completeness;
 use exit::{Exit, Failure};
-use shortfall::Shortfalls;
 
 fn main() -> ExitCode {
-    let shortfalls = Shortfalls::default();
-    let result = run(&shortfalls);
-    let Err(failure) = shortfalls.conclude(result) else { return Exit::Done.into() };
+    let completeness = Completeness::default();
+    let result = run(&completeness);
+    let Err(failure) = completeness.conclude(result) else { return Exit::Done.into() };
     if let Some(message) = &failure.message {
         if first_argument_is("serve") {
             // The standard error of a server is a log of events, each with its time and level.
@@ -46,7 +46,7 @@ fn first_argument_is(name: &str) -> bool {
     std::env::args_os().nth(1).is_some_and(|argument| argument == name)
 }
 
-fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
+fn run(completeness: &Completeness) -> Result<(), Failure> {
     // `cairnlog work` re-executes this binary as a helper process, with a hidden first argument.
     if first_argument_is(work::supervisor::ARGUMENT) {
         return work::supervisor::run();
@@ -68,26 +68,26 @@ fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
 
     match &command {
         Command::Append(args) => append::run(args),
-        Command::Read(args) => read::run(args, shortfalls),
+        Command::Read(args) => read::run(args, completeness),
         Command::Work(args) => work::run(args),
-        Command::Stream(command) => stream::run(command, shortfalls),
-        Command::Topic(command) => topic::run(command, shortfalls),
+        Command::Stream(command) => stream::run(command, completeness),
+        Command::Topic(command) => topic::run(command, completeness),
         Command::Group(command) => group::run(command),
         Command::Transaction(command) => transaction::run(command),
         Command::Log(command) => log::run(command),
         Command::Verify(args) => verify::run(args),
-        Command::Digest(args) => digest::run(args, shortfalls),
-        Command::Fork(args) => fork::run(args, shortfalls),
-        Command::Du(args) => du::run(args, shortfalls),
+        Command::Digest(args) => digest::run(args, completeness),
+        Command::Fork(args) => fork::run(args, completeness),
+        Command::Du(args) => du::run(args, completeness),
         Command::Inspect(directory) => inspect::run(directory),
         Command::Repair(args) => repair::run(args),
         Command::Trim(args) => trim::run(args),
         Command::Compact(args) => compact::run(args),
         Command::Unpack(directory) => unpack::run(directory),
-        Command::Recover(args) => recover::run(args, shortfalls),
-        Command::Backup(args) => backup::run(args, shortfalls),
-        Command::Restore(args) => restore::run(args, shortfalls),
-        Command::Rollback(args) => rollback::run(args, shortfalls),
+        Command::Recover(args) => recover::run(args, completeness),
+        Command::Backup(args) => backup::run(args, completeness),
+        Command::Restore(args) => restore::run(args, completeness),
+        Command::Rollback(args) => rollback::run(args, completeness),
         Command::Bench(args) => bench::run(args),
         Command::Doctor(directory) => doctor::run(directory),
         Command::Serve(args) => serve::run(args, warnings),

@@ -27,21 +27,21 @@ use crate::args::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs, Format,
     Location, Moment,
 };
+use crate::completeness::Completeness;
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 use crate::progress::Progress;
-use crate::shortfall::Shortfalls;
 
 /// The maximum number of concurrent object uploads.
 const UPLOADS_MAX: usize = 3;
 /// A request to a bucket is retried for this long.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 
-pub(crate) fn run(args: &BackupArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(args: &BackupArgs, completeness: &Completeness) -> Result<(), Failure> {
     match &args.command {
-        Some(BackupCommand::List(args)) => list(args, shortfalls),
-        Some(BackupCommand::Verify(args)) => run_verify(args, shortfalls),
-        Some(BackupCommand::Prune(args)) => run_prune(args, shortfalls),
+        Some(BackupCommand::List(args)) => list(args, completeness),
+        Some(BackupCommand::Verify(args)) => run_verify(args, completeness),
+        Some(BackupCommand::Prune(args)) => run_prune(args, completeness),
         None => match (&args.source.location, &args.to) {
             (Some(location), Some(url)) => copy_all_logs(args, location, url),
             _ => Err("no backup destination is specified: use --to URL".into()),
@@ -186,7 +186,7 @@ fn run_copier(
     result.map_err(|error| backup_failure(url, &error))
 }
 
-fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+fn list(args: &BackupListArgs, completeness: &Completeness) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let store = open(url)?;
     let mut reports = Vec::new();
@@ -196,7 +196,7 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
         let after_ms = restorable_after_ms(&store, &outline)?;
         fields["restorable_after"] = after_ms.and_then(local_time).into();
         fields["restorable_after_ms"] = after_ms.into();
-        let lacking = lacking::warn_of_lacking_in(&store, &outline, log, shortfalls);
+        let lacking = lacking::warn_of_lacking_in(&store, &outline, log, completeness);
         add_lacking(&mut fields, &lacking, args.format);
         reports.push(LogReport { log, fields });
     }
@@ -285,7 +285,7 @@ fn describe(outline: &Outline) -> Value {
     })
 }
 
-fn run_verify(args: &BackupVerifyArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+fn run_verify(args: &BackupVerifyArgs, completeness: &Completeness) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let store = open(url)?;
     let mut progress = Progress::of_job("verified");
@@ -311,19 +311,19 @@ fn run_verify(args: &BackupVerifyArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     }
     let mut lacking = Vec::new();
     for log in &verified.logs {
-        lacking.extend(warn_of_lacking_records(&*store, *log, None, &|_| true, shortfalls));
+        lacking.extend(warn_of_lacking_records(&*store, *log, None, &|_| true, completeness));
     }
     add_lacking(&mut report, &lacking, args.format);
     if verified.logs.len() > 1 {
         report["verified_logs"] = verified.logs.into();
     }
     if !verified.damaged.is_empty() {
-        shortfalls.incomplete("the backup is not intact: `damaged` names the objects");
+        completeness.incomplete("the backup is not intact: `damaged` names the objects");
     }
     facts::print(&report, args.format)
 }
 
-fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let store = open(url)?;
     // Without `--keep`, the newest checkpoint is still kept.
@@ -338,7 +338,7 @@ fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Fail
 
     // The messages come first, because a closed pipe ends the command.
     for log in &logs {
-        report_dropped(log, args, shortfalls);
+        report_dropped(log, args, completeness);
         if let Some(lsn) = log.horizon_lsn.filter(|_| !args.confirm) {
             print_message(format_args!(
                 "--confirm also compacts {}, which frees the space of deleted records, and can \
@@ -348,7 +348,7 @@ fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Fail
         }
         if let Some(unfinished) = &log.unfinished {
             let name = lacking::backup_name(log.log);
-            shortfalls.incomplete(format_args!("in {name}, {unfinished}"));
+            completeness.incomplete(format_args!("in {name}, {unfinished}"));
         }
     }
     facts::print(&prune_report(&logs, args), args.format)?;
@@ -361,7 +361,7 @@ fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Fail
 }
 
 /// Warns of the records that a prune takes from a restore of the whole backup.
-fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, shortfalls: &Shortfalls) {
+fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, completeness: &Completeness) {
     if log.dropped_lsns.is_empty() {
         return;
     }
@@ -371,7 +371,7 @@ fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, shortfalls: &Shortfall
         Ok(streams) => format!("Among them are {}", lacking::describe(streams)),
         Err(error) => format!("Live records may be among them, and cannot be counted: {error}"),
     };
-    shortfalls.removed(format_args!(
+    completeness.removed(format_args!(
         "the prune {verb} the records from LSN {} to before LSN {}, which the log still had, also \
          those without a stream. {what}. A prune with --keep-for keeps such records",
         log.dropped_lsns.start, log.dropped_lsns.end

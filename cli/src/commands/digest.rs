@@ -29,16 +29,16 @@ use super::open;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::streams::{Access, Streams};
 use crate::args::{DigestArgs, Location};
+use crate::completeness::Completeness;
 use crate::exit::{Context, Failure};
 use crate::output::{self, print_message};
-use crate::shortfall::Shortfalls;
 use file::{DigestFile, LineHasher};
 use subject::{Covered, Subject};
 
 /// How many digits of the last digest go into the object name for `--copy-to`.
 const NAME_DIGITS: usize = 8;
 
-pub(crate) fn run(args: &DigestArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(args: &DigestArgs, completeness: &Completeness) -> Result<(), Failure> {
     let location = match &args.stream {
         Some(name) => location_of_stream(&args.location, args.log, name)?,
         None => {
@@ -51,7 +51,7 @@ pub(crate) fn run(args: &DigestArgs, shortfalls: &Shortfalls) -> Result<(), Fail
         }
     };
     if let Location::Directory(directory) = &location {
-        open::report_damaged_end(directory, shortfalls);
+        open::report_damaged_end(directory, completeness);
     }
     Streams::with(&location, Access::Read, |streams| {
         if !args.file.exists() {

@@ -13,10 +13,10 @@ use super::server_logs::{self, ServerLog};
 use super::status::query_all_members;
 use super::{connecting, open};
 use crate::args::{Cluster, DuArgs, Location};
+use crate::completeness::Completeness;
 use crate::exit::{Exit, Failure};
 use crate::output::human::size;
 use crate::output::{self, escape_controls, print_message, table};
-use crate::shortfall::Shortfalls;
 
 /// The time in which a node has to measure its logs.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ struct Report {
     commands: Vec<Option<String>>,
 }
 
-pub(crate) fn run(args: &DuArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(args: &DuArgs, completeness: &Completeness) -> Result<(), Failure> {
     let query = UsageQuery {
         prefix: args.prefix.clone().unwrap_or_default(),
         readable: vec![String::new()],
@@ -37,7 +37,7 @@ pub(crate) fn run(args: &DuArgs, shortfalls: &Shortfalls) -> Result<(), Failure>
     };
     let Report { usage, commands } = match &args.target.location {
         Location::Directory(path) => {
-            measure_directory(path, args.target.log.number, &query, shortfalls)?
+            measure_directory(path, args.target.log.number, &query, completeness)?
         }
         Location::Servers(cluster) => measure_servers(cluster, &query)?,
     };
@@ -64,7 +64,7 @@ fn measure_directory(
     path: &Path,
     log: Option<u32>,
     query: &UsageQuery,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<Report, Failure> {
     let logs = match log {
         Some(number) => vec![ServerLog { number, ..ServerLog::alone(path) }],
@@ -72,7 +72,7 @@ fn measure_directory(
     };
     let mut report = Report { usage: DiskUsage::default(), commands: Vec::new() };
     for log in &logs {
-        open::report_damaged_end(&log.directory, shortfalls);
+        open::report_damaged_end(&log.directory, completeness);
         match add_directory(&mut report, log, query) {
             Err(failure) if logs.len() > 1 => {
                 let reason = failure.message.unwrap_or_default();

@@ -38,19 +38,19 @@ use super::server_logs::location_of_stream;
 use super::streams::{Access, Streams};
 use super::{connecting, open};
 use crate::args::{EraseArgs, Location, NamedTopic, TopicEraseArgs};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::{escape_controls, print_as};
-use crate::shortfall::Shortfalls;
 
 /// The shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) fn run(args: &EraseArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
-    erase(args, shortfalls, "not everything is erased")
+pub(super) fn run(args: &EraseArgs, completeness: &Completeness) -> Result<(), Failure> {
+    erase(args, completeness, "not everything is erased")
 }
 
 /// `unfinished` is the message if records remain, or may remain.
-fn erase(args: &EraseArgs, shortfalls: &Shortfalls, unfinished: &str) -> Result<(), Failure> {
+fn erase(args: &EraseArgs, completeness: &Completeness, unfinished: &str) -> Result<(), Failure> {
     if args.key.bytes().is_some() && args.stream.is_none() {
         return Err("cannot erase a key without the name of a stream: specify one".into());
     }
@@ -59,7 +59,7 @@ fn erase(args: &EraseArgs, shortfalls: &Shortfalls, unfinished: &str) -> Result<
         return Err("the key is empty, so nothing was changed: specify the key to erase".into());
     }
     if !args.confirm {
-        return explain(args, describe_deletion(args, shortfalls)?);
+        return explain(args, describe_deletion(args, completeness)?);
     }
     let report = match &args.target.location {
         Location::Directory(path) => directory::erase(args, path)?,
@@ -73,21 +73,21 @@ fn erase(args: &EraseArgs, shortfalls: &Shortfalls, unfinished: &str) -> Result<
     // The next command has no key, so it would succeed in spite of such problems.
     let next = (!report.has_key_problems()).then(|| next_command(args, &report));
     let _ = print(args, &report.to_text(next.as_deref()), &report.to_json(next.as_deref()));
-    shortfalls.incomplete(unfinished);
+    completeness.incomplete(unfinished);
     Ok(())
 }
 
 pub(super) fn run_for_topic(
     topic: &NamedTopic,
     flags: &TopicEraseArgs,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<(), Failure> {
     let name = &topic.name;
     let cluster = &topic.servers.cluster;
     let mut args = flags.erasure(&topic.servers);
     if args.key.bytes().is_some() {
         args.stream = Some(topic_stream(name)?);
-        return run(&args, shortfalls);
+        return run(&args, completeness);
     }
     let not_erased = |failure: Failure| {
         failure.with_note(
@@ -110,12 +110,15 @@ pub(super) fn run_for_topic(
     args.deleted_partitions = (0..count).map(|index| stream_of_partition(&first, index)).collect();
     args.check_partitions = u16::try_from(count).ok().map(|count| (first, count));
     let note = "the topic is deleted: continue with `cairnlog stream erase`";
-    erase(&args, shortfalls, &format!("not everything is erased; {note}"))
+    erase(&args, completeness, &format!("not everything is erased; {note}"))
         .map_err(|failure| failure.with_note(note))
 }
 
 /// What the command deletes before it erases. A directory is only read.
-fn describe_deletion(args: &EraseArgs, shortfalls: &Shortfalls) -> Result<Option<String>, Failure> {
+fn describe_deletion(
+    args: &EraseArgs,
+    completeness: &Completeness,
+) -> Result<Option<String>, Failure> {
     let Some(name) = &args.stream else {
         if args.dry_run {
             // A dry run with a mistyped directory or address must not succeed.
@@ -130,7 +133,7 @@ fn describe_deletion(args: &EraseArgs, shortfalls: &Shortfalls) -> Result<Option
         (None, location) if args.dry_run => {
             let location = location_of_stream(location, args.target.log, name)?;
             if let Location::Directory(path) = &location {
-                open::report_damaged_end(path, shortfalls);
+                open::report_damaged_end(path, completeness);
             }
             let info = Streams::with(&location, Access::Read, |streams| streams.info(name))?;
             let records = info.kept_records();

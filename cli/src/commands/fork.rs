@@ -17,11 +17,11 @@ use super::read::format::{OutputRecord, RecordWriter};
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use crate::args::{ForkArgs, RecordFormat};
+use crate::completeness::Completeness;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, human, print_message};
-use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(args: &ForkArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(args: &ForkArgs, completeness: &Completeness) -> Result<(), Failure> {
     let directory = &args.directory;
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let forks = ForkReader::list(directory);
@@ -46,8 +46,8 @@ pub(crate) fn run(args: &ForkArgs, shortfalls: &Shortfalls) -> Result<(), Failur
              files"
         ))),
         // Printing defaults to the newest fork, but a restore requires an unambiguous choice.
-        [.., newest] if !args.restore => print(directory, lsn, *newest, args.format, shortfalls),
-        [epoch] => restore(directory, lsn, *epoch, shortfalls),
+        [.., newest] if !args.restore => print(directory, lsn, *newest, args.format, completeness),
+        [epoch] => restore(directory, lsn, *epoch, completeness),
         _ => {
             let epochs: Vec<String> = epochs.iter().map(Epoch::to_string).collect();
             let choices = epochs.join(" or ");
@@ -105,7 +105,7 @@ fn print(
     lsn: Lsn,
     epoch: Epoch,
     format: RecordFormat,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<(), Failure> {
     let mut fork = ForkReader::open(directory, lsn, epoch).map_err(fork_failure)?;
     let mut writer = RecordWriter::new(output::stdout()?, format);
@@ -120,7 +120,7 @@ fn print(
         let Err(error @ ForkError::Damaged { .. }) = next else {
             return next.map(drop).map_err(fork_failure);
         };
-        shortfalls.incomplete(error);
+        completeness.incomplete(error);
         fork.skip_damage().map_err(fork_failure)?;
     }
 }
@@ -130,7 +130,7 @@ fn restore(
     directory: &Path,
     lsn: Lsn,
     epoch: Epoch,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<(), Failure> {
     switch_to_owner_of(directory);
     let other_members = StoppedLog::at(directory)
@@ -153,7 +153,7 @@ fn restore(
             "next, start this node, and then start every other node once with `serve --adopt`",
         );
     }
-    print_paused_expiry(directory, shortfalls);
+    print_paused_expiry(directory, completeness);
     Ok(())
 }
 

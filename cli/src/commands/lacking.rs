@@ -10,7 +10,7 @@ use cairnlog_replication::backup::{
 };
 use serde_json::{Value, json};
 
-use crate::shortfall::Shortfalls;
+use crate::completeness::Completeness;
 
 /// A message names at most this many streams.
 const NAMED_STREAMS_MAX: usize = 10;
@@ -22,7 +22,7 @@ pub(super) fn warn_of_lacking_records(
     log: u32,
     end_lsn: Option<Lsn>,
     is_wanted: &dyn Fn(&str) -> bool,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Vec<LackingStream> {
     let store = LogStore::new(store, log);
     let found = read_outline(&store).and_then(|outline| {
@@ -30,7 +30,7 @@ pub(super) fn warn_of_lacking_records(
         streams.retain(|stream| is_wanted(&stream.name));
         Ok(streams)
     });
-    warn(found, log, shortfalls)
+    warn(found, log, completeness)
 }
 
 /// Like [`warn_of_lacking_records`], for all streams at the end of the backup of one log.
@@ -38,9 +38,9 @@ pub(super) fn warn_of_lacking_in(
     store: &dyn Store,
     outline: &Outline,
     log: u32,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Vec<LackingStream> {
-    warn(lacking_records(store, outline, end_of(outline)), log, shortfalls)
+    warn(lacking_records(store, outline, end_of(outline)), log, completeness)
 }
 
 pub(super) fn describe_absent_log(log: u32) -> String {
@@ -57,17 +57,17 @@ fn end_of(outline: &Outline) -> Lsn {
 fn warn(
     found: Result<Vec<LackingStream>, BackupError>,
     log: u32,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Vec<LackingStream> {
     let backup = backup_name(log);
     match &found {
         Ok(streams) if streams.is_empty() => {}
-        Ok(streams) => shortfalls.removed(format_args!(
+        Ok(streams) => completeness.removed(format_args!(
             "{backup} lacks {}. They are missing because `backup prune --keep` or the log's \
              retention has removed them",
             describe(streams)
         )),
-        Err(error) => shortfalls.removed(format_args!(
+        Err(error) => completeness.removed(format_args!(
             "cannot tell whether a prune has removed living records from {backup}: {error}"
         )),
     }

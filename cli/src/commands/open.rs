@@ -11,9 +11,9 @@ use cairnlog_replication::lineage::StoppedLog;
 use super::ownership::switch_to_owner_of;
 use super::trim::segment_bytes;
 use crate::args::config_for;
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
-use crate::shortfall::Shortfalls;
 
 /// Opens the log for writing. Prints a message if recovery changed something, or if io_uring is not
 /// available.
@@ -144,12 +144,12 @@ fn is_failed_read(error: &OpenError) -> bool {
 
 /// For a command that reads the streams in a directory: reports corruption that hides the end of
 /// the log. [`stream_reader`] reports a log that is missing, or whose end is unreadable.
-pub(super) fn report_damaged_end(directory: &Path, shortfalls: &Shortfalls) {
+pub(super) fn report_damaged_end(directory: &Path, completeness: &Completeness) {
     let reader = match LogReader::open(directory) {
         Ok(reader) => reader,
         Err(error) if is_failed_read(&error) => {
             let directory = directory.display();
-            return shortfalls
+            return completeness
                 .incomplete(format_args!("{directory}: cannot check the end of the log: {error}"));
         }
         Err(_) => return,
@@ -158,7 +158,7 @@ pub(super) fn report_damaged_end(directory: &Path, shortfalls: &Shortfalls) {
     let is_damaged = matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. });
     if is_damaged && verdict.unreadable_segment().is_none() {
         let directory = directory.display();
-        shortfalls.incomplete(format_args!(
+        completeness.incomplete(format_args!(
             "{verdict}. The result lacks all later records and changes: `cairnlog read --dir \
              {directory} --stream NAME --salvage` prints the intact records, and `cairnlog repair \
              --dir {directory}` shows what can be repaired"

@@ -35,9 +35,9 @@ use super::status::left_out;
 use super::stream::{describe_skipped_records, warn_if_unknown_consumer};
 use super::streams::{Access, ReadEvent, ReadRange, Streams, forward_records, read_failure};
 use crate::args::{Cluster, Location, ReadArgs, RecordFormat};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
-use crate::shortfall::Shortfalls;
 use holes::ReceivedOffsets;
 use merged::Selection;
 use printer::Printer;
@@ -45,8 +45,8 @@ use source::Source;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(args: &ReadArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
-    let mut printer = Printer::new(args, shortfalls)?;
+pub(crate) fn run(args: &ReadArgs, completeness: &Completeness) -> Result<(), Failure> {
+    let mut printer = Printer::new(args, completeness)?;
     let topic = args.topic.as_deref().map(Selection::Topic);
     let result = match topic.or(args.prefix.as_deref().map(Selection::Prefix)) {
         Some(selection) => print_several(args, selection, &mut printer),
@@ -83,23 +83,23 @@ fn print_several(
     // If any stream lacks last values in a directory, the one with the newest holes does.
     let with_holes = result.iter().flatten().filter(|info| info.removed_records > 0);
     let name = with_holes.max_by_key(|info| info.revision).map_or("", |info| &info.name);
-    salvage::report_hidden_records(args, &location, name, printer, printer.shortfalls)?;
+    salvage::report_hidden_records(args, &location, name, printer, printer.completeness)?;
     result.map(drop)
 }
 
 fn print_stream_or_log(args: &ReadArgs, printer: &mut Printer<'_>) -> Result<(), Failure> {
-    let shortfalls = printer.shortfalls;
+    let completeness = printer.completeness;
     match (&args.location, &args.stream) {
         (location, Some(name)) => match &location_of_stream(location, args.log, name)? {
             Location::Directory(path) if args.salvage => {
-                salvage::print_stream(args, path, name, printer, shortfalls)
+                salvage::print_stream(args, path, name, printer, completeness)
             }
             location => {
                 stable::await_commit(args, location)?;
                 let result = Streams::with(location, Access::Consume, |streams| {
                     print_stream(args, streams, name, printer)
                 });
-                salvage::report_hidden_records(args, location, name, printer, shortfalls)?;
+                salvage::report_hidden_records(args, location, name, printer, completeness)?;
                 result
             }
         },
@@ -145,7 +145,7 @@ fn print_stream(
     if let Some(consumer) = &args.consumer {
         let info = streams.info_for_read(name, args.stable)?;
         if let Some(skipped) = describe_skipped_records(&info, consumer) {
-            printer.shortfalls.removed(skipped);
+            printer.completeness.removed(skipped);
         }
         warn_if_unknown_consumer(
             &info.consumers,
@@ -193,11 +193,11 @@ fn print_stream(
             let info = streams.info_for_read(name, args.stable)?;
             Ok(if args.stable { info.stable_part().into_owned() } else { info })
         };
-        received.report_holes(end, describe, printer.shortfalls);
+        received.report_holes(end, describe, printer.completeness);
     } else if let Some(before) = searched
         && holes::may_be_superseded(&before, &streams.info_for_read(name, args.stable)?)
     {
-        holes::report_possible_holes(printer.shortfalls);
+        holes::report_possible_holes(printer.completeness);
     }
     Ok(())
 }
@@ -233,7 +233,7 @@ async fn print_log_from_servers(
     print_records(client.read(options).await?, printer).await?;
     if printer.printed_records() == 0 && args.count != Some(0) && reads_committed && !args.follow {
         // The server responded a moment ago, so a short time limit is enough.
-        let _ = timeout(STATUS_TIMEOUT, report_missing_leader(&client, printer.shortfalls)).await;
+        let _ = timeout(STATUS_TIMEOUT, report_missing_leader(&client, printer.completeness)).await;
     }
     Ok(())
 }
@@ -258,12 +258,12 @@ async fn print_records(mut reader: Reader, printer: &mut Printer<'_>) -> Result<
 
 /// Explains an empty result if there is no leader: a restarted node does not know which records are
 /// committed until a leader is elected.
-async fn report_missing_leader(client: &Client, shortfalls: &Shortfalls) {
+async fn report_missing_leader(client: &Client, completeness: &Completeness) {
     let status = client.status().await.unwrap_or_default();
     let status = ParsedStatus::from_text(&status);
     if status.leader == Nullable::Null {
         let reason = status.not_ready_because.as_deref().unwrap_or("there is no leader");
-        shortfalls.incomplete(format_args!(
+        completeness.incomplete(format_args!(
             "{reason}. The result may be incomplete: without a leader, this server may not know \
              which records are committed"
         ));

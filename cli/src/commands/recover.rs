@@ -42,11 +42,11 @@ use self::survey::{Stored, Survey};
 use super::new_history::advise_client_restart;
 use super::ownership::switch_to_owner_of;
 use crate::args::{RecoverArgs, ServeArgs, serve_args_in};
+use crate::completeness::Completeness;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
-use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(args: &RecoverArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(args: &RecoverArgs, completeness: &Completeness) -> Result<(), Failure> {
     let serve = serve_args_in(&args.config)?;
     let node = serve.node_id;
     if serve.witness == Some(node) {
@@ -70,13 +70,13 @@ pub(crate) fn run(args: &RecoverArgs, shortfalls: &Shortfalls) -> Result<(), Fai
     if plan.is_finished {
         print_message("nothing is left to do");
     } else if args.confirm {
-        carry_out(&plan, survey, &serve, &directory, &mut report, shortfalls)?;
+        carry_out(&plan, survey, &serve, &directory, &mut report, completeness)?;
     } else {
         report.print_result(false)?;
         print_message("nothing was changed: to carry out this plan, add --confirm");
         return Ok(());
     }
-    report_lost_logs(&plan, &directory, shortfalls);
+    report_lost_logs(&plan, &directory, completeness);
     report.print_result(true)?;
     print_message("next, start this node, and then any others with empty directories");
     advise_client_restart();
@@ -89,7 +89,7 @@ fn carry_out(
     serve: &ServeArgs,
     directory: &Path,
     report: &mut Report,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<(), Failure> {
     let Survey { facts, stored, etcd_key } = survey;
     let node = serve.node_id;
@@ -107,7 +107,7 @@ fn carry_out(
             }
         };
         let job = replace::Job { directory, node, plan, backup };
-        report.replaced = job.run(&check_peers, shortfalls)?;
+        report.replaced = job.run(&check_peers, completeness)?;
     }
     replace::remove_scratch(directory)?;
     let beginnings = promote_all(directory, node, &stored)?;
@@ -151,11 +151,11 @@ fn promote_all(
     Ok(beginnings)
 }
 
-fn report_lost_logs(plan: &Plan, directory: &Path, shortfalls: &Shortfalls) {
+fn report_lost_logs(plan: &Plan, directory: &Path, completeness: &Completeness) {
     let recovered: BTreeMap<_, _> = directories(directory).into_iter().collect();
     for (log, source) in &plan.logs {
         if *source == Source::Nothing && !recovered.contains_key(log) {
-            shortfalls.incomplete(format_args!(
+            completeness.incomplete(format_args!(
                 "neither the directory nor the backup has log {log}: when the cluster runs, \
                  replace it with `cairnlog log add --lost {log}`"
             ));

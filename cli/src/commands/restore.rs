@@ -46,12 +46,12 @@ use super::ownership::{keep_as_private_as, switch_to_owner_of};
 use super::server_logs::{self, ServerLog};
 use super::stream::{EXPIRY_IS_PAUSED, warn_of_lacking_keys};
 use crate::args::{BY_ARRIVAL, Format, RestoreArgs};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::progress::Progress;
-use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(args: &RestoreArgs, completeness: &Completeness) -> Result<(), Failure> {
     if let Some(directory) = &args.directory.path {
         switch_to_owner_of(directory);
     }
@@ -60,13 +60,13 @@ pub(crate) fn run(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Fai
     }
     match &args.cluster {
         Some(cluster) if args.stream.is_some() || args.topic.is_some() => {
-            copying::run(args, cluster, shortfalls)
+            copying::run(args, cluster, completeness)
         }
-        _ => restore_logs(args, shortfalls),
+        _ => restore_logs(args, completeness),
     }
 }
 
-fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+fn restore_logs(args: &RestoreArgs, completeness: &Completeness) -> Result<(), Failure> {
     let url = &args.backup.url;
     let backup = open_at(url, args.to_time.map(|moment| moment.ms()))?;
     let log = args.log.unwrap_or(1);
@@ -92,7 +92,7 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
 
     let uses_old_manifest = restored.has_salvaged_manifest;
     if uses_old_manifest {
-        shortfalls.incomplete(
+        completeness.incomplete(
             "the manifest (the index of the backup) is corrupt: it was rebuilt, or an older copy \
              of it was used, so the newest records may be missing",
         );
@@ -100,22 +100,23 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
     let mut reports = Vec::new();
     for (index, one) in all_logs(&restored).enumerate() {
         let has_backup = index == 0 || logs.iter().any(|(number, _)| *number == one.log);
-        report_shortfalls(one, shortfalls);
-        report_early_end(one, has_backup, options.target, shortfalls);
+        report_completeness(one, completeness);
+        report_early_end(one, has_backup, options.target, completeness);
         print_notes(one);
         let mut fields = describe(one);
         if has_backup && !uses_old_manifest && !one.has_outdated_manifest && !one.lacks_checkpoint {
             // The first log is at the top of `store`, whatever its number is.
             let place = if index == 0 { log } else { one.log };
             let end_lsn = Some(one.unlisted.as_ref().map_or(one.end_lsn, |lsns| lsns.start));
-            let streams = warn_of_lacking_records(&*backup, place, end_lsn, &|_| true, shortfalls);
+            let streams =
+                warn_of_lacking_records(&*backup, place, end_lsn, &|_| true, completeness);
             if !streams.is_empty() {
                 fields["lacking_streams"] = lacking::to_json(&streams);
             }
         }
         if one.may_lack_keys && fields.get("lacking_streams").is_none() {
             let place = if index == 0 { 1 } else { one.log };
-            warn_of_lacking_keys(&directory_of(directory, place), shortfalls);
+            warn_of_lacking_keys(&directory_of(directory, place), completeness);
         }
         reports.push(LogReport { log: one.log, fields });
     }
@@ -148,22 +149,22 @@ fn print_report(reports: Vec<LogReport>, directory: &Path, format: Format) -> Re
 }
 
 /// Reports what a log lacks because of damage.
-pub(super) fn report_shortfalls(restored: &Restored, shortfalls: &Shortfalls) {
+pub(super) fn report_completeness(restored: &Restored, completeness: &Completeness) {
     let log = restored.log;
     for Range { start, end } in &restored.lost {
-        shortfalls.incomplete(format_args!(
+        completeness.incomplete(format_args!(
             "log {log}: the records from LSN {start} to {end} are lost, because the backup has no \
              intact copy of them. The other records were restored"
         ));
     }
     if restored.lacks_checkpoint {
-        shortfalls.incomplete(format_args!(
+        completeness.incomplete(format_args!(
             "log {log}: the backup has no intact checkpoint for this point, so the streams and \
              other state are lost. `cairnlog read --dir` prints the records"
         ));
     }
     if restored.has_outdated_manifest {
-        shortfalls.incomplete(format_args!(
+        completeness.incomplete(format_args!(
             "log {log}: the manifest (the index of the backup) is outdated. All intact objects \
              that continue it were restored, but records from LSN {} on may be missing",
             restored.end_lsn
@@ -176,7 +177,7 @@ pub(super) fn report_early_end(
     restored: &Restored,
     has_backup: bool,
     target: Target,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) {
     let Some(complete_ms) = restored.complete_ms else { return };
     let log = restored.log;
@@ -187,7 +188,7 @@ pub(super) fn report_early_end(
         if has_backup {
             print_message(text);
         } else {
-            shortfalls.incomplete(format_args!(
+            completeness.incomplete(format_args!(
                 "{text}: it lacks `{LOGS_DIRECTORY}/{log}`. Any records of that log are lost"
             ));
         }
@@ -200,7 +201,7 @@ pub(super) fn report_early_end(
     if target == Target::End {
         print_message(text);
     } else {
-        shortfalls.incomplete(text);
+        completeness.incomplete(text);
     }
 }
 

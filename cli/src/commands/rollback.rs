@@ -25,11 +25,11 @@ use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use super::{facts, lacking, new_history, open};
 use crate::args::{self, BY_ARRIVAL, Moment, RollbackArgs};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
-use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<(), Failure> {
     let directory = &*args.directory.path;
     switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
             .roll_back(target)
             .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
         for LsnRange { start, end } in &rolled_back.unsaved {
-            shortfalls.removed(format_args!(
+            completeness.removed(format_args!(
                 "the removed records {start}..{end} were corrupt, so an undo stops before them. \
                  `cairnlog fork` prints the intact ones"
             ));
@@ -79,9 +79,9 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     if removed.is_empty() {
         print_message("nothing to roll back: the log has no records after that point");
     } else {
-        report_lacking(lacking, &mut report, shortfalls);
+        report_lacking(lacking, &mut report, completeness);
         if !args.dry_run {
-            print_paused_expiry(directory, shortfalls);
+            print_paused_expiry(directory, completeness);
             new_history::advise_client_restart();
         }
     }
@@ -128,19 +128,19 @@ fn lacking_at(reader: &LogReader, lsn: Lsn) -> Result<Vec<LackingStream>, Stream
 fn report_lacking(
     lacking: Result<Vec<LackingStream>, StreamError>,
     report: &mut Value,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) {
     match lacking {
         Ok(streams) if streams.is_empty() => {}
         Ok(streams) => {
             report["lacking_records"] = lacking::count_records(&streams).into();
-            shortfalls.removed(format_args!(
+            completeness.removed(format_args!(
                 "the log has deleted segments with records of that moment, so a rollback lacks \
                  {}. A later moment may have them all, or a backup",
                 lacking::describe(&streams)
             ));
         }
-        Err(error) => shortfalls.incomplete(format_args!(
+        Err(error) => completeness.incomplete(format_args!(
             "cannot tell whether the log still has all records and keys of that moment: {error}"
         )),
     }

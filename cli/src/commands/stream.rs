@@ -21,9 +21,9 @@ use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
 use super::{connecting, erase, group, open};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
-use crate::shortfall::Shortfalls;
 use printing::{Listing, print_consumers, print_info};
 use resuming::Mode;
 
@@ -37,13 +37,13 @@ pub(super) const EXPIRY_IS_PAUSED: &str = "stream expiry is paused, so that the 
                                            and records are not deleted because of their age. To \
                                            resume expiry, run `cairnlog stream resume-expiry`";
 
-pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(command: &StreamCommand, completeness: &Completeness) -> Result<(), Failure> {
     if let StreamCommand::Erase(args) = command {
-        return erase::run(args, shortfalls);
+        return erase::run(args, completeness);
     }
     let (target, stream) = command.target_and_stream();
     let location = &target.location;
-    report_damaged_ends(command, shortfalls)?;
+    report_damaged_ends(command, completeness)?;
     if let StreamCommand::ResumeExpiry { confirm, dry_run, .. } = command {
         let mode = match (dry_run, confirm) {
             (true, _) => Mode::DryRun,
@@ -61,7 +61,7 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
         && !target.log.is_given()
     {
         let mut listing = Listing::new(target.format);
-        return list::list_directory(path, prefix, shortfalls, |page| listing.print_page(page));
+        return list::list_directory(path, prefix, completeness, |page| listing.print_page(page));
     }
     if let Some(name) = stream {
         run_at(command, &location_of_stream(location, target.log, name)?)?;
@@ -85,7 +85,10 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
 
 /// Reports damage that hides records from a command that only reads a directory. A damaged log does
 /// not open for the other commands.
-fn report_damaged_ends(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
+fn report_damaged_ends(
+    command: &StreamCommand,
+    completeness: &Completeness,
+) -> Result<(), Failure> {
     let (target, stream) = command.target_and_stream();
     if access_of(command) != Access::Read {
         return Ok(());
@@ -96,9 +99,9 @@ fn report_damaged_ends(command: &StreamCommand, shortfalls: &Shortfalls) -> Resu
     };
     let Location::Directory(path) = &location else { return Ok(()) };
     if matches!(command, StreamCommand::List { .. }) && !target.log.is_given() {
-        all_in(path).iter().for_each(|log| open::report_damaged_end(&log.directory, shortfalls));
+        all_in(path).iter().for_each(|log| open::report_damaged_end(&log.directory, completeness));
     } else {
-        open::report_damaged_end(path, shortfalls);
+        open::report_damaged_end(path, completeness);
     }
     Ok(())
 }
@@ -338,7 +341,7 @@ pub(super) fn describe_skipped_records(info: &StreamInfo, consumer: &str) -> Opt
 
 /// Tells the user that expiry is paused after a restore or a rollback, if any stream has an expiry.
 /// Also warns of keys that did not come back.
-pub(super) fn print_paused_expiry(directory: &Path, shortfalls: &Shortfalls) {
+pub(super) fn print_paused_expiry(directory: &Path, completeness: &Completeness) {
     // Damaged streams are reported when they are used. After a failed read, some may expire.
     let some_expire = directories(directory).iter().any(|(_, path)| {
         let some_expire = open::unless_damaged(path, StreamReader::some_expire(path));
@@ -347,18 +350,18 @@ pub(super) fn print_paused_expiry(directory: &Path, shortfalls: &Shortfalls) {
     if some_expire {
         print_message(EXPIRY_IS_PAUSED);
         for (_, path) in directories(directory) {
-            warn_of_lacking_keys(&path, shortfalls);
+            warn_of_lacking_keys(&path, completeness);
         }
     }
 }
 
-pub(super) fn warn_of_lacking_keys(directory: &Path, shortfalls: &Shortfalls) {
+pub(super) fn warn_of_lacking_keys(directory: &Path, completeness: &Completeness) {
     let names = StreamReader::open(directory).and_then(|reader| reader.streams_lacking_keys());
     let names = match open::unless_damaged(directory, names) {
         Ok(names) => names.unwrap_or_default(),
         Err(failure) => {
             let reason = failure.message.unwrap_or_default();
-            return shortfalls
+            return completeness
                 .incomplete(format_args!("cannot tell whether keys are missing: {reason}"));
         }
     };
@@ -367,7 +370,7 @@ pub(super) fn warn_of_lacking_keys(directory: &Path, shortfalls: &Shortfalls) {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        shortfalls.removed(format_args!(
+        completeness.removed(format_args!(
             "stream {first:?}{others} may lack keys, because the segments with their values of \
              that moment were deleted. Choose a later moment, or restore a backup that has them"
         ));

@@ -12,17 +12,17 @@ use serde_json::json;
 use super::operator::ask;
 use super::{erase, transaction};
 use crate::args::{Format, NamedTopic, Servers, TopicCommand};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::human::{duration, or_dash, size};
 use crate::output::{print, print_as, print_json, print_message, table};
-use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(command: &TopicCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
+pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result<(), Failure> {
     let (topic, change) = match command {
         TopicCommand::List { prefix, servers } => return list(prefix, servers),
         TopicCommand::Describe { topic } => return describe(topic),
         TopicCommand::Erase { topic, flags } => {
-            return erase::run_for_topic(topic, flags, shortfalls);
+            return erase::run_for_topic(topic, flags, completeness);
         }
         TopicCommand::Create { topic, partitions, settings } => {
             let settings = settings.by_name(&[])?;

@@ -20,10 +20,10 @@ use crate::args::{ReadArgs, RecordFormat};
 use crate::commands::new_history::FollowedDirectory;
 use crate::commands::open;
 use crate::commands::streams::ReadEvent;
+use crate::completeness::Completeness;
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 use crate::progress::Progress;
-use crate::shortfall::Shortfalls;
 
 /// The progress bar is updated once per this many records.
 const PROGRESS_RECORDS: u64 = 4096;
@@ -75,14 +75,14 @@ pub(super) fn print(
     let result = read.run();
     if let Some(skipped) = &read.skipped {
         let flushed = read.printer.flush();
-        report_skipped(skipped, read.printer.shortfalls);
+        report_skipped(skipped, read.printer.completeness);
         flushed?;
     }
     result
 }
 
-fn report_skipped(lsns: &LsnRange, shortfalls: &Shortfalls) {
-    shortfalls.incomplete(format_args!(
+fn report_skipped(lsns: &LsnRange, completeness: &Completeness) {
+    completeness.incomplete(format_args!(
         "records {}..{} were skipped, because they are corrupt or lost",
         lsns.start, lsns.end
     ));
@@ -216,7 +216,7 @@ impl DirectoryRead<'_, '_> {
             return;
         }
         if let Some(previous) = self.skipped.replace(lsns) {
-            report_skipped(&previous, self.printer.shortfalls);
+            report_skipped(&previous, self.printer.completeness);
         }
         print_message(reason);
     }
@@ -285,7 +285,7 @@ impl DirectoryRead<'_, '_> {
         }
         // Skipped records are reported by the caller.
         if self.skipped.is_none() {
-            self.printer.shortfalls.incomplete(verdict);
+            self.printer.completeness.incomplete(verdict);
         }
         Ok(())
     }

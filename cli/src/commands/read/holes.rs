@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use cairnlog_replication::StreamInfo;
 
+use crate::completeness::Completeness;
 use crate::exit::Failure;
-use crate::shortfall::Shortfalls;
 
 const CONSEQUENCE: &str = "After a compaction, keys can be missing from the result. Read to the \
                            end for the present state, or restore a backup with --to-time for an \
@@ -42,13 +42,13 @@ impl ReceivedOffsets {
         &self,
         end: u64,
         describe: impl FnOnce() -> Result<StreamInfo, Failure>,
-        shortfalls: &Shortfalls,
+        completeness: &Completeness,
     ) {
         if !self.lacks_some_of(self.from..end) {
             return;
         }
         if self.span.clone().is_some_and(|span| self.lacks_some_of(span)) {
-            shortfalls.removed(format_args!(
+            completeness.removed(format_args!(
                 "an abort or compaction by key has removed records in this range. {CONSEQUENCE}"
             ));
             return;
@@ -59,7 +59,7 @@ impl ReceivedOffsets {
             info.removed_records > 0 && self.lacks_some_of(self.from.max(first)..end.min(next))
         });
         if may_have_holes {
-            report_possible_holes(shortfalls);
+            report_possible_holes(completeness);
         }
     }
 
@@ -68,8 +68,8 @@ impl ReceivedOffsets {
     }
 }
 
-pub(super) fn report_possible_holes(shortfalls: &Shortfalls) {
-    shortfalls.removed(format_args!(
+pub(super) fn report_possible_holes(completeness: &Completeness) {
+    completeness.removed(format_args!(
         "an abort or compaction by key may have removed records in this range. {CONSEQUENCE}"
     ));
 }

@@ -99,7 +99,7 @@ pub(super) fn print(
         if is_last {
             if may_lack_keys(args, &earlier, &infos) {
                 printer.flush()?;
-                holes::report_possible_holes(printer.shortfalls);
+                holes::report_possible_holes(printer.completeness);
             }
             return Ok(infos);
         }
@@ -157,14 +157,14 @@ impl Selection<'_> {
                 let found = Topic::of(&infos[0]);
                 let missing = found.streams().len() - infos.len();
                 if missing > 0 {
-                    printer.shortfalls.incomplete(format_args!(
+                    printer.completeness.incomplete(format_args!(
                         "the topic {topic} lacks {missing} of its partitions: see `cairnlog topic \
                          describe {topic}`"
                     ));
                 }
                 if found.is_restoring() {
                     let text = format!("the restore of the topic {topic} has not finished");
-                    printer.shortfalls.incomplete(text);
+                    printer.completeness.incomplete(text);
                 }
             }
             Selection::Prefix(prefix) if infos.is_empty() && !printer.follows() => {
@@ -230,7 +230,7 @@ fn next_round(
         let text = format!("the stream {name:?} was deleted during the read");
         match selection {
             Selection::Topic(_) => return Err(Failure::no(text)),
-            Selection::Prefix(_) => printer.shortfalls.removed(text),
+            Selection::Prefix(_) => printer.completeness.removed(text),
         }
     }
     Ok(next)

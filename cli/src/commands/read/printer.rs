@@ -8,12 +8,12 @@ use super::format::{OutputRecord, RecordWriter};
 use super::period::Period;
 use crate::args::ReadArgs;
 use crate::commands::streams::{HandlerResult, ReadEvent};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output;
-use crate::shortfall::Shortfalls;
 
 pub(super) struct Printer<'a> {
-    pub(super) shortfalls: &'a Shortfalls,
+    pub(super) completeness: &'a Completeness,
     writer: RecordWriter,
     period: Period,
     key: Option<String>,
@@ -27,9 +27,12 @@ pub(super) struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    pub(super) fn new(args: &ReadArgs, shortfalls: &'a Shortfalls) -> Result<Printer<'a>, Failure> {
+    pub(super) fn new(
+        args: &ReadArgs,
+        completeness: &'a Completeness,
+    ) -> Result<Printer<'a>, Failure> {
         Ok(Printer {
-            shortfalls,
+            completeness,
             period: Period::of(args)?,
             writer: RecordWriter::new(output::stdout()?, args.format),
             key: args.key.clone(),
@@ -99,9 +102,9 @@ impl<'a> Printer<'a> {
     pub(super) fn report_removed(&mut self) {
         match std::mem::take(&mut self.unreported_removed) {
             0 => {}
-            1 => self.shortfalls.removed("skipped 1 record that compaction has removed"),
+            1 => self.completeness.removed("skipped 1 record that compaction has removed"),
             count => self
-                .shortfalls
+                .completeness
                 .removed(format_args!("skipped {count} records that compaction has removed")),
         }
     }

@@ -11,8 +11,8 @@ use super::printer::Printer;
 use crate::args::{Location, ReadArgs};
 use crate::commands::open;
 use crate::commands::streams::ReadEvent;
+use crate::completeness::Completeness;
 use crate::exit::Failure;
-use crate::shortfall::Shortfalls;
 
 /// After an ordinary read: reports whether records that were asked for may be hidden or missing.
 pub(super) fn report_hidden_records(
@@ -20,7 +20,7 @@ pub(super) fn report_hidden_records(
     location: &Location,
     name: &str,
     printer: &mut Printer<'_>,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<(), Failure> {
     let Location::Directory(directory) = location else { return Ok(()) };
     let has_offset = |to: Lsn| {
@@ -29,10 +29,10 @@ pub(super) fn report_hidden_records(
     };
     if !printer.is_done() && !args.to.is_some_and(has_offset) {
         printer.flush()?;
-        open::report_damaged_end(directory, shortfalls);
+        open::report_damaged_end(directory, completeness);
         // The read has already reported a log or a stream that is damaged or missing.
         if open::unless_damaged(directory, lacks_last_values(directory, name))? == Some(true) {
-            shortfalls.incomplete(format_args!(
+            completeness.incomplete(format_args!(
                 "keys of the stream {name:?} are missing in this directory: its node has not \
                  caught up, and lacks the records that replace those which compaction by key has \
                  removed. Read at another node"
@@ -61,13 +61,13 @@ pub(super) fn print_stream(
     directory: &Path,
     name: &str,
     printer: &mut Printer<'_>,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<(), Failure> {
     let salvage = StreamSalvage::open(directory, name).map_err(|error| match error {
         RepairError::Open(error) => Failure::open(directory, &error),
         error => Failure::no(format!("cannot salvage the records: {error}")),
     })?;
-    let mut salvage = salvage.inspect_err(|_| open::report_damaged_end(directory, shortfalls))?;
+    let mut salvage = salvage.inspect_err(|_| open::report_damaged_end(directory, completeness))?;
 
     let from = args.from.map_or(0, Lsn::get);
     let to = args.to.map_or(u64::MAX, Lsn::get);
@@ -87,14 +87,14 @@ pub(super) fn print_stream(
                 let (start, end) = (lost.start.max(from), lost.end.min(to));
                 if start < end {
                     printer.flush()?;
-                    shortfalls.incomplete(format_args!(
+                    completeness.incomplete(format_args!(
                         "offsets {start}..{end} were skipped, because they are corrupt or lost"
                     ));
                 }
             }
             SalvagedFromStream::Unknown(lsns) => {
                 printer.flush()?;
-                shortfalls.incomplete(format_args!(
+                completeness.incomplete(format_args!(
                     "the stream may have had records from offset {next} on: the log has corrupt or \
                      lost records among the LSNs {}..{}",
                     lsns.start, lsns.end

@@ -23,10 +23,10 @@ use super::advice::recovery_failure;
 use super::plan::{Plan, Source};
 use super::survey::{Backup, RESTORED};
 use crate::commands::lacking::warn_of_lacking_records;
-use crate::commands::restore::{all_logs, print_notes, report_early_end, report_shortfalls};
+use crate::commands::restore::{all_logs, print_notes, report_completeness, report_early_end};
+use crate::completeness::Completeness;
 use crate::exit::{Context, Failure};
 use crate::progress::Progress;
-use crate::shortfall::Shortfalls;
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
@@ -70,14 +70,14 @@ impl Job<'_> {
     pub(super) fn run(
         &self,
         check_peers: &dyn Fn() -> Result<(), Failure>,
-        shortfalls: &Shortfalls,
+        completeness: &Completeness,
     ) -> Result<Vec<PathBuf>, Failure> {
         let directory = self.directory;
         let has = |name: &str| is_taken(&directory.join(name)).context(directory.display());
         if !(has("superblock")? || has(LOGS_DIRECTORY)?) || has(RESTORED)? {
             self.reclaim_scratch().context(directory.display())?;
             remove_scratch(directory)?;
-            self.restore_to(directory, shortfalls)?;
+            self.restore_to(directory, completeness)?;
             let note = "empty the directory of this node before you let it rejoin";
             check_peers().map_err(|failure| failure.with_note(note))?;
             return Ok(Vec::new());
@@ -92,7 +92,7 @@ impl Job<'_> {
         fs::create_dir_all(&scratch).context(scratch.display())?;
         let permissions = directory.metadata().context(directory.display())?.permissions();
         fs::set_permissions(&scratch, permissions).context(scratch.display())?;
-        self.restore_to(&scratch, shortfalls).map_err(|failure| {
+        self.restore_to(&scratch, completeness).map_err(|failure| {
             failure.with_note(
                 "the directory is unchanged. To continue with it alone, use --from-directory",
             )
@@ -137,7 +137,7 @@ impl Job<'_> {
         Ok(())
     }
 
-    fn restore_to(&self, path: &Path, shortfalls: &Shortfalls) -> Result<(), Failure> {
+    fn restore_to(&self, path: &Path, completeness: &Completeness) -> Result<(), Failure> {
         let Backup { url, store, target, extents } = self.backup;
         let was_built = is_taken(&path.join(RESTORED)).context(path.display())?;
         let store = &**store;
@@ -159,12 +159,12 @@ impl Job<'_> {
 
         for one in all_logs(&restored).filter(|one| self.source_of(one.log) != Source::Directory) {
             let has_backup = backed_up.iter().any(|(log, _)| *log == one.log);
-            report_shortfalls(one, shortfalls);
-            report_early_end(one, has_backup, *target, shortfalls);
+            report_completeness(one, completeness);
+            report_early_end(one, has_backup, *target, completeness);
             print_notes(one);
             if has_backup {
                 let end_lsn = one.unlisted.as_ref().map_or(one.end_lsn, |lsns| lsns.start);
-                warn_of_lacking_records(store, one.log, Some(end_lsn), &|_| true, shortfalls);
+                warn_of_lacking_records(store, one.log, Some(end_lsn), &|_| true, completeness);
             }
         }
         Ok(())

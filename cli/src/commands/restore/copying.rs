@@ -23,14 +23,14 @@ use crate::args::{Cluster, RestoreArgs};
 use crate::commands::backup::{self, backup_failure};
 use crate::commands::lacking::describe_absent_log;
 use crate::commands::new_history::advise_consumer_restart;
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::progress::Progress;
-use crate::shortfall::Shortfalls;
 
 pub(super) fn run(
     args: &RestoreArgs,
     cluster: &Cluster,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
 ) -> Result<(), Failure> {
     let wanted = Wanted::of(args)?;
     let scratch = Scratch::open(args)?;
@@ -42,13 +42,13 @@ pub(super) fn run(
     };
     if result.is_err() {
         // The user must know what a copy would lack before they add `--confirm`.
-        losses.report_missing(shortfalls);
+        losses.report_missing(completeness);
         return result;
     }
     if args.new_prefix.is_none() {
         advise_consumer_restart();
     }
-    losses.report(shortfalls);
+    losses.report(completeness);
     Ok(())
 }
 

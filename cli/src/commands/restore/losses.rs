@@ -15,9 +15,9 @@ use super::generations::{Choice, flag_for, time_of};
 use super::search::{Found, Search, SearchedLog};
 use super::selection::Wanted;
 use crate::args::RestoreArgs;
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
-use crate::shortfall::Shortfalls;
 
 /// A stream with records takes this many LSNs: for its creation, a record and its deletion.
 const GENERATION_LSNS_MIN: u64 = 3;
@@ -58,21 +58,21 @@ impl Losses {
     }
 
     /// Call this when the copy is complete.
-    pub(super) fn report(self, shortfalls: &Shortfalls) {
-        self.removed.iter().for_each(|text| shortfalls.removed(text));
+    pub(super) fn report(self, completeness: &Completeness) {
+        self.removed.iter().for_each(|text| completeness.removed(text));
         if self.open_records > 0 || self.pending_offsets > 0 {
-            shortfalls.removed(format!(
+            completeness.removed(format!(
                 "transactions that were open at the restore point count as aborted: the copy lacks \
                  their {} records and {} offsets of groups",
                 self.open_records, self.pending_offsets
             ));
         }
-        self.report_missing(shortfalls);
-        self.damaged.iter().for_each(|text| shortfalls.incomplete(text));
+        self.report_missing(completeness);
+        self.damaged.iter().for_each(|text| completeness.incomplete(text));
     }
 
-    pub(super) fn report_missing(&self, shortfalls: &Shortfalls) {
-        self.missing.iter().for_each(|text| shortfalls.incomplete(text));
+    pub(super) fn report_missing(&self, completeness: &Completeness) {
+        self.missing.iter().for_each(|text| completeness.incomplete(text));
     }
 
     /// Adds the records that a stream is known to lack.

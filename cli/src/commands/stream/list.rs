@@ -18,9 +18,9 @@ use crate::args::Cluster;
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::commands::open;
 use crate::commands::streams::{PAGE_STREAMS, for_each_page};
+use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
-use crate::shortfall::Shortfalls;
 
 /// Passes all streams whose names begin with `prefix` to `print`, in pages, ordered by name.
 pub(super) async fn list(
@@ -80,7 +80,7 @@ pub(super) async fn list(
 pub(super) fn list_directory(
     directory: &Path,
     prefix: &str,
-    shortfalls: &Shortfalls,
+    completeness: &Completeness,
     print: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut readers = vec![(1, open::stream_reader(directory)?)];
@@ -90,7 +90,7 @@ pub(super) fn list_directory(
             Ok(reader) => readers.push((log, reader)),
             Err(failure) => {
                 let reason = failure.message.unwrap_or_default();
-                shortfalls.incomplete(format_args!("log {log} is skipped: {reason}"));
+                completeness.incomplete(format_args!("log {log} is skipped: {reason}"));
             }
         }
     }

@@ -5,8 +5,8 @@
 //! records that it can reach.
 //!
 //! Invariants
-//!  SHORTFALL-1. After a loss or a doubt, the command does not exit with 0.
-//!  SHORTFALL-2. A removal that somebody asked for changes no exit code.
+//!  COMPLETENESS-1. After a loss or a doubt, the command does not exit with 0.
+//!  COMPLETENESS-2. A removal that somebody asked for changes no exit code.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,11 +17,11 @@ use crate::output::print_message;
 /// `main` has one for the command. Each report is printed at once, because a command can run for
 /// days. It names the records, by a range or a time, and the next step if there is one.
 #[derive(Default)]
-pub(crate) struct Shortfalls {
+pub(crate) struct Completeness {
     is_incomplete: AtomicBool,
 }
 
-impl Shortfalls {
+impl Completeness {
     /// The result lacks records that nobody asked to remove, or the command cannot tell whether it
     /// does. For an erasure: records remain, or may remain.
     pub(crate) fn incomplete(&self, what: impl Display) {
@@ -49,28 +49,28 @@ impl Shortfalls {
 mod tests {
     use super::*;
 
-    fn exit_of(shortfalls: Shortfalls, result: Result<(), Failure>) -> Exit {
-        shortfalls.conclude(result).err().map_or(Exit::Done, |failure| failure.exit)
+    fn exit_of(completeness: Completeness, result: Result<(), Failure>) -> Exit {
+        completeness.conclude(result).err().map_or(Exit::Done, |failure| failure.exit)
     }
 
-    fn after_a_loss() -> Shortfalls {
-        let shortfalls = Shortfalls::default();
-        shortfalls.incomplete("the records 3..5 are lost");
-        shortfalls
+    fn after_a_loss() -> Completeness {
+        let completeness = Completeness::default();
+        completeness.incomplete("the records 3..5 are lost");
+        completeness
     }
 
     #[test]
     fn a_loss_is_no_success() {
-        assert_eq!(exit_of(after_a_loss(), Ok(())), Exit::No, "SHORTFALL-1");
+        assert_eq!(exit_of(after_a_loss(), Ok(())), Exit::No, "COMPLETENESS-1");
         let closed_pipe = Err(Exit::Done.into());
-        assert_eq!(exit_of(after_a_loss(), closed_pipe), Exit::No, "SHORTFALL-1");
+        assert_eq!(exit_of(after_a_loss(), closed_pipe), Exit::No, "COMPLETENESS-1");
         assert_eq!(exit_of(after_a_loss(), Err("no space".into())), Exit::Failed);
     }
 
     #[test]
     fn a_removal_only_warns() {
-        let shortfalls = Shortfalls::default();
-        shortfalls.removed("the prune drops 7 live records");
-        assert_eq!(exit_of(shortfalls, Ok(())), Exit::Done, "SHORTFALL-2");
+        let completeness = Completeness::default();
+        completeness.removed("the prune drops 7 live records");
+        assert_eq!(exit_of(completeness, Ok(())), Exit::Done, "COMPLETENESS-2");
     }
 }
