@@ -53,7 +53,7 @@ use crate::node::CommittedLogs;
 use crate::node::config::ServerConfig;
 use crate::traffic::ConnectionMeter;
 use crate::transport::{
-    CLIENT_WINDOW_BYTES_MIN, Caller, ClientConnection, LOG_MAX, OPERATOR_PLACES, TransportError,
+    CLIENT_WINDOW_BYTES_MIN, Caller, ClientConnection, LOG_MAX, OPERATOR_SLOTS, TransportError,
     poll_once,
 };
 use crate::wire::request::RECORDS_MAX;
@@ -232,7 +232,7 @@ impl ClientMemory {
     /// How many clients may connect. The rest of the share for connections is for operators.
     pub(super) fn clients_max(bytes_max: u64) -> usize {
         let connections = CONNECTION_PARTS * part_bytes(bytes_max) / CONNECTION_BYTES;
-        connections.saturating_sub(OPERATOR_PLACES)
+        connections.saturating_sub(OPERATOR_SLOTS)
     }
 
     /// The metrics for the status, as (name, help text, value). They report reserved memory, which

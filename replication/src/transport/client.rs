@@ -15,7 +15,7 @@ use super::authorizer::Authorized;
 use super::error::TransportError;
 use super::frames::{FrameReader, Step, poll_once};
 use super::greeting;
-use super::places::{Caller, Place};
+use super::slots::{Caller, ConnectionSlot};
 use super::writer::ABANDONED;
 
 /// Frames that are sent together are concatenated into chunks of up to this many bytes.
@@ -25,7 +25,7 @@ const CHUNK_BYTES_MAX: usize = 8 << 10;
 #[derive(Debug)]
 pub(super) struct ClientPermits {
     pub(super) _connection: OwnedSemaphorePermit,
-    pub(super) place: Place,
+    pub(super) slot: ConnectionSlot,
 }
 
 /// Shared by a connection and all its lanes, and so kept until the last of them is dropped.
@@ -70,7 +70,7 @@ impl ClientConnection {
 
     /// As whom a node has admitted the other side.
     pub(crate) fn caller(&self) -> Caller {
-        self.shared.permits.as_ref().map_or(Caller::Client, |permits| permits.place.caller)
+        self.shared.permits.as_ref().map_or(Caller::Client, |permits| permits.slot.caller)
     }
 
     /// The name in the other side's certificate. `None` without certificates.

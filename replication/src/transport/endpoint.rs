@@ -7,7 +7,7 @@
 //!  ENDPOINT-1. A slow or failed handshake does not delay other handshakes: each runs in its own
 //!      task.
 //!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and others still get their
-//!      `places`. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
+//!      `slots`. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
 //!  ENDPOINT-3. A throw-away certificate works on loopback addresses only. Test:
 //!      `throw_away_certificates_work_only_on_loopback` in `tests/quic.rs`.
 //!  ENDPOINT-4. Certificates can be renewed while the endpoint runs. Test:
@@ -39,12 +39,12 @@ use super::handshake::FailureHandler;
 use super::limits::{Limits, PACKET_BYTES_MAX};
 use super::names::{NameError, Names};
 use super::peer::PeerConnection;
-use super::places::{Caller, Places, RefusalHandler, semaphore};
 use super::security::Security;
 use super::settings::{
     FURTHER_CONNECTIONS_MAX, NODE_CONNECTIONS_MAX, OutgoingSettings, RandomIds, incoming_settings,
     outgoing_settings,
 };
+use super::slots::{Caller, ConnectionSlots, RefusalHandler, semaphore};
 use super::udp;
 use crate::protocol::node_id::NodeId;
 
@@ -95,7 +95,7 @@ struct Inner {
     accepted: Mutex<mpsc::Receiver<Accepted>>,
     /// Limits the total number of handshakes and connections.
     permits: Arc<Semaphore>,
-    places: Arc<Places>,
+    slots: Arc<ConnectionSlots>,
     is_accepting: AtomicBool,
     /// The task that accepts connections.
     acceptor: OnceLock<AbortHandle>,
@@ -193,7 +193,7 @@ impl Endpoint {
             own: security.node().map_or_else(OnceLock::new, OnceLock::from),
             accepted: Mutex::new(receiver),
             permits: semaphore(limits.connections_max.saturating_add(FURTHER_CONNECTIONS_MAX)),
-            places: Arc::new(Places::new(limits.connections_max)),
+            slots: Arc::new(ConnectionSlots::new(limits.connections_max)),
             is_accepting: AtomicBool::new(true),
             acceptor: OnceLock::new(),
             quinn,
@@ -217,9 +217,9 @@ impl Endpoint {
         Endpoint { caller, ..self.clone() }
     }
 
-    /// Sets the handler for callers that get no place, unless there is one.
+    /// Sets the handler for callers that get no slot, unless there is one.
     pub(crate) fn on_refusal(&self, handler: RefusalHandler) {
-        let _ = self.inner.places.refusal_handler.set(handler);
+        let _ = self.inner.slots.refusal_handler.set(handler);
     }
 
     /// Sets the handler for failed handshakes of callers, unless there is one.
@@ -525,7 +525,7 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
             own: endpoint.own.get().copied(),
             peer_window_bytes: limits.connection_window_bytes(),
             permit,
-            places: Arc::clone(&endpoint.places),
+            slots: Arc::clone(&endpoint.slots),
         };
         let handshake_max = limits.handshake_max();
         let accepted = accepted.clone();

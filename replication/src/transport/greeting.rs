@@ -28,8 +28,8 @@ use super::endpoint::Accepted;
 use super::error::TransportError;
 use super::handshake::{FailureHandler, HandshakeFailure, HandshakeFault};
 use super::peer::PeerConnection;
-use super::places::{Caller, Certified, Places};
 use super::security::{PEER_PROTOCOL, split_protocol};
+use super::slots::{Caller, Certified, ConnectionSlots};
 use crate::layout::{Decoder, encode};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
@@ -64,7 +64,7 @@ pub(super) struct Acceptor {
     /// Counts the new connection against the endpoint's limit.
     pub(super) permit: OwnedSemaphorePermit,
     /// Limits the connections that speak the client protocol.
-    pub(super) places: Arc<Places>,
+    pub(super) slots: Arc<ConnectionSlots>,
 }
 
 impl Acceptor {
@@ -185,7 +185,7 @@ pub(super) async fn accept(
         acceptor.report(address, Some(HandshakeFailure { fault, detail: error.to_string() }));
     })?;
 
-    let Acceptor { own, peer_window_bytes, permit, places, .. } = acceptor;
+    let Acceptor { own, peer_window_bytes, permit, slots, .. } = acceptor;
     if is_peer {
         let window = VarInt::from_u64(peer_window_bytes).unwrap_or(VarInt::MAX);
         connection.set_receive_window(window);
@@ -203,11 +203,11 @@ pub(super) async fn accept(
         Some(authorized) if authorized.holder.node.is_some() => Certified::Node,
         Some(_) => Certified::Client,
     };
-    let Some(place) = places.take(claimed, certified) else {
-        places.report_refusal(connection.remote_address());
+    let Some(slot) = slots.take(claimed, certified) else {
+        slots.report_refusal(connection.remote_address());
         return Err(refuse(&connection, "the server has reached its limit of client connections"));
     };
-    accept_client(connection, authorized, own, ClientPermits { _connection: permit, place }).await
+    accept_client(connection, authorized, own, ClientPermits { _connection: permit, slot }).await
 }
 
 async fn accept_peer(

@@ -72,7 +72,7 @@ pub struct Limits {
     /// A connection ends after this long without any packet. Between nodes, the connections of
     /// logs other than log 1 get a third more, because of their fewer keep-alives.
     pub idle_ms: u64,
-    /// Maximum number of connected clients. Other nodes and operators have further places.
+    /// Maximum number of connected clients. Other nodes and operators have further slots.
     pub connections_max: usize,
     /// Maximum number of open lanes on a client's connection.
     pub lanes_max: u32,

@@ -33,10 +33,10 @@ mod names;
 mod peer;
 mod pem;
 mod permitted;
-mod places;
 mod reload;
 mod security;
 mod settings;
+mod slots;
 mod subject;
 mod udp;
 mod validity;
@@ -70,8 +70,8 @@ pub(crate) use peer::{
     TRANSACTIONS_VERSION,
 };
 pub use peer::{PeerConnection, PeerLink};
-pub(crate) use places::{Caller, OPERATOR_PLACES};
 pub(crate) use security::LOG_MAX;
 pub use security::Security;
+pub(crate) use slots::{Caller, OPERATOR_SLOTS};
 pub(crate) use subject::{CertificateName, Subject};
 pub use validity::{CertificateStatus, certificates_in};

@@ -9,15 +9,15 @@ use quinn::{ClientConfig, ConnectionId, ConnectionIdGenerator, ServerConfig};
 use super::congestion::CongestionControl;
 use super::error::{TransportError, crypto_error};
 use super::limits::Limits;
-use super::places::{Caller, NODE_PLACES, OPERATOR_PLACES};
 use super::security::{PEER_PROTOCOL, Security};
+use super::slots::{Caller, NODE_SLOTS, OPERATOR_SLOTS};
 
 /// Peer connections of one log. Each peer needs two while a new connection replaces an old one.
 pub(super) const NODE_CONNECTIONS_MAX: usize = 64;
 /// Connections beyond the limit for clients. 256 of them are for handshakes, so that refused
 /// clients that keep trying leave capacity for others.
 pub(super) const FURTHER_CONNECTIONS_MAX: usize =
-    NODE_CONNECTIONS_MAX + NODE_PLACES + OPERATOR_PLACES + 256;
+    NODE_CONNECTIONS_MAX + NODE_SLOTS + OPERATOR_SLOTS + 256;
 
 /// The TLS settings for outgoing connections.
 #[derive(Clone, Debug)]

@@ -61,7 +61,7 @@ async fn clients_leave_memory_for_nodes_and_operators() {
         let _clients = connect(&memory, Caller::Client, ClientMemory::clients_max(bytes_max)).await;
         let _client_lanes = lanes_of(Caller::Client);
 
-        let _operators = connect(&memory, Caller::Operator, OPERATOR_PLACES).await;
+        let _operators = connect(&memory, Caller::Operator, OPERATOR_SLOTS).await;
         let nodes = connect(&memory, Caller::Node, 24).await;
         assert!(nodes[0].window_bytes > 256 << 10, "{}", nodes[0].window_bytes);
         assert!(lanes_of(Caller::Node).len() > 128);

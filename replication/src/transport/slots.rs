@@ -1,14 +1,14 @@
-//! Limits the connections that speak the client protocol. Each needs a *place*, and some places are
-//! reserved for other nodes and for operators' commands.
+//! Limits the connections that speak the client protocol. Each needs a *connection slot*, and some
+//! slots are reserved for other nodes and for operators' commands.
 //!
 //! A caller says in the TLS handshake who it is. It also offers the plain name of the client
 //! protocol, which older nodes choose. An older caller is known only by its certificate.
 //!
 //! Invariants
-//!  PLACES-1. Clients take no reserved place, and operators take no place of a node. Test:
-//!      `reserved_places_stay_free`.
+//!  CONNECTIONSLOTS-1. Clients take no reserved slot, and operators take no slot of a node. Test:
+//!      `reserved_slots_stay_free`.
 //!
-//! Bounds: `Limits::connections_max` + [`OPERATOR_PLACES`] + [`NODE_PLACES`] connections.
+//! Bounds: `Limits::connections_max` + [`OPERATOR_SLOTS`] + [`NODE_SLOTS`] connections.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,9 +19,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::security::{CLIENT_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL};
 
 /// Enough for a command that connects to every log, and some others beside it.
-pub(crate) const OPERATOR_PLACES: usize = 16;
+pub(crate) const OPERATOR_SLOTS: usize = 16;
 /// Each of 12 nodes has a connection for each of 12 logs. The others replace ended connections.
-pub(super) const NODE_PLACES: usize = 256;
+pub(super) const NODE_SLOTS: usize = 256;
 
 /// Who speaks the client protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,44 +66,44 @@ pub(super) enum Certified {
 
 /// Counts a connection until it is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ConnectionSlot {
     /// As whom the caller was admitted.
     pub(super) caller: Caller,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Gets the address of a caller for which there was no place.
+/// Gets the address of a caller for which there was no slot.
 pub(crate) type RefusalHandler = Box<dyn Fn(SocketAddr) + Send + Sync>;
 
-/// The free places of an endpoint.
-pub(super) struct Places {
+/// The free slots of an endpoint.
+pub(super) struct ConnectionSlots {
     clients: Arc<Semaphore>,
     operators: Arc<Semaphore>,
     nodes: Arc<Semaphore>,
     pub(super) refusal_handler: OnceLock<RefusalHandler>,
 }
 
-impl fmt::Debug for Places {
+impl fmt::Debug for ConnectionSlots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Places").field("clients", &self.clients).finish_non_exhaustive()
+        f.debug_struct("ConnectionSlots").field("clients", &self.clients).finish_non_exhaustive()
     }
 }
 
-impl Places {
-    pub(super) fn new(clients_max: usize) -> Places {
-        Places {
+impl ConnectionSlots {
+    pub(super) fn new(clients_max: usize) -> ConnectionSlots {
+        ConnectionSlots {
             clients: semaphore(clients_max),
-            operators: semaphore(OPERATOR_PLACES),
-            nodes: semaphore(NODE_PLACES),
+            operators: semaphore(OPERATOR_SLOTS),
+            nodes: semaphore(NODE_SLOTS),
             refusal_handler: OnceLock::new(),
         }
     }
 
-    /// A place for a caller that says it is `claimed`, if one is free.
-    pub(super) fn take(&self, claimed: Caller, certified: Certified) -> Option<Place> {
-        let take_from = |places: &Arc<Semaphore>, caller| {
-            let permit = Arc::clone(places).try_acquire_owned().ok()?;
-            Some(Place { caller, _permit: permit })
+    /// A slot for a caller that says it is `claimed`, if one is free.
+    pub(super) fn take(&self, claimed: Caller, certified: Certified) -> Option<ConnectionSlot> {
+        let take_from = |slots: &Arc<Semaphore>, caller| {
+            let permit = Arc::clone(slots).try_acquire_owned().ok()?;
+            Some(ConnectionSlot { caller, _permit: permit })
         };
         let as_client = || take_from(&self.clients, Caller::Client);
         let as_node = || take_from(&self.nodes, Caller::Node);
@@ -114,9 +114,9 @@ impl Places {
                 take_from(&self.clients, claimed).or_else(|| take_from(&self.operators, claimed))
             }
             // This is an older node, or any program that has a node's certificate. So half of the
-            // places stay free for callers that are certain to be nodes.
+            // slots stay free for callers that are certain to be nodes.
             (Caller::Client, Certified::Node)
-                if self.nodes.available_permits() > NODE_PLACES / 2 =>
+                if self.nodes.available_permits() > NODE_SLOTS / 2 =>
             {
                 as_client().or_else(as_node)
             }
@@ -139,31 +139,35 @@ pub(super) fn semaphore(permits: usize) -> Arc<Semaphore> {
 mod tests {
     use super::*;
 
-    fn take_all(places: &Places, claimed: Caller, certified: Certified) -> Vec<Place> {
-        std::iter::from_fn(|| places.take(claimed, certified)).collect()
+    fn take_all(
+        slots: &ConnectionSlots,
+        claimed: Caller,
+        certified: Certified,
+    ) -> Vec<ConnectionSlot> {
+        std::iter::from_fn(|| slots.take(claimed, certified)).collect()
     }
 
-    /// PLACES-1.
+    /// CONNECTIONSLOTS-1.
     #[test]
-    fn reserved_places_stay_free() {
-        let places = Places::new(5);
-        let early_command = places.take(Caller::Operator, Certified::Client);
-        let clients = take_all(&places, Caller::Client, Certified::Nothing);
+    fn reserved_slots_stay_free() {
+        let slots = ConnectionSlots::new(5);
+        let early_command = slots.take(Caller::Operator, Certified::Client);
+        let clients = take_all(&slots, Caller::Client, Certified::Nothing);
         assert_eq!(clients.len(), 4);
-        assert!(places.take(Caller::Node, Certified::Client).is_none(), "it is no node");
+        assert!(slots.take(Caller::Node, Certified::Client).is_none(), "it is no node");
 
-        let commands = take_all(&places, Caller::Operator, Certified::Node);
-        assert_eq!(commands.len(), OPERATOR_PLACES);
-        let older_nodes = take_all(&places, Caller::Client, Certified::Node);
-        assert_eq!(older_nodes.len(), NODE_PLACES / 2);
-        let nodes = take_all(&places, Caller::Node, Certified::Nothing);
-        assert_eq!(nodes.len(), NODE_PLACES / 2);
-        assert!(older_nodes.iter().chain(&nodes).all(|place| place.caller == Caller::Node));
+        let commands = take_all(&slots, Caller::Operator, Certified::Node);
+        assert_eq!(commands.len(), OPERATOR_SLOTS);
+        let older_nodes = take_all(&slots, Caller::Client, Certified::Node);
+        assert_eq!(older_nodes.len(), NODE_SLOTS / 2);
+        let nodes = take_all(&slots, Caller::Node, Certified::Nothing);
+        assert_eq!(nodes.len(), NODE_SLOTS / 2);
+        assert!(older_nodes.iter().chain(&nodes).all(|slot| slot.caller == Caller::Node));
 
         drop(early_command);
-        assert!(places.take(Caller::Client, Certified::Client).is_some());
+        assert!(slots.take(Caller::Client, Certified::Client).is_some());
         drop((older_nodes, nodes));
-        let program = places.take(Caller::Client, Certified::Node).expect("there is room");
+        let program = slots.take(Caller::Client, Certified::Node).expect("there is room");
         assert_eq!(program.caller, Caller::Client, "a certificate counts only at the limit");
     }
 }
