@@ -129,7 +129,7 @@ fn full_disk(tick_bytes: usize) -> Leader {
     leader
 }
 
-/// RATIONING-1.
+/// BATCHING-1.
 #[test]
 fn trims_that_free_nothing_wait() {
     let leader = full_disk(10);
@@ -137,7 +137,7 @@ fn trims_that_free_nothing_wait() {
     leader.use_up_commits();
     leader.keep_for("ticks", 600).unwrap();
     // Only the first round appends, to turn expiry on.
-    assert_eq!(leader.run_for(300), 1, "RATIONING-1");
+    assert_eq!(leader.run_for(300), 1, "BATCHING-1");
     assert!(leader.write("bulk", 1).is_err());
 
     leader.keep_for("bulk", 5).unwrap();
@@ -145,14 +145,14 @@ fn trims_that_free_nothing_wait() {
     leader.write("bulk", 16_000).expect("the shorter retention has freed the disk");
 }
 
-/// RATIONING-2. Without compaction, these trims free nothing, however large they are.
+/// BATCHING-2. Without compaction, these trims free nothing, however large they are.
 #[test]
 fn futile_releases_become_rare() {
     let leader = full_disk(9000);
     leader.keep_for("ticks", 600).unwrap();
     leader.keep_for("bulk", 600).unwrap();
     let rounds = leader.run_for(700);
-    assert!((2..=7).contains(&rounds), "RATIONING-2: {rounds}");
+    assert!((2..=7).contains(&rounds), "BATCHING-2: {rounds}");
     assert!(leader.use_up_commits() > 0, "commits still had room");
     leader.keep_for("bulk", 5).expect("so has the operator");
 }

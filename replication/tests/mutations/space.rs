@@ -45,10 +45,10 @@ pub(super) const SPACE: &[Mutation] = &[
         what: "fixed disks: retention uses up the reserved end",
         edits: &[
             (
-                "../../engine/src/streams/retention/expiry/rationing.rs",
-                "if rationing.segment != segment {",
+                "../../engine/src/streams/retention/expiry/batching.rs",
+                "if batching.segment != segment {",
                 "if segment > 0 { return bundle(operations, SpaceUse::Compacts); }
-                if rationing.segment != segment {",
+                if batching.segment != segment {",
             ),
             (
                 "../../engine/src/wal/writer/election.rs",

@@ -78,7 +78,7 @@ FAULTS = {
         "automatic trims use up the reserve",
         "disks",
         "'set', 'dump'.* exited with",
-        "engine/src/streams/retention/expiry/rationing.rs",
+        "engine/src/streams/retention/expiry/batching.rs",
         "        let segment = shared.state.lock().writer.durable_end().segment;",
         "return bundle(operations, SpaceUse::Compacts);",
         needs_used_disks=True,

@@ -5,7 +5,7 @@ use crate::Lsn;
 use crate::error::IoFailure;
 use crate::streams::compaction::{CompactionStatus, Erasure, TableInputs};
 use crate::streams::error::StreamError;
-use crate::streams::retention::expiry::rationing::bundle;
+use crate::streams::retention::expiry::batching::bundle;
 use crate::streams::retention::expiry::{AllDue, DueOperation};
 use crate::wal::space_use::SpaceUse;
 
@@ -20,7 +20,7 @@ impl ReplicaStreams {
     pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
         let mut operations = self.retention.due_for_transactions();
         operations.extend(self.retention.due());
-        Ok(self.retention.ration(operations))
+        Ok(self.retention.batch_with_backoff(operations))
     }
 
     /// Finds all operations that the settings of streams require now. They may use the reserve of a

@@ -5,7 +5,7 @@
 //! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
 //! is old enough, `measurement` what exceeds a new size limit, and `due` checks each operation
 //! again before it is appended. `proposal` lets the cleaner use that check. On a full disk,
-//! `rationing` lets operations wait. `overdue` finds the transactions to abort, and `sparing`
+//! `batching` lets operations wait. `overdue` finds the transactions to abort, and `sparing`
 //! lets trims wait for the open ones.
 //!
 //! Invariants
@@ -21,11 +21,11 @@
 //!     dropped when the leader first missed it. Test: `a_dropped_use_is_not_older_than_it_was`.
 
 pub(in crate::streams) mod ages;
+pub(in crate::streams) mod batching;
 mod due;
 mod measurement;
 mod overdue;
 pub(in crate::streams) mod proposal;
-pub(in crate::streams) mod rationing;
 mod scan;
 mod sparing;
 
@@ -35,10 +35,10 @@ use std::sync::{Arc, Weak};
 use serde::{Deserialize, Serialize};
 
 use self::ages::{DroppedUses, RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
+use self::batching::Batching;
 pub use self::due::DueOperation;
 use self::measurement::Measurement;
 use self::overdue::TransactionTimers;
-use self::rationing::Rationing;
 pub use self::scan::AllDue;
 use self::scan::Round;
 use self::sparing::Sparing;
@@ -82,7 +82,7 @@ pub(in crate::streams) struct ExpiryState {
     /// The operations of the last scan for which the log had no capacity. They go first.
     deferred: Vec<DueOperation>,
     /// The operations that wait on a full disk.
-    rationing: Rationing,
+    batching: Batching,
     transactions: TransactionTimers,
     sparing: Sparing,
     /// The streams from which a key is being erased.

@@ -4,9 +4,9 @@
 //! are collected, and appended together in a *release* when they free enough.
 //!
 //! Invariants, with tests in tests/horizon/reserve.rs
-//!  RATIONING-1. Only a release that frees a segment's worth uses the space of an operator's
+//!  BATCHING-1. Only a release that frees a segment's worth uses the space of an operator's
 //!     changes. Test: `trims_that_free_nothing_wait`.
-//!  RATIONING-2. The number of releases in one segment grows only with the logarithm of time and
+//!  BATCHING-2. The number of releases in one segment grows only with the logarithm of time and
 //!     size, even if none frees space. Test: `futile_releases_become_rare`.
 //!
 //! Bounds: one decision for each of at most [`WAITING_MAX`] streams.
@@ -40,7 +40,7 @@ const PAUSE_FACTOR: u64 = 4;
 
 /// The decisions that wait, and the releases since the active segment was begun.
 #[derive(Debug, Default)]
-pub(super) struct Rationing {
+pub(super) struct Batching {
     segment: u64,
     /// Keyed by stream id.
     waiting: HashMap<Lsn, Waiting>,
@@ -72,7 +72,7 @@ impl Pace {
     }
 }
 
-impl Rationing {
+impl Batching {
     /// Keeps the decision that goes furthest among those of the newest round.
     fn add(&mut self, due: DueOperation, stream: &Stream) {
         let (freed, needed_lsn) = match due.decision {
@@ -119,19 +119,22 @@ pub(in crate::streams) fn bundle(
 
 impl StreamRetention {
     /// Returns the operations to append now, given those of a scan.
-    pub(in crate::streams) fn ration(&self, operations: Vec<DueOperation>) -> Vec<DueOperation> {
+    pub(in crate::streams) fn batch_with_backoff(
+        &self,
+        operations: Vec<DueOperation>,
+    ) -> Vec<DueOperation> {
         if operations.is_empty() {
             return operations;
         }
         let shared = self.log.shared();
         // Appends lock the state, so it must not stay locked while the table is scanned.
-        let mut rationing = std::mem::take(&mut self.expiry.lock().rationing);
+        let mut batching = std::mem::take(&mut self.expiry.lock().batching);
         if !shared.has_only_reserve() {
             return operations;
         }
         let segment = shared.state.lock().writer.durable_end().segment;
-        if rationing.segment != segment {
-            rationing = Rationing { segment, ..Rationing::default() };
+        if batching.segment != segment {
+            batching = Batching { segment, ..Batching::default() };
         }
 
         let mut released = Vec::new();
@@ -139,7 +142,7 @@ impl StreamRetention {
             match due.decision {
                 Decision::Trim { stream_id, .. } | Decision::Delete { stream_id } => {
                     if let Some(stream) = self.streams.lock().table.find_by_id(stream_id) {
-                        rationing.add(due, stream);
+                        batching.add(due, stream);
                     }
                 }
                 // The trims by age need it. If it has no space, it must not hold up the next scan.
@@ -149,47 +152,47 @@ impl StreamRetention {
                 Decision::Abort { .. } => released.push(due),
             }
         }
-        if let Some(space_use) = self.decide_release(&mut rationing) {
-            released.extend(bundle(rationing.take(), space_use));
+        if let Some(space_use) = self.decide_release(&mut batching) {
+            released.extend(bundle(batching.take(), space_use));
         }
-        self.expiry.lock().rationing = rationing;
+        self.expiry.lock().batching = batching;
         released
     }
 
     /// How the waiting decisions may use the reserve; `None` if they wait further.
-    fn decide_release(&self, rationing: &mut Rationing) -> Option<SpaceUse> {
-        if rationing.waiting.is_empty() {
+    fn decide_release(&self, batching: &mut Batching) -> Option<SpaceUse> {
+        if batching.waiting.is_empty() {
             return None;
         }
         let shared = self.log.shared();
         let config = &shared.config;
         let now_ms = shared.disk.elapsed_ms();
         let freed =
-            rationing.waiting.values().fold(Freed::default(), |sum, one| sum.plus(one.freed));
+            batching.waiting.values().fold(Freed::default(), |sum, one| sum.plus(one.freed));
 
         let is_large = shared.compaction.is_on() && freed.bytes >= config.segment_bytes;
-        let has_doubled = is_large && freed.bytes / 2 >= rationing.large_bytes;
-        let has_paused = now_ms >= rationing.large.next_ms;
-        if has_doubled || (has_paused && (is_large || self.frees_first_segment(rationing))) {
+        let has_doubled = is_large && freed.bytes / 2 >= batching.large_bytes;
+        let has_paused = now_ms >= batching.large.next_ms;
+        if has_doubled || (has_paused && (is_large || self.frees_first_segment(batching))) {
             if has_paused {
-                rationing.large.handle_release(now_ms);
+                batching.large.handle_release(now_ms);
             }
-            rationing.large_bytes = freed.bytes;
+            batching.large_bytes = freed.bytes;
             return Some(SpaceUse::Trims);
         }
 
-        let operation_bytes = to_u64(rationing.waiting.len()) * OPERATION_BYTES;
+        let operation_bytes = to_u64(batching.waiting.len()) * OPERATION_BYTES;
         let taken_bytes = operation_bytes.max(config.block_bytes.into());
         let is_worthwhile = freed.padded_bytes(config.block_bytes) >= GAIN_FACTOR * taken_bytes;
-        if is_worthwhile && !is_large && now_ms >= rationing.small.next_ms {
-            rationing.small.handle_release(now_ms);
+        if is_worthwhile && !is_large && now_ms >= batching.small.next_ms {
+            batching.small.handle_release(now_ms);
             return Some(SpaceUse::Positions);
         }
         None
     }
 
     /// Whether the waiting decisions remove the last live records from the oldest segment.
-    fn frees_first_segment(&self, rationing: &Rationing) -> bool {
+    fn frees_first_segment(&self, batching: &Batching) -> bool {
         let first = self.log.shared().reads.segments().first();
         let Some(first) = first.filter(|segment| segment.is_sealed()) else { return false };
         let end_lsn = first.extent().end_lsn;
@@ -198,7 +201,7 @@ impl StreamRetention {
             if stream.needed_lsn_from(first.header.base_lsn).is_none_or(|lsn| lsn >= end_lsn) {
                 return ControlFlow::Continue(());
             }
-            let waiting = rationing.waiting.get(&stream.id);
+            let waiting = batching.waiting.get(&stream.id);
             is_freed = waiting.is_some_and(|waiting| waiting.needed_lsn >= end_lsn);
             if is_freed { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
