@@ -9,9 +9,9 @@ use std::path::Path;
 use arbitrary::{Arbitrary, Unstructured};
 
 use crate::{
-    batch, compressed, durable, envelope, frame, groups, image, kafka_batch, kafka_request,
-    manifest, operations, producers, protobuf, protocol, request, root, s2, session, states,
-    streams,
+    batch, compressed, durable, envelope, frame, group_snapshot, groups, image, kafka_batch,
+    kafka_request, manifest, operations, producers, protobuf, protocol, request, root, s2, session,
+    states, streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -102,6 +102,11 @@ fn durable_decode() {
 #[test]
 fn group_ops() {
     replay("group_ops", groups::check);
+}
+
+#[test]
+fn group_snapshot_decode() {
+    replay("group_snapshot_decode", group_snapshot::check);
 }
 
 #[test]

@@ -127,6 +127,7 @@ impl World {
             id_seed,
             adoption_ms,
             initial_delay_ms: if variant & 2 == 0 { 0 } else { 1_000 },
+            session_ms: 10_000,
             memory_bytes_max: MEMORY_BYTES_MAX,
         };
         World {
@@ -190,7 +191,7 @@ impl World {
 
     fn commit(&mut self, client: &Client) {
         let sender = client.sender();
-        if self.coordinator.handle_commit(sender, self.now_ms).is_err() {
+        if self.coordinator.handle_commit(sender, &[], self.now_ms).is_err() {
             return;
         }
         let members = self.members(sender.group);

@@ -8,6 +8,7 @@ pub mod compressed;
 pub mod durable;
 pub mod envelope;
 pub mod frame;
+pub mod group_snapshot;
 pub mod groups;
 pub mod image;
 pub mod kafka_batch;

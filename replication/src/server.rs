@@ -38,7 +38,9 @@ use cairnlog_engine::streams::LogEntry;
 use parking_lot::Mutex;
 
 use crate::node::LocalNode;
+use crate::status::kafka_groups::KafkaGroups;
 use crate::status::report::{LoadedTokens, LogStatus, Role, Status};
+use crate::status::settings::SharedSettings;
 use crate::traffic::Traffic;
 use crate::traffic::changes::ChangeLog;
 use logs::Logs;
@@ -66,6 +68,7 @@ pub(crate) struct Process {
     pub(crate) administration: Arc<OnceLock<administration::Handler>>,
     /// Empty without a token file.
     pub(crate) token_file: Arc<Mutex<Option<LoadedTokens>>>,
+    pub(crate) kafka_groups: Arc<Mutex<KafkaGroups>>,
 }
 
 impl Process {
@@ -81,6 +84,8 @@ impl Process {
             let security = self.node.context.endpoint.security();
             status.names_digest = security.names_digest();
             status.any_certificate_because = security.any_certificate_warning();
+            let serves_kafka = status.advertised.contains_key(SharedSettings::KAFKA);
+            status.kafka_groups = serves_kafka.then(|| self.kafka_groups.lock().clone());
             status.token_file.clone_from(&self.token_file.lock());
             status.setting_differences =
                 self.node.context.peers.setting_differences(&status.members, &status.awaited);

@@ -5,6 +5,7 @@
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
 //! except for `Role`.
 
+pub(crate) mod kafka_groups;
 pub(crate) mod parsed;
 #[cfg(feature = "server")]
 pub(crate) mod report;

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::cluster::{Address, Cluster, View, logs_of};
 use super::configs::Retention;
 use super::names::{partition_of_stream, topic_of_stream};
+use super::offer::Offer;
 use super::produce::Descriptions;
 use super::refusal::{Refusal, needs_operator};
 use super::topic_ids::KnownIds;
@@ -69,6 +70,8 @@ pub struct BrokerConfig {
     pub transaction_permission_name: fn(&str) -> String,
     /// The greatest `transaction.timeout.ms`.
     pub transaction_timeout_max: Duration,
+    /// How long a member of the new group protocol may be silent.
+    pub session_timeout: Duration,
     /// The number of partitions of a topic whose creator names none.
     pub partitions: i32,
     /// Whether a Metadata request may create the topics that it names.
@@ -90,6 +93,7 @@ pub(super) struct Broker {
     pub(super) config: BrokerConfig,
     pub(super) streams: NodeStreams,
     pub(super) cluster: Cluster,
+    pub(super) offer: Offer,
     /// Becomes true when the server stops.
     pub(super) stopping: watch::Sender<bool>,
     /// One permit for each batch that is being decompressed.
@@ -121,6 +125,7 @@ impl Broker {
             config,
             streams: streams.with_consumers(ConsumerFilter::None),
             cluster: Cluster::new(monitor),
+            offer: Offer::new(),
             stopping: watch::Sender::new(false),
             unpacking: Semaphore::new(UNPACKING_MAX),
             frames: MemoryBudget::new(FRAMES_BYTES_MAX),

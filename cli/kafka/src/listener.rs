@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use cairnlog_replication::frontend::{
-    Caller, ClientCertificate, ConnectionMeter, Frontend, HandshakeFailure, ListenerKind,
-    ListenerTls, NodeMonitor, NodeStreams,
+    Caller, ClientCertificate, ConnectionMeter, Frontend, HandshakeFailure, KafkaGroups,
+    ListenerKind, ListenerTls, NodeMonitor, NodeStreams,
 };
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,7 +25,7 @@ use super::broker::{Broker, BrokerConfig, Client};
 use super::cluster::{Address, logs_of};
 use super::configs::Configs;
 use super::connection;
-use super::groups::Groups;
+use super::groups::{Groups, uses_consumer_protocol};
 use super::keys::LACKS_FLAG;
 use super::login::Login;
 use super::names::topic_of_stream;
@@ -129,7 +129,7 @@ impl Running {
             let Running { broker, groups, .. } = &*background;
             tokio::join!(
                 groups.run(),
-                watch_peers(broker),
+                watch_peers(broker, groups),
                 watch_retention(broker),
                 warn_of_uncleaned_topics(broker)
             )
@@ -142,7 +142,7 @@ impl Running {
         Arc::clone(&self.operator)
     }
 
-    /// Lets the next leader continue the stable groups. Call it before the server shuts down.
+    /// Lets the next leader continue the groups. Call it before the server shuts down.
     pub async fn prepare_stop(&self) {
         self.groups.prepare_stop().await;
     }
@@ -249,11 +249,19 @@ impl Running {
     }
 }
 
-/// Keeps the addresses of the other nodes current, and warns of replicas without a listener.
-async fn watch_peers(broker: &Broker) {
+/// Keeps the addresses of the other nodes current, warns of replicas without a listener, and
+/// tells clients and operators whether the new group protocol can be used.
+async fn watch_peers(broker: &Broker, groups: &Groups) {
     let mut reported = Vec::new();
+    let mut in_use = false;
     loop {
         let without_listener = broker.cluster.refresh().await;
+        in_use = in_use || uses_consumer_protocol(&broker.streams).await;
+        let older_nodes = broker.cluster.older_brokers();
+        broker.offer.decide(in_use || older_nodes.is_empty());
+        let unassigned_partitions = groups.unassigned_partitions() as u64;
+        let status = KafkaGroups { in_use, older_nodes, unassigned_partitions };
+        broker.cluster.monitor.report_kafka_groups(status);
         for node in without_listener.iter().filter(|node| !reported.contains(*node)) {
             broker.warn(format!(
                 "node {node} runs without --kafka, so Kafka's consumer groups stop while it leads \

@@ -12,7 +12,8 @@ use super::configs::Configs;
 use super::names::{stream_of_partition, stream_of_topic};
 use super::refusal::Refusal;
 use super::restoring::restoring_refusal;
-use super::topic_ids::{NO_ID, id_of};
+use super::topic_ids::{NO_ID, TopicId, id_of};
+use super::topic_names::resolve;
 use super::topics::{self, Topic};
 use super::wire::ErrorCode;
 use super::wire::messages::{
@@ -123,7 +124,7 @@ async fn names_in(
             names.insert(name);
         }
     }
-    let found = topics::names_of(client, &ids).await;
+    let found = names_of_ids(client, &ids).await;
     for (topic_id, name) in ids.into_iter().zip(found) {
         match name {
             Ok(name) => {
@@ -136,6 +137,28 @@ async fn names_in(
         }
     }
     names
+}
+
+/// The name of the topic or plain stream with each id, if the client may know of it.
+async fn names_of_ids(client: &Client, ids: &[TopicId]) -> Vec<Result<String, Refusal>> {
+    if ids.is_empty() {
+        return Vec::new();
+    }
+    let names = resolve(client, ids).await;
+    let stream_of = |name: &Result<String, Refusal>| {
+        let stream = stream_of_topic(name.as_ref().map_err(Refusal::clone)?)?;
+        if client.may_describe(&stream) { Ok(stream) } else { Err(Refusal::unknown_id()) }
+    };
+    let streams: Vec<_> = names.iter().map(stream_of).collect();
+    let present_ids =
+        topics::summarize_each(client, &streams, StreamUse::Look, |info| id_of(&info));
+    let checked = names.into_iter().zip(ids).zip(present_ids.await);
+    let checked = checked.map(|((name, id), present_id)| match present_id {
+        Ok(present_id) if present_id == *id => name,
+        Err(refusal) if !is_unknown(&refusal) => Err(refusal),
+        _ => Err(Refusal::unknown_id()),
+    });
+    checked.collect()
 }
 
 async fn find_or_create(

@@ -22,7 +22,7 @@ use super::waking::Stage;
 use super::wire::messages::{ApiVersionsResponse, EndTxnRequest, ProduceRequest, ProduceResponse};
 use super::wire::{
     ErrorCode, Request, RequestHeader, Response, ResponseFrame, decode_request,
-    decode_request_within, decode_start_of_produce, encode_response, supported_versions,
+    decode_request_within, decode_start_of_produce, encode_response,
 };
 use super::{acls, admin, metadata, offsets, transactions};
 
@@ -135,7 +135,7 @@ impl Session {
                 });
             }
             Request::EndTxn(request) => return self.end_transaction(header, request, memory),
-            Request::ApiVersions(_) => reply(&header, &api_versions(ErrorCode::NONE)),
+            Request::ApiVersions(_) => reply(&header, &api_versions(&self.client, ErrorCode::NONE).await),
             Request::SaslHandshake(request) => {
                 let mechanism = &request.mechanism;
                 reply(&header, &self.login.handshake(&mut self.client, header.version, mechanism))
@@ -258,8 +258,9 @@ fn has_error(response: &ProduceResponse) -> bool {
     partitions.any(|partition| partition.error_code != ErrorCode::NONE)
 }
 
-fn api_versions(error_code: ErrorCode) -> ApiVersionsResponse {
-    ApiVersionsResponse { error_code, api_keys: supported_versions(), throttle_time_ms: 0 }
+async fn api_versions(client: &Client, error_code: ErrorCode) -> ApiVersionsResponse {
+    let api_keys = client.broker.offer.versions().await;
+    ApiVersionsResponse { error_code, api_keys, throttle_time_ms: 0 }
 }
 
 /// The permits for a request whose response grows with the cluster.
@@ -270,7 +271,7 @@ fn turns_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<
             Some(topics) => version == 0 && topics.is_empty(),
             None => true,
         },
-        Request::DescribeGroups(_) | Request::DescribeProducers(_) => {
+        Request::DescribeGroups(_) | Request::ConsumerGroupDescribe(_) | Request::DescribeProducers(_) => {
             return Some(&broker.descriptions);
         }
         Request::OffsetFetch(request) if request.groups.is_empty() => request.topics.is_none(),
@@ -286,7 +287,6 @@ fn turns_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<
 async fn handle_in_turn(
     client: Client,
     groups: Arc<Groups>,
-
     header: RequestHeader,
     request: Request,
 ) -> Reply {
@@ -314,14 +314,13 @@ async fn handle_in_turn(
 async fn handle(
     client: Client,
     groups: Arc<Groups>,
-
     header: RequestHeader,
     request: Request,
 ) -> Reply {
     let (client, header) = (&client, &header);
     match request {
         Request::UnsupportedApiVersions => {
-            reply(header, &api_versions(ErrorCode::UNSUPPORTED_VERSION))
+            reply(header, &api_versions(client, ErrorCode::UNSUPPORTED_VERSION).await)
         }
         Request::Metadata(request) => {
             let response = metadata::metadata(client, header.version, request).await;
@@ -356,6 +355,9 @@ async fn handle(
         Request::JoinGroup(request) => reply(header, &groups.join(client, header, request).await),
         Request::SyncGroup(request) => reply(header, &groups.sync(client, request).await),
         Request::Heartbeat(request) => reply(header, &groups.heartbeat(client, request).await),
+        Request::ConsumerGroupHeartbeat(request) => {
+            reply(header, &groups.consumer_heartbeat(client, header, request).await)
+        }
         Request::LeaveGroup(request) => {
             reply(header, &groups.leave(client, header.version, request).await)
         }
@@ -397,6 +399,9 @@ async fn administer(
         }
         Request::DescribeCluster(_) => reply(header, &metadata::describe_cluster(client).await),
         Request::DescribeGroups(request) => reply(header, &groups.describe(client, request).await),
+        Request::ConsumerGroupDescribe(request) => {
+            reply(header, &groups.describe_consumers(client, request).await)
+        }
         Request::ListGroups(request) => reply(header, &groups.list(client, request).await),
         Request::DeleteGroups(request) => reply(header, &groups.delete(client, request).await),
         Request::OffsetDelete(request) => {

@@ -1,4 +1,4 @@
-//! Finds the name of the topic that a Fetch specifies by its id.
+//! Finds the name of the topic that a Fetch or a Metadata request specifies by its id.
 //!
 //! An id is a digest, so it has to be searched for. The topics in this node's replicas come first,
 //! so that a log without a leader stops no consumer of another log. Then come all streams, because

@@ -93,6 +93,10 @@ pub(crate) struct ServeArgs {
     /// `auto.create.topics.enable=false`. Set it on all nodes.
     #[arg(long)]
     pub(crate) kafka_no_auto_create: bool,
+    /// How long a Kafka consumer with `group.protocol=consumer` may be silent before its partitions
+    /// move to others, 6s to 30m. Set it on all nodes.
+    #[arg(long, value_name = "SECONDS", default_value = "45s", value_parser = seconds(6..=1800))]
+    pub(crate) kafka_session_timeout: u64,
     /// Longest `transaction.timeout.ms` that a Kafka producer may request, up to 24d. An open
     /// transaction can delay `read_committed` consumers for this long. Set it on all nodes.
     #[arg(long, value_name = "SECONDS", default_value = "1h", value_parser = seconds(1..=24 * 86_400))]

@@ -14,7 +14,7 @@ const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
     --client-memory-bytes --compact-new --confirm-retention --congestion-control \
     --coordination --degrade-after-ms --etcd --etcd-key --etcd-password-file \
     --etcd-tls-dir --etcd-user --from-snapshot --gso --heartbeat-ms --kafka-no-auto-create \
-    --kafka-timestamp-after-max --kafka-transaction-timeout-max --pack \
+    --kafka-session-timeout --kafka-timestamp-after-max --kafka-transaction-timeout-max --pack \
     --retain-for-followers-bytes --reuse-files --scrub-bytes-per-second --scrub-interval-seconds \
     --window-bytes --witness";
 

@@ -81,6 +81,8 @@ requests! {
     EndTxn: EndTxnRequest, EndTxnResponse;
     TxnOffsetCommit: TxnOffsetCommitRequest, TxnOffsetCommitResponse;
     ListTransactions: ListTransactionsRequest, ListTransactionsResponse;
+    ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse;
+    ConsumerGroupDescribe: ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse;
     DescribeProducers: DescribeProducersRequest, DescribeProducersResponse;
 }
 

@@ -13,10 +13,11 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FindCoordinatorRequest,
-    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsRequest, LeaveGroupRequest,
 };
 
 use super::client::{Connection, record, text, topic};
+use super::consumers::Member;
 use super::groups::{heartbeat, join};
 use super::{KAFKA, run};
 use crate::common::http::exchange;
@@ -101,6 +102,9 @@ fn every_front_end_frees_a_full_disk() {
     // A group forms although its members cannot be stored.
     let (id, generation) = join(&mut kafka, "").unwrap();
     assert_eq!(heartbeat(&mut kafka, (&id, generation)), 0);
+    let leave = LeaveGroupRequest::default().with_group_id(text("billing").into());
+    assert_eq!(kafka.call(2, leave.with_member_id(text(&id))).error_code, 0);
+    Member::join(&mut kafka, "m", &["big"]).unwrap().wait_for(&mut kafka, 1);
     assert!(!takes(&node, 1), "the disk was full all along");
     run(&node, "stream delete", &["big"]);
 }

@@ -8,6 +8,7 @@ mod changes;
 pub(crate) mod client;
 mod clients;
 mod cluster;
+mod consumers;
 mod fetching;
 mod full_disk;
 mod groups;

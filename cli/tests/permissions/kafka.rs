@@ -9,14 +9,15 @@ use bytes::Bytes;
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AlterConfigsRequest, ApiKey, ApiVersionsRequest,
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteGroupsRequest, DeleteRecordsRequest,
-    DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeGroupsRequest,
-    DescribeLogDirsRequest, DescribeProducersRequest, FetchRequest, FindCoordinatorRequest,
-    GroupId, HeartbeatRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
-    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest,
-    ListTransactionsRequest, MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest,
-    OffsetFetchRequest, SyncGroupRequest, alter_configs_request, create_partitions_request,
-    create_topics_request, delete_records_request, delete_topics_request, describe_configs_request,
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreatePartitionsRequest,
+    CreateTopicsRequest, DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
+    DescribeClusterRequest, DescribeConfigsRequest, DescribeGroupsRequest, DescribeLogDirsRequest,
+    DescribeProducersRequest, FetchRequest, FindCoordinatorRequest, GroupId, HeartbeatRequest,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, JoinGroupResponse,
+    LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest, ListTransactionsRequest,
+    MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
+    SyncGroupRequest, alter_configs_request, create_partitions_request, create_topics_request,
+    delete_records_request, delete_topics_request, describe_configs_request,
     describe_groups_response, describe_log_dirs_request, describe_producers_request,
     incremental_alter_configs_request, join_group_request, leave_group_request,
     list_offsets_request, metadata_request, offset_commit_request, offset_delete_request,
@@ -109,6 +110,8 @@ const CASES: &[Case] = &[
     // The next case needs a group with an offset.
     case(ApiKey::OffsetCommit, Rule::Needs(&[Group]), |client| commit_as(client, text(""), -1, 1)),
     case(ApiKey::DeleteGroups, Rule::Needs(&[Group]), delete_group),
+    case(ApiKey::ConsumerGroupHeartbeat, Rule::Needs(&[Group, Read]), join_as_consumer),
+    case(ApiKey::ConsumerGroupDescribe, Rule::Needs(&[Group]), describe_consumers),
     case(ApiKey::DescribeConfigs, Rule::Needs(&[]), |one| configs(one, RESOURCE_TOPIC, TOPIC)),
     case(ApiKey::DescribeConfigs, Rule::NeedsLogin, |one| configs(one, RESOURCE_BROKER, "1")),
     case(ApiKey::AlterConfigs, Rule::Needs(&[Manage]), replace_configs),
@@ -504,6 +507,20 @@ fn leave_group(client: &mut Client) -> i16 {
         leave_group_request::MemberIdentity::default().with_member_id(client.member_id.clone());
     let request = LeaveGroupRequest::default().with_group_id(group_id());
     client.call(request.with_members(vec![member])).error_code
+}
+
+fn join_as_consumer(client: &mut Client) -> i16 {
+    let request = ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(group_id())
+        .with_member_id(text("consumer"))
+        .with_rebalance_timeout_ms(60_000)
+        .with_subscribed_topic_names(Some(vec![topic(TOPIC)]));
+    client.call(request).error_code
+}
+
+fn describe_consumers(client: &mut Client) -> i16 {
+    let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![group_id()]);
+    client.call(request).groups[0].error_code
 }
 
 fn delete_group(client: &mut Client) -> i16 {

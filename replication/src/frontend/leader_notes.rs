@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Epoch;
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamError, StreamSettings};
 
 use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::notes::{Notes, TEXT};
+use super::route::with_time_limit;
 use crate::client::error::ClientError;
 
 const PAGE_NOTES: usize = 1000;
@@ -30,6 +32,17 @@ impl NodeStreams {
     #[must_use]
     pub fn leader_notes(&self, folder: &str, epoch: Epoch) -> LeaderNotes<'_> {
         LeaderNotes { log: self.first_log(), notes: self.notes(folder), epoch }
+    }
+
+    /// Whether the replica of this node has the note `__cairnlog/FOLDER/NAME`. It asks no leader.
+    #[doc(hidden)]
+    pub async fn has_leader_note(&self, folder: &str, name: &str) -> bool {
+        let stream = self.notes(folder).stream_name(name);
+        let Ok(node) = self.first_log().node() else { return false };
+        let Some(replica) = node.log() else { return false };
+        let found = replica
+            .committed_view(move |streams| streams.info_with(&stream, &ConsumerFilter::None).0);
+        matches!(with_time_limit(async { Ok(found.await?) }).await, Ok(Some(_)))
     }
 
     /// Waits for the next change of the leader of log 1. Never returns if that log is not open.

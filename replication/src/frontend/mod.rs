@@ -178,6 +178,8 @@ pub use crate::node::work::OwnedRecord;
 #[doc(hidden)]
 pub use crate::protocol::history::HistoryPosition;
 #[doc(hidden)]
+pub use crate::status::kafka_groups::KafkaGroups;
+#[doc(hidden)]
 pub use crate::traffic::{
     ClientAccount, ClientList, ClientReport, ConnectionMeter, FailedHandshakes, Frontend,
     FrontendCounts, LATENCY_BOUNDS, ListenerKind, RequestCounts, RequestKind, Requester,

@@ -15,6 +15,7 @@ use crate::events::{Event, EventKind};
 use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::server::handle::Server;
+use crate::status::kafka_groups::KafkaGroups;
 use crate::status::report::{LoadedTokens, Status};
 use crate::status::settings::SharedSettings;
 use crate::traffic::{Traffic, shorten};
@@ -105,6 +106,14 @@ impl NodeMonitor {
     pub fn share_settings(&self, settings: Vec<(&'static str, String)>) {
         if let Some(process) = self.process.upgrade() {
             process.node.context.peers.share_settings(settings);
+        }
+    }
+
+    /// Sets the status field `kafka_groups`.
+    #[doc(hidden)]
+    pub fn report_kafka_groups(&self, groups: KafkaGroups) {
+        if let Some(process) = self.process.upgrade() {
+            *process.kafka_groups.lock() = groups;
         }
     }
 

@@ -139,6 +139,7 @@ impl Server {
             logs,
             administration,
             token_file: Arc::default(),
+            kafka_groups: Arc::default(),
         });
 
         let (sender, failed) = mpsc::channel(1);

@@ -147,6 +147,7 @@ impl Process {
             logs: Arc::clone(&self.logs),
             administration: Arc::clone(&self.administration),
             token_file: Arc::clone(&self.token_file),
+            kafka_groups: Arc::clone(&self.kafka_groups),
         })
     }
 

@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use super::kafka_groups::KafkaGroups;
 use super::settings::SettingDifference;
 use crate::protocol::view::RoleKind;
 
@@ -113,6 +114,7 @@ lenient! {
         pub names_digest: Option<String>,
         pub any_certificate_because: Option<String>,
         pub advertised: ParsedListeners,
+        pub kafka_groups: Option<KafkaGroups>,
         pub token_file: Option<ParsedTokenFile>,
         pub setting_differences: Vec<SettingDifference>,
         /// The other logs of the node.

@@ -10,6 +10,7 @@ use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, Strea
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::kafka_groups::KafkaGroups;
 use super::settings::SettingDifference;
 use super::survival::Survival;
 pub use crate::driver::node_status::FollowerStatus;
@@ -280,6 +281,7 @@ pub struct Status {
     /// Set if every certificate of a foreign CA is an administrator.
     pub(crate) any_certificate_because: Option<String>,
     pub(crate) token_file: Option<LoadedTokens>,
+    pub(crate) kafka_groups: Option<KafkaGroups>,
     pub(crate) setting_differences: Vec<SettingDifference>,
     /// The logs of this node besides log 1.
     pub logs: Vec<LogStatus>,
@@ -410,6 +412,9 @@ impl Status {
         }
         if !self.advertised.is_empty() {
             status["advertised"] = json!(self.advertised);
+        }
+        if let Some(groups) = &self.kafka_groups {
+            status["kafka_groups"] = json!(groups);
         }
         if !self.logs.is_empty() {
             status["logs"] = self.logs.iter().map(LogStatus::to_json).collect();

@@ -12,6 +12,7 @@ mod backup_pruning;
 mod basins;
 mod catching_up;
 mod checkpoints;
+mod consumer_groups;
 mod digests;
 mod durability;
 mod election;
@@ -117,7 +118,7 @@ static KAFKA: Subject = Subject {
     made_of: &["engine", "replication", "cli"],
     without: &[],
     env: &[],
-    mutations: &[transactions_kafka::ADOPTIONS],
+    mutations: &[consumer_groups::CONSUMER_GROUPS, transactions_kafka::ADOPTIONS],
 };
 
 /// The simulated clusters.

@@ -105,8 +105,8 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
         what: "transactions: an adopted member adds offsets",
         edits: &[(
             COORDINATOR,
-            "members[sender.member_id].may_be_expelled {",
-            "members[sender.member_id].may_be_expelled && false {",
+            "may_be_expelled(sender.member_id) {",
+            "may_be_expelled(sender.member_id) && false {",
         )],
         test: "all::a_restored_member_adds_offsets_but_an_adopted_one_does_not",
     },
@@ -167,9 +167,9 @@ pub(super) const ADOPTIONS: &[Mutation] = &[
     Mutation {
         what: "transactions: a rebalance clears an adoption",
         edits: &[(
-            "coordinator/mod.rs",
-            "members[sender.member_id].may_be_expelled {",
-            "members[sender.member_id].adopted {",
+            "coordinator/any_group.rs",
+            "group.members[id].may_be_expelled,",
+            "group.members[id].adopted,",
         )],
         test: ADOPTED,
     },

@@ -77,6 +77,7 @@ impl NodeHealth {
             if replica.log == 1 {
                 // All logs of a node use the same certificates.
                 checker.check_certificates();
+                checker.check_kafka_groups();
                 problems.extend(node.setting_differences.iter().map(settings::problem_of));
             } else {
                 checker.check_interrupted_changes(node);
@@ -397,6 +398,27 @@ impl Checker<'_> {
             self.add(Kind::AnyCertificate, reason);
         }
     }
+
+    fn check_kafka_groups(&mut self) {
+        let Some(groups) = &self.replica.status.kafka_groups else { return };
+        if groups.in_use && !groups.older_nodes.is_empty() {
+            let nodes: Vec<String> = groups.older_nodes.iter().map(u64::to_string).collect();
+            let text = format!(
+                "Kafka's consumers with group.protocol=consumer stop while an older version leads \
+                 log 1: upgrade node {}",
+                nodes.join(", ")
+            );
+            self.add(Kind::OlderCoordinator, &text);
+        }
+        if groups.unassigned_partitions > 0 {
+            let text = format!(
+                "a limit keeps {} partitions from the Kafka groups that have subscribed to them: \
+                 add members, or split or stop groups",
+                groups.unassigned_partitions
+            );
+            self.add(Kind::UnassignedPartitions, &text);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -431,12 +453,18 @@ mod tests {
             "setting_differences": [{"setting": "kafka", "minority": true}, {"setting": "tokens"},
                 {"setting": "backup_to"}, {"setting": "names"}],
             "any_certificate_because": "no list",
+            "kafka_groups": {"in_use": true, "older_nodes": [2], "unassigned_partitions": 7},
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
         let node = ParsedStatus::from(node);
         let health = NodeHealth::of(&node);
         for kind in Kind::of_nodes() {
-            let concerns_node = matches!(kind, Kind::Certificate | Kind::AnyCertificate)
-                || settings::KINDS.contains(&kind);
+            let concerns_node = matches!(
+                kind,
+                Kind::Certificate
+                    | Kind::AnyCertificate
+                    | Kind::OlderCoordinator
+                    | Kind::UnassignedPartitions
+            ) || settings::KINDS.contains(&kind);
             assert_eq!(health.has(1, kind), concerns_node, "{kind:?}");
             assert!(!health.has(2, kind), "{kind:?}");
             assert_eq!(health.has(3, kind), !concerns_node, "{kind:?}");

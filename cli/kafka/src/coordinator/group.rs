@@ -1,4 +1,4 @@
-//! One group: its states, its timers, and all requests but the join.
+//! One classic group: its states, its timers, and all requests but the join.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,9 +10,10 @@ use super::messages::{
     MemberRef, SyncRequest, Ticket,
 };
 
-pub(super) const MEMBERS_MAX: usize = 1_000;
+/// The most members of a group.
+pub const MEMBERS_MAX: usize = 1_000;
 /// Estimates of what is allocated beside strings. A group pays for the first node of each map.
-const GROUP_BYTES: usize = 4_096;
+pub(super) const GROUP_BYTES: usize = 4_096;
 pub(super) const PENDING_BYTES: usize = 96;
 
 /// What a group needs from its coordinator while it changes.
@@ -22,6 +23,11 @@ pub(super) struct Context<'a> {
     pub(super) initial_delay_ms: u64,
     /// The memory that the other groups leave for this one.
     pub(super) bytes_max: usize,
+    /// The session timeout of the new protocol.
+    pub(super) session_ms: u64,
+    /// The number that the coordinator will give to this change of a snapshot.
+    pub(super) change: u64,
+    pub(super) random: u64,
     pub(super) responses: &'a mut VecDeque<(Ticket, GroupResponse)>,
 }
 
@@ -425,6 +431,7 @@ impl Group {
             name: name.to_owned(),
             state: self.state.name(),
             protocol_type: self.protocol_type.clone(),
+            is_classic: true,
         }
     }
 }

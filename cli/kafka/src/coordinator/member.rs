@@ -7,7 +7,7 @@ use super::messages::{GroupError, Join, Ticket};
 const SESSION_MS_MIN: u64 = 1_000;
 const SESSION_MS_MAX: u64 = 1_800_000;
 /// A shorter timeout would remove a member before its sync can arrive.
-const REBALANCE_MS_MIN: u64 = 1_000;
+pub(super) const REBALANCE_MS_MIN: u64 = 1_000;
 /// Java's defaults, assumed for an adopted member until it joins, unless its id says more.
 const ADOPTED_SESSION_MS: u64 = 45_000;
 const ADOPTED_REBALANCE_MS: u64 = 300_000;
@@ -18,13 +18,13 @@ const MEMBER_BYTES: usize = 640;
 const PROTOCOL_BYTES: usize = 128;
 
 /// What a member said about itself in its last join.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Profile {
     pub(super) client_id: String,
     pub(super) client_host: String,
     pub(super) session_ms: u64,
     pub(super) rebalance_ms: u64,
-    /// Empty only for an adopted member that has not joined.
+    /// Empty for an adopted member that has not joined, and for one of the new protocol.
     pub(super) protocols: Vec<(String, Bytes)>,
 }
 

@@ -15,6 +15,8 @@ pub struct Settings {
     pub adoption_ms: u64,
     /// How long the first rebalance of an empty group waits for a further member.
     pub initial_delay_ms: u64,
+    /// The session timeout of the members of the new protocol.
+    pub session_ms: u64,
     /// The limit for all groups together.
     pub memory_bytes_max: usize,
 }
@@ -22,7 +24,7 @@ pub struct Settings {
 /// Names a waiting request. The driver never uses one twice.
 pub type Ticket = u64;
 
-/// Why a request is refused. All but `NoMemory` are named after Kafka's errors.
+/// Why a request is refused. All but the last three are named after Kafka's errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupError {
     LoadInProgress,
@@ -35,6 +37,12 @@ pub enum GroupError {
     NonEmptyGroup,
     GroupMaxSizeReached,
     FencedInstanceId,
+    FencedMemberEpoch,
+    StaleMemberEpoch,
+    UnreleasedInstanceId,
+    /// The classic members are no plain consumers, so the group cannot get the new protocol.
+    NotConvertible,
+    TooManyPatterns,
     NoMemory,
 }
 
@@ -137,4 +145,5 @@ pub struct GroupSummary {
     pub name: String,
     pub state: &'static str,
     pub protocol_type: String,
+    pub is_classic: bool,
 }

@@ -1,6 +1,8 @@
-//! The coordinator of Kafka's classic group protocol: a state machine without I/O, clock or
-//! randomness. It never reads subscriptions or assignments. Of an emptied group, it keeps only the
-//! name, so that the group can be deleted.
+//! The coordinator of Kafka's groups: a state machine without I/O, clock or randomness.
+//!
+//! A group has the classic protocol (`group`), whose subscriptions and assignments the coordinator
+//! does not read, or the new one (`consumer`). An empty group takes the protocol of its next
+//! member. Of an emptied group, only the name is kept, so that the group can be deleted.
 //!
 //! COORDINATOR-1. Each ticket gets exactly one response. Test: `groups_survive_faults`.
 //!
@@ -21,10 +23,15 @@
 //! COORDINATOR-7. A restored group has no adoption.
 //! Test: `a_restored_group_goes_on_and_adopts_nobody`.
 
+mod any_group;
+mod consumer;
+mod consumer_groups;
+mod fields;
 mod group;
 mod join;
 mod member;
 mod messages;
+mod patterns;
 #[cfg(test)]
 mod simulation_tests;
 mod snapshot;
@@ -33,8 +40,19 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use any_group::{Advanced, AnyGroup};
+pub use consumer::{
+    Assignor, ConsumerDescription, ConsumerGroupDescription, GROUP_PARTITIONS_MAX, Heard,
+    Heartbeat, JOIN_EPOCH, MEMBER_PARTITIONS_MAX, MEMBER_TOPICS_MAX, Partition, SUSPEND_EPOCH,
+    Subscription, TargetRequest, Targets, TopicName, TopicPartitions, TopicShape,
+    WAITING_INTERVAL_MS,
+};
+pub use consumer_groups::{Found, Lookup, PatternState};
+pub use group::MEMBERS_MAX;
 use group::{Context, Group, State};
 pub use messages::*;
+use patterns::Patterns;
+pub use patterns::{Matches, PATTERNS_MAX, compile_pattern};
 
 /// The limit for the name of a consumer, under which a group commits.
 pub const NAME_BYTES_MAX: usize = 1024;
@@ -44,7 +62,7 @@ const EMPTIED_GROUPS_MAX: usize = 1000;
 /// A group, with what was found after its last change.
 #[derive(Debug)]
 struct Entry {
-    group: Group,
+    group: AnyGroup,
     bytes: usize,
     /// Nothing is due before this. Heartbeats only postpone, so they need not update it.
     due_ms: u64,
@@ -66,6 +84,12 @@ pub struct Coordinator {
     /// The groups whose snapshots have changed since the driver has asked.
     changed: BTreeSet<String>,
     changes: u64,
+    /// The names of the groups of the new protocol, and of those that wait for the driver.
+    consumer_groups: BTreeSet<String>,
+    due_lookups: BTreeSet<String>,
+    due_targets: BTreeSet<String>,
+    next_lookup_ms: u64,
+    patterns: Patterns,
 }
 
 impl Coordinator {
@@ -81,24 +105,31 @@ impl Coordinator {
             responses: VecDeque::new(),
             changed: BTreeSet::new(),
             changes: 0,
+            consumer_groups: BTreeSet::new(),
+            due_lookups: BTreeSet::new(),
+            due_targets: BTreeSet::new(),
+            next_lookup_ms: now_ms,
+            patterns: Patterns::default(),
         }
     }
 
     /// Continues a group from the last snapshot of the previous coordinator, before any request.
     /// Returns its name, unless the snapshot is invalid or does not fit.
     pub fn restore(&mut self, snapshot: &[u8], now_ms: u64) -> Option<String> {
-        let (name, restored) = snapshot::decode(snapshot, now_ms)?;
-        let fits = self.bytes + restored.bytes() <= self.settings.memory_bytes_max;
-        if !fits || self.groups.contains_key(&name) {
+        let (name, restored) = AnyGroup::decode(snapshot, self.settings.session_ms, now_ms)?;
+        if restored.bytes() > self.free_bytes() || self.groups.contains_key(&name) {
             return None;
         }
         self.change(&name, now_ms, |group, _| *group = restored);
+        for pattern in self.patterns_of(&name) {
+            self.patterns.add(&pattern);
+        }
         Some(name)
     }
 
-    /// What the next coordinator needs to continue the group. `None` unless it is stable.
+    /// What the next coordinator needs to continue the group. A classic group must be stable.
     pub fn snapshot(&self, group: &str) -> Option<Vec<u8>> {
-        snapshot::encode(group, &self.groups.get(group)?.group)
+        self.groups.get(group)?.group.encode(group)
     }
 
     /// How often a snapshot has appeared, changed or vanished.
@@ -120,8 +151,13 @@ impl Coordinator {
             join.member_id.clone()
         };
         let result = check_name(&join.group).and_then(|()| {
-            self.change(&join.group, now_ms, |group, context| {
-                group.join(ticket, &join, &id, adoptable, context)
+            self.change(&join.group, now_ms, |group, context| match group {
+                AnyGroup::Classic(group) => group.join(ticket, &join, &id, adoptable, context),
+                AnyGroup::Consumer(group) => {
+                    let joined = group.join_classic(&id, &join, context)?;
+                    context.responses.push_back((ticket, joined));
+                    Ok(())
+                }
             })
         });
         if let Err(error) = result {
@@ -131,9 +167,15 @@ impl Coordinator {
 
     /// The response comes from `poll_response`, now or after a later call.
     pub fn handle_sync(&mut self, ticket: Ticket, sync: SyncRequest<'_>, now_ms: u64) {
-        let result = self.hear(sync.member, now_ms).and_then(|_| {
-            self.change(sync.member.group, now_ms, |group, context| {
-                group.sync(ticket, &sync, context)
+        let result = check_name(sync.member.group).and_then(|()| {
+            self.adopt(sync.member, now_ms)?;
+            self.change(sync.member.group, now_ms, |group, context| match group {
+                AnyGroup::Classic(group) => group.sync(ticket, &sync, context),
+                AnyGroup::Consumer(group) => {
+                    let synced = group.sync_classic(&sync, now_ms)?;
+                    context.responses.push_back((ticket, synced));
+                    Ok(())
+                }
             })
         });
         if let Err(error) = result {
@@ -146,6 +188,12 @@ impl Coordinator {
         member: MemberRef<'_>,
         now_ms: u64,
     ) -> Result<(), GroupError> {
+        let heard = self.change_consumers(member.group, now_ms, |group, context| {
+            group.heartbeat_classic(member, context)
+        });
+        if let Some(result) = heard {
+            return result;
+        }
         match self.hear(member, now_ms)? {
             State::PreparingRebalance => Err(GroupError::RebalanceInProgress),
             _ => Ok(()),
@@ -155,7 +203,11 @@ impl Coordinator {
     /// Ignores the generation. An instance id without a member id removes that static member.
     pub fn handle_leave(&mut self, member: MemberRef<'_>, now_ms: u64) -> Result<(), GroupError> {
         check_name(member.group)?;
-        match self.change(member.group, now_ms, |group, context| group.leave(member, context)) {
+        let result = self.change(member.group, now_ms, |group, context| match group {
+            AnyGroup::Classic(group) => group.leave(member, context),
+            AnyGroup::Consumer(group) => group.leave(member),
+        });
+        match result {
             Err(GroupError::UnknownMemberId)
                 if self.is_adoptable(member.group, member.member_id, now_ms) =>
             {
@@ -166,12 +218,20 @@ impl Coordinator {
     }
 
     /// Says whether the commit may be stored. A commit without a member needs an empty group.
-    pub fn handle_commit(&mut self, member: MemberRef<'_>, now_ms: u64) -> Result<(), GroupError> {
+    pub fn handle_commit(
+        &mut self,
+        member: MemberRef<'_>,
+        partitions: &[Partition],
+        now_ms: u64,
+    ) -> Result<(), GroupError> {
         if member.generation < 0 && member.member_id.is_empty() {
             return match self.check_empty(member.group, now_ms) {
                 Err(GroupError::NonEmptyGroup) => Err(GroupError::UnknownMemberId),
                 result => result,
             };
+        }
+        if let Some(group) = self.consumer_group(member.group) {
+            return group.check_commit(member, partitions);
         }
         match self.hear(member, now_ms)? {
             State::CompletingRebalance => Err(GroupError::RebalanceInProgress),
@@ -186,13 +246,20 @@ impl Coordinator {
     pub fn handle_transactional_commit(
         &mut self,
         sender: MemberRef<'_>,
+        partitions: &[Partition],
         now_ms: u64,
     ) -> Result<(), GroupError> {
         if sender.generation < 0 && sender.member_id.is_empty() && sender.instance_id.is_none() {
             return check_name(sender.group);
         }
-        self.hear(sender, now_ms)?;
-        if self.groups[sender.group].group.members[sender.member_id].may_be_expelled {
+        match self.consumer_group(sender.group).map(|group| group.check_commit(sender, partitions))
+        {
+            // The other error would be fatal for Java's producer.
+            Some(Err(GroupError::StaleMemberEpoch)) => return Err(GroupError::IllegalGeneration),
+            Some(result) => result?,
+            None => drop(self.hear(sender, now_ms)?),
+        }
+        if self.groups[sender.group].group.may_be_expelled(sender.member_id) {
             self.handle_leave(sender, now_ms)?;
             return Err(GroupError::UnknownMemberId);
         }
@@ -209,7 +276,7 @@ impl Coordinator {
             return Err(GroupError::LoadInProgress);
         }
         match self.groups.get(group) {
-            Some(entry) if !entry.group.members.is_empty() => Err(GroupError::NonEmptyGroup),
+            Some(entry) if entry.group.has_members() => Err(GroupError::NonEmptyGroup),
             _ => Ok(()),
         }
     }
@@ -253,75 +320,109 @@ impl Coordinator {
         self.groups.iter().map(|(name, entry)| entry.group.summary(name)).collect()
     }
 
-    /// Adopts the sender if it may be, checks it, and renews its session.
+    /// For a classic group: adopts the sender if it may be, checks it, and renews its session.
     fn hear(&mut self, sender: MemberRef<'_>, now_ms: u64) -> Result<State, GroupError> {
         check_name(sender.group)?;
-        if self.is_adoptable(sender.group, sender.member_id, now_ms)
-            && !self.groups.get(sender.group).is_some_and(|e| e.group.knows(sender.member_id))
-        {
-            self.change(sender.group, now_ms, |group, context| group.adopt(sender, context))?;
+        self.adopt(sender, now_ms)?;
+        match self.groups.get_mut(sender.group).map(|entry| &mut entry.group) {
+            Some(AnyGroup::Classic(group)) => group.hear(sender, now_ms),
+            Some(AnyGroup::Consumer(_)) | None => Err(GroupError::UnknownMemberId),
         }
-        let entry = self.groups.get_mut(sender.group).ok_or(GroupError::UnknownMemberId)?;
-        entry.group.hear(sender, now_ms)
     }
 
-    /// Applies `action` to a group, which is empty if unknown, and then does what is due in it.
+    /// Adopts the sender, if it is unknown and may be adopted.
+    fn adopt(&mut self, sender: MemberRef<'_>, now_ms: u64) -> Result<(), GroupError> {
+        if !self.is_adoptable(sender.group, sender.member_id, now_ms) {
+            return Ok(());
+        }
+        self.change(sender.group, now_ms, |group, context| match group {
+            AnyGroup::Classic(group) if !group.knows(sender.member_id) => {
+                group.adopt(sender, context)
+            }
+            _ => Ok(()),
+        })
+    }
+
+    /// Applies `action` to a group, which is an empty classic one if unknown, and then does what is
+    /// due in it.
     fn change<T>(
         &mut self,
         name: &str,
         now_ms: u64,
-        action: impl FnOnce(&mut Group, &mut Context<'_>) -> T,
+        action: impl FnOnce(&mut AnyGroup, &mut Context<'_>) -> T,
     ) -> T {
         let mut group = match self.groups.remove(name) {
             Some(entry) => {
                 self.bytes -= entry.bytes;
                 entry.group
             }
-            None => Group::new(name),
+            None => AnyGroup::Classic(Group::new(name)),
         };
+        let is_restored = matches!(&group, AnyGroup::Classic(group) if group.is_restored);
         let mut context = Context {
             now_ms,
-            adoption_end_ms: if group.is_restored { 0 } else { self.adoption_end_ms },
+            adoption_end_ms: if is_restored { 0 } else { self.adoption_end_ms },
             initial_delay_ms: self.settings.initial_delay_ms,
-            bytes_max: self.settings.memory_bytes_max.saturating_sub(self.bytes),
+            session_ms: self.settings.session_ms,
+            bytes_max: self.free_bytes(),
+            change: self.changes + 1,
+            random: scramble(self.settings.id_seed ^ scramble(!self.changes)),
             responses: &mut self.responses,
         };
-        let had_members = !group.members.is_empty();
+        let had_members = group.has_members();
         let result = action(&mut group, &mut context);
-        let due_ms = group.advance(&mut context);
-        if std::mem::take(&mut group.has_changed) {
+        let Advanced { due_ms, bytes, has_changed, is_needed } = group.advance(name, &mut context);
+        if has_changed {
             self.changed.insert(name.to_owned());
             self.changes += 1;
         }
-        if had_members && group.members.is_empty() {
+        if had_members && !group.has_members() {
             self.forget_emptied(name);
             if self.emptied.len() == EMPTIED_GROUPS_MAX {
                 self.emptied.pop_front();
             }
             self.emptied.push_back(name.to_owned());
         }
-        if !group.members.is_empty() || !group.pending.is_empty() {
-            let bytes = group.bytes();
+        if is_needed {
             self.bytes += bytes;
             self.due_ms = self.due_ms.min(due_ms);
             self.groups.insert(name.to_owned(), Entry { group, bytes, due_ms });
         }
+        self.index_consumers(name);
         result
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.settings.memory_bytes_max.saturating_sub(self.bytes + self.patterns.bytes)
     }
 
     fn is_adoptable(&self, group: &str, member_id: &str, now_ms: u64) -> bool {
         let Some((prefix, _)) = member_id.split_once('-') else { return false };
         let is_ours = prefix == self.settings.id_prefix
             || self.settings.earlier_id_prefixes.iter().any(|earlier| earlier == prefix);
-        let is_restored = self.groups.get(group).is_some_and(|entry| entry.group.is_restored);
-        self.is_adopting(now_ms) && is_ours && !is_restored
+        let knows_all_members = match self.groups.get(group).map(|entry| &entry.group) {
+            Some(AnyGroup::Classic(group)) => group.is_restored,
+            // Its quarantine lets forgotten members stop.
+            Some(AnyGroup::Consumer(_)) => true,
+            None => false,
+        };
+        self.is_adopting(now_ms) && is_ours && !knows_all_members
     }
 
     /// An id ends with the session timeout, for the coordinator that may adopt the member.
     fn new_id(&mut self, session_ms: i32) -> String {
-        self.ids_given = self.ids_given.wrapping_add(1);
-        let number = scramble(self.settings.id_seed ^ scramble(self.ids_given));
+        let number = self.new_number();
         format!("{}-{number:016x}.{session_ms}", self.settings.id_prefix)
+    }
+
+    /// Without the prefix, because such members are never adopted.
+    fn new_consumer_id(&mut self) -> String {
+        format!("{:016x}", self.new_number())
+    }
+
+    fn new_number(&mut self) -> u64 {
+        self.ids_given = self.ids_given.wrapping_add(1);
+        scramble(self.settings.id_seed ^ scramble(self.ids_given))
     }
 }
 

@@ -107,8 +107,11 @@ impl World {
     }
 
     fn change_coordinator(&mut self) {
-        let group = self.coordinator.groups.get("g");
-        let members = group.iter().flat_map(|entry| entry.group.members.values());
+        let members = match self.coordinator.groups.get("g").map(|entry| &entry.group) {
+            Some(AnyGroup::Classic(group)) => group.members.values().collect(),
+            _ => Vec::new(),
+        };
+        let members = members.into_iter();
         let mut held: Vec<_> =
             members.flat_map(|m| [m.waiting_join, m.waiting_sync]).flatten().collect();
         held.sort_unstable();
@@ -148,7 +151,7 @@ impl World {
     }
 
     fn commit(&mut self, client: &Client) -> Result<(), GroupError> {
-        self.coordinator.handle_commit(client.sender(), self.now_ms)?;
+        self.coordinator.handle_commit(client.sender(), &[], self.now_ms)?;
         if let Some((newest, _)) = self.generations.last_key_value() {
             assert!(client.generation >= *newest, "a commit of an old generation");
         }

@@ -14,6 +14,7 @@ pub(super) fn settings(adoption_ms: u64, initial_delay_ms: u64) -> Settings {
         id_seed: 7,
         adoption_ms,
         initial_delay_ms,
+        session_ms: 45_000,
         memory_bytes_max: 1 << 24,
     }
 }
@@ -111,11 +112,11 @@ impl Bench {
     }
 
     fn commit(&mut self, id: &str, generation: i32) -> Result<(), GroupError> {
-        self.coordinator.handle_commit(sender(id, generation), self.now_ms)
+        self.coordinator.handle_commit(sender(id, generation), &[], self.now_ms)
     }
 
     fn stage(&mut self, id: &str, generation: i32) -> Result<(), GroupError> {
-        self.coordinator.handle_transactional_commit(sender(id, generation), self.now_ms)
+        self.coordinator.handle_transactional_commit(sender(id, generation), &[], self.now_ms)
     }
 
     fn leave(&mut self, id: &str, instance_id: Option<&str>) -> Result<(), GroupError> {
@@ -350,7 +351,7 @@ fn a_static_member_is_replaced_without_a_rebalance() {
     let ticket = bench.sync(&new.id, 1, &[]);
     assert_eq!(bench.assignment(ticket), "l");
     let zombie = MemberRef { instance_id: Some("x"), ..sender(&old, 1) };
-    assert_eq!(bench.coordinator.handle_commit(zombie, 100), Err(FencedInstanceId));
+    assert_eq!(bench.coordinator.handle_commit(zombie, &[], 100), Err(FencedInstanceId));
     assert_eq!(bench.leave(&old, Some("x")), Err(FencedInstanceId));
     bench.join_refused(fixed(&old, "x"), FencedInstanceId);
     assert_eq!(bench.leave("", Some("z")), Err(UnknownMemberId));
@@ -542,7 +543,7 @@ fn a_transactional_commit_checks_its_member_but_ignores_a_rebalance() {
     bench.join(fixed("", "y"));
     assert_eq!(bench.stage(&leader, 1), Ok(()));
     let replaced = MemberRef { instance_id: Some("y"), ..sender(&follower, 1) };
-    let result = bench.coordinator.handle_transactional_commit(replaced, bench.now_ms);
+    let result = bench.coordinator.handle_transactional_commit(replaced, &[], bench.now_ms);
     assert_eq!(result, Err(FencedInstanceId));
 }
 

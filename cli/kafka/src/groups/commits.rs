@@ -4,6 +4,8 @@
 //!  COMMITS-1. A group has one commit in flight, or only those of transactions. A read of its
 //!      offsets waits for them.
 //!      A commit without a member is in flight only from the end of an adoption on.
+//!  COMMITS-5. In log 1, offsets are stored only under the leader that has checked their member,
+//!      because the next one may have given its partitions away.
 //!  COMMITS-3. An offset that is negative or beyond the end does not move the position, so a native
 //!      consumer skips nothing. Test: `any_offset_comes_back` in tests/kafka.
 
@@ -18,7 +20,7 @@ use super::label::Committed;
 use super::positions::{Partition, code_for_group, partitions_of};
 use super::{Groups, code_of_result, markers};
 use crate::broker::Client;
-use crate::coordinator::MemberRef;
+use crate::coordinator::{self, MemberRef, TopicName};
 use crate::producers::permitted_transaction;
 use crate::refusal::needs_operator;
 use crate::wire::ErrorCode;
@@ -45,8 +47,14 @@ struct NewPosition<'a> {
     is_stored: bool,
 }
 
-/// The transaction that offsets join, and the epoch in which their member was checked.
-type Staged<'a> = Option<(&'a InTransaction, Epoch)>;
+/// A commit that the coordinator has allowed.
+#[derive(Clone, Copy)]
+struct Allowed<'a> {
+    /// The epoch in which its member was checked.
+    epoch: Epoch,
+    /// The transaction that the offsets join.
+    transaction: Option<&'a InTransaction>,
+}
 
 /// The position for a commit.
 fn position_for<'a>(
@@ -97,13 +105,13 @@ async fn store_offsets(
     topic: &OffsetCommitRequestTopic,
     found: &[Result<Partition, ErrorCode>],
     is_new_evictable: bool,
-    staged: Staged<'_>,
+    allowed: Allowed<'_>,
 ) -> Attempt {
     // An erasure leaves a hole. As in Kafka, the marker of a transaction may count as lag.
     let mut near_holes = Vec::new();
     for (wanted, partition) in topic.partitions.iter().zip(found) {
         if let Ok(Partition { info, .. }) = partition
-            && staged.is_none()
+            && allowed.transaction.is_none()
             && info.removed_records > 0
             && let Ok(offset) = u64::try_from(wanted.committed_offset)
             && info.sequences.contains(&offset)
@@ -126,8 +134,8 @@ async fn store_offsets(
     let mut parts = Vec::new();
     for one in positions.values() {
         let part = one.partition.part().committing_with(group, one.next, &one.metadata);
-        match staged {
-            Some((transaction, _)) => parts.push(part.in_transaction(transaction)),
+        match allowed.transaction {
+            Some(transaction) => parts.push(part.in_transaction(transaction)),
             None if one.is_stored => {}
             None => parts.push(part),
         }
@@ -135,9 +143,11 @@ async fn store_offsets(
     if parts.is_empty() {
         return Attempt { checked, stored: Ok(()) };
     }
-    let stored = match staged {
-        Some((_, epoch)) => client.streams().append_as_leader(epoch, parts).await,
-        None => client.streams().append(&parts, Ack::Quorum).await.map(drop),
+    // COMMITS-5.
+    let stored = if positions.values().all(|one| one.partition.info.log <= 1) {
+        client.streams().append_as_leader(allowed.epoch, parts).await
+    } else {
+        client.streams().append(&parts, Ack::Quorum).await.map(drop)
     };
     Attempt { checked, stored }
 }
@@ -149,11 +159,11 @@ impl Groups {
         client: &Client,
         group: &str,
         topic: &OffsetCommitRequestTopic,
-        staged: Staged<'_>,
+        allowed: Allowed<'_>,
     ) -> Vec<ErrorCode> {
         let indices: Vec<i32> = topic.partitions.iter().map(|one| one.partition_index).collect();
         let found = partitions_of(client, group, &topic.name, &indices).await;
-        if staged.is_some()
+        if allowed.transaction.is_some()
             && let Err(refusal) =
                 found.iter().flatten().try_for_each(|one| client.broker.check_first_log(&one.info))
         {
@@ -167,10 +177,10 @@ impl Groups {
         };
 
         let mut attempt =
-            store_offsets(client, group, topic, &found, is_new_evictable, staged).await;
+            store_offsets(client, group, topic, &found, is_new_evictable, allowed).await;
         if is_new_evictable && attempt.stored.as_ref().is_err_and(needs_operator) {
             // `level_max` or an old node may rule out the format level that the label needs.
-            attempt = store_offsets(client, group, topic, &found, false, staged).await;
+            attempt = store_offsets(client, group, topic, &found, false, allowed).await;
         }
         let Attempt { checked, stored } = attempt;
         let stream = found.iter().flatten().next().map_or("", |one| one.info.name.as_str());
@@ -194,21 +204,25 @@ impl Groups {
             generation: request.generation_id_or_member_epoch,
         };
         let _guard = if member.member_id.is_empty() {
-            self.lock_calls_after_adoption(group).await
+            self.lock_group_after_adoption(group).await
         } else {
             self.lock_group(group).await
         };
-        let allowed = self
-            .handle(&client, group, |coordinator, now| coordinator.handle_commit(member, now))
-            .await;
-
-        let topics =
-            self.commit_topics(&client, group, &request.topics, allowed.map(|()| None)).await;
+        let allowed = async {
+            client.check_group(group).map_err(|refusal| refusal.code)?;
+            let (epoch, _) = self.term_of(&client)?;
+            let partitions = partitions_in(&request.topics);
+            self.handle(&client, group, |coordinator, now| {
+                coordinator.handle_commit(member, &partitions, now)
+            })
+            .await?;
+            Ok(Allowed { epoch, transaction: None })
+        };
+        let topics = self.commit_topics(&client, group, &request.topics, allowed.await).await;
         OffsetCommitResponse { throttle_time_ms: 0, topics }
     }
 
-    /// Like [`Groups::commit`], for offsets that join a transaction. They are stored only under the
-    /// leader that has checked their member, because the next one may have given its work away.
+    /// Like [`Groups::commit`], for offsets that join a transaction.
     pub(crate) async fn commit_in_transaction(
         self: Arc<Self>,
         client: Client,
@@ -227,17 +241,18 @@ impl Groups {
             request.producer_id,
             request.producer_epoch,
         );
+        let wanted: Vec<_> = request.topics.into_iter().map(plain_topic).collect();
+        let partitions = partitions_in(&wanted);
         let _guard = self.lock_group_shared(group).await;
         let allowed = async {
             let transaction = transaction.as_ref().map_err(|refusal| refusal.code)?;
             let (epoch, _) = self.term_of(&client)?;
             self.handle(&client, group, |coordinator, now| {
-                coordinator.handle_transactional_commit(member, now)
+                coordinator.handle_transactional_commit(member, &partitions, now)
             })
             .await?;
-            Ok(Some((transaction, epoch)))
+            Ok(Allowed { epoch, transaction: Some(transaction) })
         };
-        let wanted: Vec<_> = request.topics.into_iter().map(plain_topic).collect();
         let topics = self.commit_topics(&client, group, &wanted, allowed.await).await;
         TxnOffsetCommitResponse { throttle_time_ms: 0, topics }
     }
@@ -247,11 +262,11 @@ impl Groups {
         client: &Client,
         group: &str,
         wanted: &[OffsetCommitRequestTopic],
-        allowed: Result<Staged<'_>, ErrorCode>,
+        allowed: Result<Allowed<'_>, ErrorCode>,
     ) -> Vec<OffsetCommitResponseTopic> {
         let commit = async |topic: &OffsetCommitRequestTopic| {
             let codes = match allowed {
-                Ok(staged) => self.commit_topic(client, group, topic, staged).await,
+                Ok(allowed) => self.commit_topic(client, group, topic, allowed).await,
                 Err(code) => vec![code; topic.partitions.len()],
             };
             let partitions = topic.partitions.iter().zip(codes).map(|(partition, error_code)| {
@@ -273,6 +288,18 @@ impl Groups {
         }
         topics
     }
+}
+
+fn partitions_in(topics: &[OffsetCommitRequestTopic]) -> Vec<coordinator::Partition> {
+    let mut partitions = Vec::new();
+    for topic in topics {
+        let name = TopicName::from(topic.name.as_str());
+        for wanted in &topic.partitions {
+            let index = wanted.partition_index;
+            partitions.push(coordinator::Partition { topic: Arc::clone(&name), index });
+        }
+    }
+    partitions
 }
 
 fn streams_without_position(found: &[Result<Partition, ErrorCode>]) -> BTreeSet<String> {

@@ -54,7 +54,7 @@ impl Groups {
     }
 
     async fn delete_group(&self, client: &Client, group: &str) -> Result<(), ErrorCode> {
-        let _guard = self.lock_calls_after_adoption(group).await;
+        let _guard = self.lock_group_after_adoption(group).await;
         let forgotten = self.handle(client, group, |coordinator, now| {
             coordinator.check_empty(group, now)?;
             Ok(coordinator.forget_emptied(group))
@@ -73,7 +73,7 @@ impl Groups {
         request: OffsetDeleteRequest,
     ) -> OffsetDeleteResponse {
         let group = request.group_id.as_str();
-        let _guard = self.lock_calls_after_adoption(group).await;
+        let _guard = self.lock_group_after_adoption(group).await;
         let subscribed = match self.subscribed_topics(client, group).await {
             Ok(subscribed) => subscribed,
             // Each partition reports the missing permission instead.

@@ -1,4 +1,4 @@
-//! Keeps the stable groups in log 1, and gives them to the next coordinator.
+//! Keeps the groups in log 1, and gives them to the next coordinator.
 //!
 //! The *stamp* is a note with an epoch and the lineages. It says that the coordinator of that epoch
 //! has kept the snapshots up to date. One that cannot write deletes it, which a full disk allows.
@@ -6,15 +6,15 @@
 //! Invariants
 //!  KEEPING-1. Snapshots are restored only if no other leader, no restore and no rollback came
 //!      after their stamp. Test: `groups_from_before_another_leader_are_not_restored`.
-//!  KEEPING-2. A join, sync or leave succeeds only when the log has its change, or no stamp of this
+//!  KEEPING-2. A request of a member succeeds only when the log has its change, or no stamp of this
 //!      epoch. Test: `a_stable_group_survives_restarts`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairnlog_replication::frontend::LeaderNotes;
+use cairnlog_replication::frontend::{LeaderNotes, NodeStreams};
 use cairnlog_replication::{ClientError, Epoch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::slots::Slots;
 use super::{Groups, MEMORY_BYTES_MAX, TICK_INTERVAL, Term};
@@ -22,6 +22,11 @@ use crate::wire::ErrorCode;
 
 const FOLDER: &str = "kafka-groups";
 const STAMP: &str = "stamp";
+/// The note that says that a group has had the new protocol.
+const IN_USE: &str = "in-use";
+/// A group waits this long for each slot of its snapshot before it is written again. That batches
+/// its changes, and limits it to 400 KiB/s.
+const PAUSE_PER_SLOT: Duration = Duration::from_millis(10);
 /// The time limit of one access to the log. A load that takes longer restores nothing.
 const ACCESS_TIME_MAX: Duration = Duration::from_secs(4);
 /// A member must retry if its change is not stored, nor the stamp deleted, within this time.
@@ -33,6 +38,25 @@ const STOP_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Writes fail for a shorter time at each change of the leader.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 
+/// Which changes of the coordinator need no more waiting for the log.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Kept {
+    changes: u64,
+    /// The lower numbers of the groups whose write is postponed.
+    postponed: BTreeMap<String, u64>,
+}
+
+impl Kept {
+    fn of(&self, group: &str) -> u64 {
+        self.postponed.get(group).copied().unwrap_or(self.changes)
+    }
+}
+
+/// Whether a group has had the new protocol, as far as this node's replica knows.
+pub(crate) async fn uses_consumer_protocol(streams: &NodeStreams) -> bool {
+    streams.has_leader_note(FOLDER, IN_USE).await
+}
+
 impl Groups {
     /// Loads and stores the groups of each term. Never returns.
     pub(super) async fn keep_groups(&self) {
@@ -43,8 +67,17 @@ impl Groups {
                 continue;
             };
             let notes = self.broker.streams.leader_notes(FOLDER, epoch);
-            let mut keeper =
-                Keeper { groups: self, term_id, epoch, notes, stamp: None, may_have_stamp: false };
+            let mut keeper = Keeper {
+                groups: self,
+                term_id,
+                epoch,
+                notes,
+                stamp: None,
+                may_have_stamp: false,
+                has_in_use: false,
+                taken: Kept::default(),
+                pauses: BTreeMap::new(),
+            };
             tokio::select! {
                 _ = keeper.run() => {}
                 never = self.announce_inheritance(epoch, first_connection) => match never {},
@@ -60,14 +93,20 @@ impl Groups {
         }
     }
 
-    /// Waits until no later coordinator can restore an older state than the present one of this
-    /// term (KEEPING-2).
-    pub(super) async fn wait_until_kept(&self, term_id: u64) -> Result<(), ErrorCode> {
+    /// Waits until no later coordinator can restore a state of the group from before the change
+    /// with this number, or else from before the last one of this term (KEEPING-2).
+    pub(super) async fn wait_until_kept(
+        &self,
+        term_id: u64,
+        group: &str,
+        change: Option<u64>,
+    ) -> Result<(), ErrorCode> {
         let found =
             self.in_term(term_id, |term, _| (term.kept.subscribe(), term.coordinator.changes()));
         let (mut kept, changes) = found.ok_or(ErrorCode::NOT_COORDINATOR)?;
-        if timeout(RESPONSE_DELAY_MAX, kept.wait_for(|kept| *kept >= Some(changes))).await.is_err()
-        {
+        let change = change.unwrap_or(changes);
+        let has_change = |kept: &Option<Kept>| kept.as_ref().is_some_and(|k| k.of(group) >= change);
+        if timeout(RESPONSE_DELAY_MAX, kept.wait_for(has_change)).await.is_err() {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let is_same_term = self.with_lease(|term, _| term.id == term_id).await?;
@@ -81,11 +120,6 @@ impl Groups {
             let _ = timeout(STOP_DELAY_MAX, self.wait_until_loaded()).await;
         }
     }
-
-    /// Like [`Groups::with_term`], but `None` if that term has ended.
-    fn in_term<T>(&self, term_id: u64, work: impl FnOnce(&mut Term, u64) -> T) -> Option<T> {
-        self.with_term(|term, now_ms| (term.id == term_id).then(|| work(term, now_ms))).flatten()
-    }
 }
 
 /// The only writer of one term. Its methods return `None` when the term has ended.
@@ -98,19 +132,24 @@ struct Keeper<'a> {
     stamp: Option<String>,
     /// Whether the log may have a stamp of this epoch. A write that failed may have been stored.
     may_have_stamp: bool,
+    has_in_use: bool,
+    /// The changes that the slots have got.
+    taken: Kept,
+    /// When each group that was written recently may be written again.
+    pauses: BTreeMap<String, Instant>,
 }
 
 impl Keeper<'_> {
     async fn run(&mut self) -> Option<()> {
         let mut slots = self.load().await?;
         let mut written_at = Instant::now();
-        let mut kept = 0;
+        let mut kept = Kept::default();
         loop {
-            let changes = self.take_changes(&mut slots)?;
+            self.take_changes(&mut slots)?;
             match self.write(&mut slots).await {
                 Ok(()) => {
                     written_at = Instant::now();
-                    kept = changes;
+                    kept = self.taken.clone();
                 }
                 Err(reason) => {
                     self.stamp = None;
@@ -118,7 +157,7 @@ impl Keeper<'_> {
                         self.may_have_stamp = false;
                     }
                     if !self.may_have_stamp {
-                        kept = changes;
+                        kept = self.taken.clone();
                     }
                     if written_at.elapsed() >= WARNING_DELAY {
                         self.groups.broker.warn(format!(
@@ -128,12 +167,14 @@ impl Keeper<'_> {
                     }
                 }
             }
-            self.publish(kept)?;
-            let _ = timeout(RETRY_INTERVAL, self.groups.changed.notified()).await;
+            self.publish(kept.clone())?;
+            let pause_ends = self.taken.postponed.keys().filter_map(|name| self.pauses.get(name));
+            let retry_at = pause_ends.copied().fold(Instant::now() + RETRY_INTERVAL, Instant::min);
+            let _ = timeout_at(retry_at, self.groups.changed.notified()).await;
         }
     }
 
-    fn publish(&self, kept: u64) -> Option<()> {
+    fn publish(&self, kept: Kept) -> Option<()> {
         self.groups.in_term(self.term_id, |term, _| {
             term.kept.send_replace(Some(kept));
         })
@@ -151,10 +192,11 @@ impl Keeper<'_> {
             is_late = Instant::now() >= deadline;
             if is_late {
                 // No change has to wait, because this term has no stamp.
-                self.publish(changes)?;
+                self.publish(Kept { changes, ..Kept::default() })?;
             }
             sleep(TICK_INTERVAL).await;
         };
+        self.has_in_use = notes.contains_key(IN_USE);
         let own_epoch = format!("{} ", self.epoch.get());
         self.may_have_stamp = notes.get(STAMP).is_some_and(|stamp| stamp.starts_with(&own_epoch));
         let is_current = match notes.get(STAMP) {
@@ -187,25 +229,39 @@ impl Keeper<'_> {
         true
     }
 
-    /// Moves the changes of the coordinator to `slots`. Returns how many it has had in all.
-    fn take_changes(&self, slots: &mut Slots) -> Option<u64> {
-        let (changes, names) = self.groups.in_term(self.term_id, |term, _| {
-            (term.coordinator.changes(), term.coordinator.take_changed())
-        })?;
+    /// Moves the changes of the coordinator to `slots`, except those of groups that must pause.
+    fn take_changes(&mut self, slots: &mut Slots) -> Option<()> {
+        let (changes, mut names): (u64, BTreeSet<String>) =
+            self.groups.in_term(self.term_id, |term, _| {
+                (term.coordinator.changes(), term.coordinator.take_changed())
+            })?;
+        names.extend(self.taken.postponed.keys().cloned());
+        let now = Instant::now();
+        self.pauses.retain(|_, end| *end > now);
+
+        let mut postponed = BTreeMap::new();
         for name in names {
-            match self.groups.in_term(self.term_id, |term, _| term.coordinator.snapshot(&name))? {
-                Some(snapshot) => {
-                    if !slots.put(&name, &snapshot) {
-                        self.groups.broker.warn(format!(
-                            "no room is left to store the members of the Kafka group {name:?}, so \
-                             a failover would rebalance it"
-                        ));
-                    }
+            if self.pauses.contains_key(&name) {
+                let kept = self.taken.of(&name);
+                postponed.insert(name, kept);
+                continue;
+            }
+            let snapshot =
+                self.groups.in_term(self.term_id, |term, _| term.coordinator.snapshot(&name))?;
+            match snapshot.map(|snapshot| slots.put(&name, &snapshot)) {
+                Some(Some(count)) => {
+                    let pause = PAUSE_PER_SLOT * u32::try_from(count).unwrap_or(u32::MAX);
+                    self.pauses.insert(name, now + pause.min(RESPONSE_DELAY_MAX / 2));
                 }
+                Some(None) => self.groups.broker.warn(format!(
+                    "no room is left to store the members of the Kafka group {name:?}, so a \
+                     failover would rebalance it"
+                )),
                 None => slots.remove(&name),
             }
         }
-        Some(changes)
+        self.taken = Kept { changes, postponed };
+        Some(())
     }
 
     /// The stamp comes last, so that it never covers an outdated slot.
@@ -220,6 +276,12 @@ impl Keeper<'_> {
         }
         if !slots.has_groups() {
             return Ok(());
+        }
+        let has_consumers = |term: &mut Term, _| term.coordinator.has_consumer_groups();
+        if !self.has_in_use && self.groups.in_term(self.term_id, has_consumers) == Some(true) {
+            let notes = BTreeMap::from([(IN_USE.to_owned(), String::new())]);
+            in_time(self.notes.write(&notes)).await?;
+            self.has_in_use = true;
         }
         let lineages = self.groups.id_prefixes().pop().unwrap_or_default();
         let stamp = format!("{} {lineages}", self.epoch.get());

@@ -1,17 +1,13 @@
-//! Responds to the requests with which members join and leave a group, and those that describe
-//! groups.
+//! Serves the requests with which members of the classic protocol join and leave a group.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use super::positions::{groups_with_offsets, has_offsets};
 use super::{Groups, code_of_result};
 use crate::broker::Client;
 use crate::coordinator::{GroupResponse, Join, MemberRef, NAME_BYTES_MAX, SyncRequest};
+use crate::refusal::Refusal;
 use crate::wire::messages::{
-    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
-    JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest,
-    ListGroupsResponse, ListedGroup, MemberResponse, SyncGroupRequest, SyncGroupResponse,
+    JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, MemberResponse,
+    SyncGroupRequest, SyncGroupResponse,
 };
 use crate::wire::{ErrorCode, RequestHeader};
 
@@ -21,16 +17,13 @@ const MEMBER_ID_VERSION: i16 = 4;
 const SKIP_ASSIGNMENT_VERSION: i16 = 9;
 /// From this version of LeaveGroup on, a request has a list of members.
 const MEMBER_LIST_VERSION: i16 = 3;
-/// The state and the protocol type of a group that has offsets, but no members.
-const EMPTY: &str = "Empty";
-const CONSUMER: &str = "consumer";
 
-fn report_invalid_name(client: &Client, group: &str) {
+pub(super) fn report_invalid_name(client: &Client, group: &str) -> Refusal {
     let text = format!(
         "the name of a group must have 1 to {NAME_BYTES_MAX} bytes and no control character: \
          {group:?}"
     );
-    client.deny(ErrorCode::INVALID_GROUP_ID, text);
+    client.deny(ErrorCode::INVALID_GROUP_ID, text)
 }
 
 impl Groups {
@@ -186,95 +179,9 @@ impl Groups {
         if result.is_ok()
             && let Some(term_id) = self.with_term(|term, _| term.id)
         {
-            result = self.wait_until_kept(term_id).await;
+            result = self.wait_until_kept(term_id, group, None).await;
         }
         let error_code = code_of_result(result);
         LeaveGroupResponse { throttle_time_ms: 0, error_code, members }
-    }
-
-    pub(crate) async fn describe(
-        &self,
-        client: &Client,
-        mut request: DescribeGroupsRequest,
-    ) -> DescribeGroupsResponse {
-        // A repeated name would multiply the size of the response.
-        let mut seen = BTreeSet::new();
-        request.groups.retain(|name| seen.insert(name.clone()));
-
-        let mut groups = Vec::new();
-        for group_id in request.groups {
-            let mut group = DescribedGroup::default();
-            match self
-                .handle(client, &group_id, |coordinator, _| Ok(coordinator.describe(&group_id)))
-                .await
-            {
-                Ok(Some(live)) => {
-                    group.group_state = live.state.to_owned();
-                    group.protocol_type = live.protocol_type;
-                    group.protocol_data = live.protocol_name;
-                    group.members.extend(live.members.into_iter().map(|member| {
-                        DescribedGroupMember {
-                            member_id: member.member_id,
-                            group_instance_id: member.instance_id,
-                            client_id: member.client_id,
-                            client_host: member.client_host,
-                            member_metadata: member.metadata,
-                            member_assignment: member.assignment,
-                        }
-                    }));
-                }
-                Ok(None) => match has_offsets(client, &group_id).await {
-                    Ok(true) => {
-                        group.group_state = EMPTY.to_owned();
-                        group.protocol_type = CONSUMER.to_owned();
-                    }
-                    Ok(false) => group.group_state = "Dead".to_owned(),
-                    Err(code) => group.error_code = code,
-                },
-                Err(code) => group.error_code = code,
-            }
-            groups.push(DescribedGroup { group_id, ..group });
-        }
-        DescribeGroupsResponse { throttle_time_ms: 0, groups }
-    }
-
-    /// Clients ask every broker, and merge the lists. So only the coordinator lists anything.
-    pub(crate) async fn list(
-        &self,
-        client: &Client,
-        request: ListGroupsRequest,
-    ) -> ListGroupsResponse {
-        let listed = async {
-            client.check_cluster().map_err(|refusal| refusal.code)?;
-            let mut groups = BTreeMap::new();
-            if client.view_with_leader().await.has_other_coordinator() {
-                return Ok(groups);
-            }
-            let Ok(live) = self.with_lease(|term, _| term.coordinator.list()).await else {
-                return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-            };
-            for name in groups_with_offsets(client).await? {
-                groups.insert(name, (EMPTY, CONSUMER.to_owned()));
-            }
-            groups.extend(live.into_iter().map(|one| (one.name, (one.state, one.protocol_type))));
-            Ok(groups)
-        };
-        let groups = match listed.await {
-            Ok(groups) => groups,
-            Err(error_code) => return ListGroupsResponse { error_code, ..Default::default() },
-        };
-
-        let states = &request.states_filter;
-        let is_wanted =
-            |state: &str| states.is_empty() || states.iter().any(|s| s.eq_ignore_ascii_case(state));
-        let groups = groups
-            .into_iter()
-            .filter(|(name, (state, _))| is_wanted(state) && client.may_use_group(name))
-            .map(|(group_id, (state, protocol_type))| ListedGroup {
-                group_id,
-                protocol_type,
-                group_state: state.to_owned(),
-            });
-        ListGroupsResponse { groups: groups.collect(), ..Default::default() }
     }
 }

@@ -1,7 +1,9 @@
 //! Drives the coordinator of consumer groups on the leader of log 1.
 //!
-//! `members` responds to the requests about membership, `commits` and `fetching` those about
-//! offsets. `keeping` stores the stable groups in `slots`, for the next coordinator.
+//! `members` serves the requests about membership in the classic protocol, and `consumers` those of
+//! the new one, whose topics and targets `targets` keeps current. `listing` describes groups.
+//! `commits` and `fetching` serve the requests about offsets. `keeping` stores the groups in
+//! `slots`, for the next coordinator.
 //!
 //! Invariants
 //!  GROUPS-1. The coordinator responds only under the lease of log 1, and forgets everything when
@@ -10,17 +12,20 @@
 //! Bounds: [`MEMORY_BYTES_MAX`] for all groups.
 
 mod commits;
+mod consumers;
 mod deletion;
 mod eviction;
 mod fetching;
 mod inheritance;
 mod keeping;
 mod label;
+mod listing;
 mod markers;
 mod members;
 mod oversight;
 mod positions;
 mod slots;
+mod targets;
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -37,11 +42,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(super) use self::deletion::Subscriptions;
 use self::eviction::NEWCOMERS_MAX;
+use self::keeping::Kept;
+pub(super) use self::keeping::uses_consumer_protocol;
 pub(super) use self::label::Committed;
 pub(super) use self::positions::{GroupStreams, is_listed, move_consumer, topic_partition};
 use super::broker::{Broker, Client, random_number};
 use super::cluster::logs_of;
-use super::coordinator::{Coordinator, GroupError, GroupResponse, Settings, Ticket};
+use super::coordinator::{Coordinator, GroupError, GroupResponse, PATTERNS_MAX, Settings, Ticket};
 use super::wire::ErrorCode;
 
 /// Holds 20,000 groups whose only member has vanished, until their sessions end.
@@ -59,6 +66,9 @@ pub(super) struct Groups {
     term: Mutex<Option<Term>>,
     /// Tells `keeping` of a new term, or of a change of a snapshot.
     changed: Notify,
+    /// Tell `targets` that the coordinator has work.
+    lookup_due: Notify,
+    targets_due: Notify,
     /// The first connection of the last term that has inherited an open transaction.
     inherited_at: watch::Sender<u64>,
     /// One permit for each commit that adds a group to a partition.
@@ -84,9 +94,8 @@ enum Queue {
 struct Term {
     /// A random number.
     id: u64,
-    /// How many changes of the coordinator need no more waiting for the log. `None` until the
-    /// stored groups are loaded.
-    kept: watch::Sender<Option<u64>>,
+    /// `None` until the stored groups are loaded.
+    kept: watch::Sender<Option<Kept>>,
     epoch: Epoch,
     began: Instant,
     /// Connections with lower numbers are older than the term.
@@ -114,6 +123,8 @@ impl Groups {
             started: Instant::now(),
             term: Mutex::default(),
             changed: Notify::new(),
+            lookup_due: Notify::new(),
+            targets_due: Notify::new(),
             inherited_at: watch::Sender::new(0),
             newcomers: Semaphore::new(NEWCOMERS_MAX),
             locks: Mutex::default(),
@@ -122,13 +133,21 @@ impl Groups {
 
     /// Does the work that no request starts. Never returns.
     pub(super) async fn run(&self) {
-        tokio::join!(self.keep_time(), self.keep_groups());
+        tokio::join!(self.keep_time(), self.keep_groups(), self.keep_topics(), self.keep_targets());
     }
 
     /// Passes the time and the changes of the leadership to the coordinator. Never returns.
     async fn keep_time(&self) {
         loop {
-            self.with_term(|term, now_ms| term.coordinator.handle_time(now_ms));
+            self.with_term(|term, now_ms| {
+                term.coordinator.handle_time(now_ms);
+                if term.coordinator.wants_lookup(now_ms) {
+                    self.lookup_due.notify_one();
+                }
+                if !term.coordinator.due_targets().is_empty() {
+                    self.targets_due.notify_one();
+                }
+            });
             self.locks.lock().retain(|_, lock| lock.strong_count() > 0);
             // A term begins at once: if it ended without its stamp, all groups would rebalance.
             let _ = timeout(TICK_INTERVAL, self.broker.streams.leader_changed()).await;
@@ -163,6 +182,7 @@ impl Groups {
             id_seed: random_number()?,
             adoption_ms: if has_predecessor { ADOPTION_MS } else { 0 },
             initial_delay_ms: INITIAL_DELAY_MS,
+            session_ms: u64::try_from(self.broker.config.session_timeout.as_millis()).ok()?,
             memory_bytes_max: MEMORY_BYTES_MAX,
         };
         let coordinator = Coordinator::new(settings, now_ms);
@@ -188,6 +208,11 @@ impl Groups {
             prefixes.push(format!("{digest:08x}"));
         }
         prefixes
+    }
+
+    /// Like [`Groups::with_term`], but `None` if that term has ended.
+    fn in_term<T>(&self, term_id: u64, work: impl FnOnce(&mut Term, u64) -> T) -> Option<T> {
+        self.with_term(|term, now_ms| (term.id == term_id).then(|| work(term, now_ms))).flatten()
     }
 
     /// Like [`Groups::with_term`], but under the lease (GROUPS-1).
@@ -231,7 +256,7 @@ impl Groups {
         let term_id = submitted.await?;
         let response = response.await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
         if matches!(response, GroupResponse::Joined { .. } | GroupResponse::Synced { .. }) {
-            self.wait_until_kept(term_id).await?;
+            self.wait_until_kept(term_id, group, None).await?;
         }
         client.check_group(group).map_err(|refusal| refusal.code)?;
         match response {
@@ -273,7 +298,7 @@ impl Groups {
 
     /// Like [`Groups::lock_group`], but first waits until it is known whether the group is empty,
     /// while adopted members commit. Some clients would soon give up if they were told to retry.
-    async fn lock_calls_after_adoption(&self, group: &str) -> OwnedRwLockWriteGuard<()> {
+    async fn lock_group_after_adoption(&self, group: &str) -> OwnedRwLockWriteGuard<()> {
         let _place = self.wait_in(Queue::ForEmptyGroup(group.to_owned())).await;
         while self.with_term(|term, now_ms| term.coordinator.is_adopting(now_ms)) == Some(true) {
             sleep(TICK_INTERVAL).await;
@@ -304,6 +329,17 @@ impl Groups {
             GroupError::NonEmptyGroup => ErrorCode::NON_EMPTY_GROUP,
             GroupError::GroupMaxSizeReached => ErrorCode::GROUP_MAX_SIZE_REACHED,
             GroupError::FencedInstanceId => ErrorCode::FENCED_INSTANCE_ID,
+            GroupError::FencedMemberEpoch => ErrorCode::FENCED_MEMBER_EPOCH,
+            GroupError::StaleMemberEpoch => ErrorCode::STALE_MEMBER_EPOCH,
+            GroupError::UnreleasedInstanceId => ErrorCode::UNRELEASED_INSTANCE_ID,
+            GroupError::NotConvertible => ErrorCode::GROUP_ID_NOT_FOUND,
+            GroupError::TooManyPatterns => {
+                self.broker.warn(format!(
+                    "Kafka's consumers have subscribed to {PATTERNS_MAX} different patterns, so \
+                     those with another one have to wait"
+                ));
+                ErrorCode::COORDINATOR_NOT_AVAILABLE
+            }
             GroupError::NoMemory => {
                 self.broker.warn(format!(
                     "Kafka's consumer groups have used up their memory of {} MiB, so new members \

@@ -37,7 +37,12 @@ impl Groups {
     /// Waits until all members of the group are known. Its clients cannot commit or read offsets
     /// while the result lives.
     pub(crate) async fn hold_offsets(&self, group: &str) -> Option<OwnedRwLockWriteGuard<()>> {
-        if self.serves_clients() { Some(self.lock_calls_after_adoption(group).await) } else { None }
+        if self.serves_clients() { Some(self.lock_group_after_adoption(group).await) } else { None }
+    }
+
+    /// How many subscribed partitions a limit keeps from their groups. 0 unless this node leads.
+    pub(crate) fn unassigned_partitions(&self) -> usize {
+        self.with_term(|term, _| term.coordinator.unassigned_partitions()).unwrap_or(0)
     }
 
     pub(super) fn serves_clients(&self) -> bool {

@@ -6,10 +6,13 @@
 //! Invariants
 //!  SLOTS-1. A snapshot is read whole or not at all, wherever its writing has ended.
 //!      Test: `a_snapshot_is_read_whole_or_not_at_all`.
+//!  SLOTS-2. While slots are free, a group has its old or its new snapshot, wherever the writing
+//!      has ended. If it has both, either will do: no member learns of the new one before the old
+//!      one is gone. Test: `a_crash_leaves_the_old_or_the_new_snapshot`.
 //!
 //! Bounds: [`SLOTS_MAX`] notes of 4 KiB.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use base64::Engine;
@@ -52,6 +55,8 @@ pub(super) struct Slots {
     last_snapshot_id: u64,
     /// The texts that the log may not have yet, by the name of their note.
     unwritten: BTreeMap<String, String>,
+    /// The slots of replaced snapshots. They are emptied after `unwritten`, and are free then.
+    outdated: BTreeSet<usize>,
 }
 
 impl Slots {
@@ -90,30 +95,42 @@ impl Slots {
             }
         }
         let free = (0..SLOTS_MAX).rev().filter(|slot| !is_used[*slot]).collect();
-        Slots { by_group, free, last_snapshot_id: id_seed, unwritten }
+        Slots { by_group, free, last_snapshot_id: id_seed, unwritten, outdated: BTreeSet::new() }
     }
 
     pub(super) fn remove(&mut self, group: &str) {
         for slot in self.by_group.remove(group).unwrap_or_default() {
-            self.unwritten.insert(slot.to_string(), String::new());
-            self.free.push(slot);
+            self.free_at_once(slot);
         }
     }
 
-    /// Replaces the snapshot of a group. Returns false if there is no capacity: it then has none.
-    pub(super) fn put(&mut self, group: &str, snapshot: &[u8]) -> bool {
-        self.remove(group);
-        let Ok(packed) = zstd::bulk::compress(snapshot, COMPRESSION_LEVEL) else { return false };
+    fn free_at_once(&mut self, slot: usize) {
+        self.unwritten.insert(slot.to_string(), String::new());
+        self.free.push(slot);
+    }
+
+    /// Replaces the snapshot of a group, and returns the number of its slots. If there are too few,
+    /// it has no snapshot afterwards.
+    pub(super) fn put(&mut self, group: &str, snapshot: &[u8]) -> Option<usize> {
+        for slot in self.by_group.remove(group).unwrap_or_default() {
+            self.unwritten.remove(&slot.to_string());
+            self.outdated.insert(slot);
+        }
+        let packed = zstd::bulk::compress(snapshot, COMPRESSION_LEVEL).ok()?;
         let pieces = packed.chunks(PIECE_BYTES);
-        let Some(left) = self.free.len().checked_sub(pieces.len()) else { return false };
-        let slots = self.free.split_off(left);
+        let count = pieces.len();
+        while self.free.len() < count {
+            let slot = self.outdated.pop_first()?;
+            self.free_at_once(slot);
+        }
+        let slots = self.free.split_off(self.free.len() - count);
         self.last_snapshot_id = self.last_snapshot_id.wrapping_add(1);
         for (index, (slot, piece)) in slots.iter().zip(pieces).enumerate() {
             let text = format!("{} {index} {}", self.last_snapshot_id, STANDARD.encode(piece));
             self.unwritten.insert(slot.to_string(), text);
         }
         self.by_group.insert(group.to_owned(), slots);
-        true
+        Some(count)
     }
 
     pub(super) fn has_groups(&self) -> bool {
@@ -124,12 +141,14 @@ impl Slots {
     pub(super) fn next_write(&self) -> BTreeMap<String, String> {
         let mut notes = BTreeMap::new();
         let mut bytes = 0;
-        for (name, text) in &self.unwritten {
+        let new = self.unwritten.iter().map(|(name, text)| (name.clone(), text.clone()));
+        let emptied = self.outdated.iter().map(|slot| (slot.to_string(), String::new()));
+        for (name, text) in new.chain(emptied) {
             bytes += SLOT_BYTES + text.len();
             if bytes > APPEND_BYTES {
                 break;
             }
-            notes.insert(name.clone(), text.clone());
+            notes.insert(name, text);
         }
         notes
     }
@@ -137,6 +156,7 @@ impl Slots {
     pub(super) fn handle_written(&mut self, notes: &BTreeMap<String, String>) {
         for name in notes.keys() {
             self.unwritten.remove(name);
+            self.free.extend(name.parse().ok().and_then(|slot| self.outdated.take(&slot)));
         }
     }
 }
@@ -172,7 +192,7 @@ mod tests {
     }
 
     fn write(slots: &mut Slots, notes: &mut BTreeMap<String, String>) {
-        while !slots.unwritten.is_empty() {
+        while !slots.next_write().is_empty() {
             let written = slots.next_write();
             slots.handle_written(&written);
             notes.extend(written);
@@ -185,7 +205,7 @@ mod tests {
         SystemRandom::new().fill(&mut large).unwrap();
         let mut notes = BTreeMap::new();
         let (mut slots, _) = load(&notes);
-        assert!(slots.put("g", &large));
+        assert!(slots.put("g", &large).is_some());
         write(&mut slots, &mut notes);
         assert!(notes.values().all(|text| text.len() <= 4096));
         let (slots, snapshots) = load(&notes);
@@ -202,21 +222,46 @@ mod tests {
         }
     }
 
+    /// SLOTS-2.
+    #[test]
+    fn a_crash_leaves_the_old_or_the_new_snapshot() {
+        let mut versions = [vec![0; 100_000], vec![0; 150_000], vec![0; 70_000]];
+        let mut notes = BTreeMap::new();
+        let (mut slots, _) = load(&notes);
+        for version in &mut versions {
+            SystemRandom::new().fill(version).unwrap();
+        }
+        slots.put("g", &versions[0]).unwrap();
+        write(&mut slots, &mut notes);
+
+        for pair in versions.windows(2) {
+            slots.put("g", &pair[1]).unwrap();
+            while !slots.next_write().is_empty() {
+                let written = slots.next_write();
+                slots.handle_written(&written);
+                notes.extend(written);
+                let (_, found) = load(&notes);
+                assert!(!found.is_empty() && found.iter().all(|one| pair.contains(one)));
+            }
+            assert_eq!(load(&notes).1, pair[1..]);
+        }
+    }
+
     #[test]
     fn slots_are_bounded_and_used_again() {
         let mut notes = BTreeMap::new();
         let (mut slots, _) = load(&notes);
         for number in 0..100 {
-            assert!(slots.put(&number.to_string(), b"x"));
+            assert!(slots.put(&number.to_string(), b"x").is_some());
             slots.remove(&number.to_string());
         }
         write(&mut slots, &mut notes);
         assert_eq!(notes, BTreeMap::from([("0".to_owned(), String::new())]));
 
         for number in 0..SLOTS_MAX {
-            assert!(slots.put(&number.to_string(), b"x"));
+            assert!(slots.put(&number.to_string(), b"x").is_some());
         }
-        assert!(!slots.put("further", b"x"));
-        assert!(slots.put("7", b"y"));
+        assert!(slots.put("further", b"x").is_none());
+        assert!(slots.put("7", b"y").is_some());
     }
 }

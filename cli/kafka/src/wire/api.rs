@@ -12,6 +12,10 @@ use super::sarama::decode_alter_configs;
 const PRODUCE_KEY: i16 = 0;
 const API_VERSIONS_KEY: i16 = 18;
 const ALTER_CONFIGS_KEY: i16 = 33;
+/// ConsumerGroupHeartbeat and ConsumerGroupDescribe.
+const CONSUMER_GROUP_KEYS: [i16; 2] = [68, 69];
+/// Key and last version of OffsetCommit, OffsetFetch and ListGroups before the new group protocol.
+const CLASSIC_VERSIONS_MAX: [(i16, i16); 3] = [(8, 8), (9, 8), (16, 4)];
 
 /// What every request begins with.
 #[derive(Clone, Debug, PartialEq)]
@@ -76,21 +80,22 @@ macro_rules! apis {
 }
 
 // Name, key, versions, first flexible version, request and response. Clients guess a release from
-// some versions, and then expect the others. So each request has the versions of Kafka 3.3.
+// some versions, and then expect the others. So each request has the versions of Kafka 3.3, and
+// later ones only for the new group protocol.
 apis! {
     Produce = 0, 0..=9, Some(9), ProduceRequest, ProduceResponse;
     Fetch = 1, 4..=13, Some(12), FetchRequest, FetchResponse;
     ListOffsets = 2, 1..=7, Some(6), ListOffsetsRequest, ListOffsetsResponse;
     Metadata = 3, 0..=12, Some(9), MetadataRequest, MetadataResponse;
-    OffsetCommit = 8, 1..=8, Some(8), OffsetCommitRequest, OffsetCommitResponse;
-    OffsetFetch = 9, 1..=8, Some(6), OffsetFetchRequest, OffsetFetchResponse;
+    OffsetCommit = 8, 1..=9, Some(8), OffsetCommitRequest, OffsetCommitResponse;
+    OffsetFetch = 9, 1..=9, Some(6), OffsetFetchRequest, OffsetFetchResponse;
     FindCoordinator = 10, 0..=4, Some(3), FindCoordinatorRequest, FindCoordinatorResponse;
     JoinGroup = 11, 0..=9, Some(6), JoinGroupRequest, JoinGroupResponse;
     Heartbeat = 12, 0..=4, Some(4), HeartbeatRequest, HeartbeatResponse;
     LeaveGroup = 13, 0..=5, Some(4), LeaveGroupRequest, LeaveGroupResponse;
     SyncGroup = 14, 0..=5, Some(4), SyncGroupRequest, SyncGroupResponse;
     DescribeGroups = 15, 0..=5, Some(5), DescribeGroupsRequest, DescribeGroupsResponse;
-    ListGroups = 16, 0..=4, Some(3), ListGroupsRequest, ListGroupsResponse;
+    ListGroups = 16, 0..=5, Some(3), ListGroupsRequest, ListGroupsResponse;
     SaslHandshake = 17, 0..=1, None, SaslHandshakeRequest, SaslHandshakeResponse;
     ApiVersions = 18, 0..=4, Some(3), ApiVersionsRequest, ApiVersionsResponse;
     CreateTopics = 19, 2..=7, Some(5), CreateTopicsRequest, CreateTopicsResponse;
@@ -116,10 +121,14 @@ apis! {
     DescribeCluster = 60, 0..=0, Some(0), DescribeClusterRequest, DescribeClusterResponse;
     DescribeProducers = 61, 0..=0, Some(0), DescribeProducersRequest, DescribeProducersResponse;
     ListTransactions = 66, 0..=0, Some(0), ListTransactionsRequest, ListTransactionsResponse;
+    ConsumerGroupHeartbeat = 68, 0..=1, Some(0),
+        ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse;
+    ConsumerGroupDescribe = 69, 0..=1, Some(0),
+        ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse;
 }
 
 /// The requests that clients may send although they are not offered.
-const MISSING_APIS: [(i16, &str); 22] = [
+const MISSING_APIS: [(i16, &str); 20] = [
     (23, "OffsetForLeaderEpoch"),
     (27, "WriteTxnMarkers"),
     (34, "AlterReplicaLogDirs"),
@@ -137,8 +146,6 @@ const MISSING_APIS: [(i16, &str); 22] = [
     (55, "DescribeQuorum"),
     (57, "UpdateFeatures"),
     (65, "DescribeTransactions"),
-    (68, "ConsumerGroupHeartbeat"),
-    (69, "ConsumerGroupDescribe"),
     (71, "GetTelemetrySubscriptions"),
     (75, "DescribeTopicPartitions"),
     (76, "ShareGroupHeartbeat"),
@@ -153,6 +160,18 @@ pub fn supported_versions() -> Vec<ApiVersion> {
             max_version: api.max_version,
         })
         .collect()
+}
+
+/// The versions without those for the new group protocol, which older nodes lack.
+pub(crate) fn classic_versions() -> Vec<ApiVersion> {
+    let mut versions = supported_versions();
+    versions.retain(|api| !CONSUMER_GROUP_KEYS.contains(&api.api_key));
+    for (key, max_version) in CLASSIC_VERSIONS_MAX {
+        for api in versions.iter_mut().filter(|api| api.api_key == key) {
+            api.max_version = max_version;
+        }
+    }
+    versions
 }
 
 /// Decodes a frame without its four bytes of length. Bytes after the request are ignored,
@@ -257,13 +276,8 @@ impl ResponseFrame {
 /// Encodes the whole frame that responds to the request with this header, with its length.
 pub(crate) fn encode_response(header: &RequestHeader, response: &impl Response) -> ResponseFrame {
     let is_flexible = header.is_flexible();
-    let mut writer = Writer {
-        bytes: vec![0; 4],
-        inserts: Vec::new(),
-        version: header.version,
-        is_flexible,
-        has_error: false,
-    };
+    let mut writer =
+        Writer { bytes: vec![0; 4], version: header.version, is_flexible, ..Writer::plain() };
     header.correlation_id.encode(&mut writer);
     // A client reads this header before it knows which versions we have.
     if header.api_key != API_VERSIONS_KEY {

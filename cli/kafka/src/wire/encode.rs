@@ -21,6 +21,17 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
+    /// For bytes that are not flexible, and have no frame around them.
+    pub(super) fn plain() -> Writer {
+        Writer {
+            bytes: Vec::new(),
+            inserts: Vec::new(),
+            version: 0,
+            is_flexible: false,
+            has_error: false,
+        }
+    }
+
     pub(super) fn put_no_tagged_fields(&mut self) {
         if self.is_flexible {
             self.bytes.push(0);

@@ -61,4 +61,9 @@ impl ErrorCode {
     pub(crate) const UNSTABLE_OFFSET_COMMIT: Self = Self(88);
     pub(crate) const PRODUCER_FENCED: Self = Self(90);
     pub(crate) const UNKNOWN_TOPIC_ID: Self = Self(100);
+    pub(crate) const FENCED_MEMBER_EPOCH: Self = Self(110);
+    pub(crate) const UNRELEASED_INSTANCE_ID: Self = Self(111);
+    pub(crate) const UNSUPPORTED_ASSIGNOR: Self = Self(112);
+    pub(crate) const STALE_MEMBER_EPOCH: Self = Self(113);
+    pub(crate) const INVALID_REGULAR_EXPRESSION: Self = Self(128);
 }

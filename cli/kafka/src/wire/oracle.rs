@@ -7,23 +7,32 @@ use super::ErrorCode;
 
 /// The structs of `kafka-protocol` under our names.
 pub(super) mod theirs {
+    pub(crate) use kafka_protocol::messages::consumer_group_describe_response::{
+        Assignment as DescribedAssignment, DescribedGroup as DescribedConsumerGroup,
+        Member as DescribedConsumer, TopicPartitions as DescribedPartitions,
+    };
+    pub(crate) use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions as ListedPartitions;
+    pub(crate) use kafka_protocol::messages::consumer_group_heartbeat_response::{
+        Assignment as HeartbeatAssignment, TopicPartitions as AssignedPartitions,
+    };
     pub(crate) use kafka_protocol::messages::incremental_alter_configs_request::{
         AlterConfigsResource as IncrementalAlterConfigsResource,
         AlterableConfig as IncrementalAlterableConfig, IncrementalAlterConfigsRequest,
     };
     pub(crate) use kafka_protocol::messages::{
-        add_offsets_to_txn_request::*, add_offsets_to_txn_response::*,
-        add_partitions_to_txn_request::*, add_partitions_to_txn_response::*,
-        alter_configs_request::*, alter_configs_response::*, api_versions_request::*,
-        api_versions_response::*, create_acls_request::*, create_acls_response::*,
-        create_partitions_request::*, create_partitions_response::*, create_topics_request::*,
-        create_topics_response::*, delete_acls_request::*, delete_acls_response::*,
-        delete_groups_request::*, delete_groups_response::*, delete_records_request::*,
-        delete_records_response::*, delete_topics_request::*, delete_topics_response::*,
-        describe_acls_request::*, describe_acls_response::*, describe_cluster_request::*,
-        describe_cluster_response::*, describe_configs_request::*, describe_configs_response::*,
-        describe_groups_request::*, describe_groups_response::*, describe_log_dirs_request::*,
-        describe_log_dirs_response::*, describe_producers_request::*,
+        ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
+        ConsumerGroupHeartbeatResponse, add_offsets_to_txn_request::*,
+        add_offsets_to_txn_response::*, add_partitions_to_txn_request::*,
+        add_partitions_to_txn_response::*, alter_configs_request::*, alter_configs_response::*,
+        api_versions_request::*, api_versions_response::*, create_acls_request::*,
+        create_acls_response::*, create_partitions_request::*, create_partitions_response::*,
+        create_topics_request::*, create_topics_response::*, delete_acls_request::*,
+        delete_acls_response::*, delete_groups_request::*, delete_groups_response::*,
+        delete_records_request::*, delete_records_response::*, delete_topics_request::*,
+        delete_topics_response::*, describe_acls_request::*, describe_acls_response::*,
+        describe_cluster_request::*, describe_cluster_response::*, describe_configs_request::*,
+        describe_configs_response::*, describe_groups_request::*, describe_groups_response::*,
+        describe_log_dirs_request::*, describe_log_dirs_response::*, describe_producers_request::*,
         describe_producers_response::*, end_txn_request::*, end_txn_response::*, fetch_request::*,
         fetch_response::*, find_coordinator_request::*, find_coordinator_response::*,
         heartbeat_request::*, heartbeat_response::*, init_producer_id_request::*,

@@ -54,6 +54,7 @@ impl Prepared {
             group_permission_name,
             transaction_permission_name,
             transaction_timeout_max: Duration::from_secs(args.kafka_transaction_timeout_max),
+            session_timeout: Duration::from_secs(args.kafka_session_timeout),
             partitions: args.kafka_partitions,
             creates_by_use: !args.kafka_no_auto_create,
             keep_seconds: args.kafka_keep_for,

@@ -43,6 +43,7 @@ fn settings_of(args: &ServeArgs) -> Vec<(&'static str, String)> {
         ("kafka_keep_for", time(args.kafka_keep_for)),
         ("kafka_timestamp_after_max", time(args.kafka_timestamp_after_max)),
         ("kafka_no_auto_create", SharedSettings::switch(args.kafka_no_auto_create)),
+        ("kafka_session_timeout", args.kafka_session_timeout.to_string()),
         ("kafka_transaction_timeout_max", args.kafka_transaction_timeout_max.to_string()),
     ];
     if !args.kafka.is_empty() {

@@ -114,6 +114,7 @@ fn full_status() -> Status {
         compaction: Some(compaction),
         compaction_refused_because: Some(text()),
         jobs: vec![job],
+        kafka_groups: Some(KafkaGroups { older_nodes: vec![2], ..KafkaGroups::default() }),
         token_file: Some(LoadedTokens { fingerprint: text(), tokens: 2, since: Instant::now() }),
         advertised: [("kafka".to_owned(), vec![text()])].into(),
         ..Status::default()

@@ -50,6 +50,8 @@ requests! {
     }
     OffsetFetchRequestGroup {
         group_id: String,
+        member_id: Option<String> [9..],
+        member_epoch: i32 [9..] = -1,
         topics: Option<Vec<OffsetFetchRequestTopic>>,
     }
     OffsetFetchRequestTopic {
@@ -221,6 +223,7 @@ responses! {
 requests! {
     ListGroupsRequest {
         states_filter: Vec<String> [4..],
+        types_filter: Vec<String> [5..],
     }
 }
 
@@ -234,6 +237,7 @@ responses! {
         group_id: String,
         protocol_type: String,
         group_state: String [4..],
+        group_type: String [5..],
     }
 }
 

@@ -77,6 +77,7 @@ macro_rules! responses {
 mod acls;
 mod admin;
 mod connection;
+mod consumers;
 mod groups;
 mod records;
 mod transactions;
@@ -84,6 +85,7 @@ mod transactions;
 pub use self::acls::*;
 pub use self::admin::*;
 pub use self::connection::*;
+pub use self::consumers::*;
 pub use self::groups::*;
 pub use self::records::*;
 pub use self::transactions::*;

@@ -1,0 +1,89 @@
+//! Describes a consumer group, for ConsumerGroupDescribe and in the form of a classic group.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::classic::classic_assignment;
+use super::group::ConsumerGroup;
+use super::member::{Member, Protocol};
+use super::messages::{ConsumerDescription, ConsumerGroupDescription, SUSPEND_EPOCH};
+use crate::coordinator::messages::{GroupDescription, GroupSummary, MemberDescription};
+use crate::wire::{CONSUMER, ClassicSubscription};
+
+impl ConsumerGroup {
+    fn state(&self) -> &'static str {
+        let is_moving = |member: &Member| member.is_blocking() || member.awaited().next().is_some();
+        if !self.has_members() {
+            "Empty"
+        } else if self.lookup.is_open() || self.targeting.is_open() {
+            "Assigning"
+        } else if self.members.values().any(is_moving) {
+            "Reconciling"
+        } else {
+            "Stable"
+        }
+    }
+
+    pub(in crate::coordinator) fn summary(&self, name: &str) -> GroupSummary {
+        GroupSummary {
+            name: name.to_owned(),
+            state: self.state(),
+            protocol_type: CONSUMER.to_owned(),
+            is_classic: false,
+        }
+    }
+
+    /// With subscriptions and assignments as classic consumers encode them, so that all tools for
+    /// classic groups can show this one.
+    pub(in crate::coordinator) fn describe(&self) -> GroupDescription {
+        let mut encoded = BTreeMap::new();
+        for subscription in self.subscriptions() {
+            let topics = subscription.topics().map(ToString::to_string).collect();
+            let metadata = ClassicSubscription { topics, owned: Vec::new(), generation: None };
+            encoded.insert(Arc::as_ptr(subscription), metadata.encode());
+        }
+        let members = self.members.iter().map(|(id, member)| MemberDescription {
+            member_id: id.clone(),
+            instance_id: member.instance_id.clone(),
+            client_id: member.profile.client_id.clone(),
+            client_host: member.profile.client_host.clone(),
+            metadata: encoded[&Arc::as_ptr(&member.subscription)].clone(),
+            assignment: classic_assignment(member),
+        });
+        GroupDescription {
+            state: self.state(),
+            protocol_type: CONSUMER.to_owned(),
+            protocol_name: self.assignor().name().to_owned(),
+            members: members.collect(),
+        }
+    }
+
+    pub(in crate::coordinator) fn describe_consumers(&self) -> ConsumerGroupDescription {
+        let members = self.members.iter().map(|(id, member)| ConsumerDescription {
+            member_id: id.clone(),
+            instance_id: member.instance_id.clone(),
+            rack_id: member.rack_id.clone(),
+            epoch: if member.protocol == Protocol::Suspended {
+                SUSPEND_EPOCH
+            } else {
+                member.epoch
+            },
+            client_id: member.profile.client_id.clone(),
+            client_host: member.profile.client_host.clone(),
+            is_classic: member.is_classic(),
+            subscription: Arc::clone(&member.subscription),
+            assignment: self.by_topic(member.assignment()),
+            target: self.by_topic(&member.target),
+        });
+        ConsumerGroupDescription {
+            state: self.state(),
+            epoch: self.epoch,
+            assignor: self.assignor(),
+            members: members.collect(),
+        }
+    }
+
+    pub(in crate::coordinator) fn pattern_of(&self, id: &str) -> Option<&str> {
+        self.members.get(id)?.subscription.pattern.as_deref()
+    }
+}

@@ -1,0 +1,232 @@
+//! The calls of the coordinator that only groups of the new protocol need: heartbeats, and the work
+//! that the driver does for these groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::any_group::AnyGroup;
+use super::consumer::{
+    ConsumerGroup, ConsumerGroupDescription, Heard, Heartbeat, JOIN_EPOCH, TargetRequest, Targets,
+    TopicName, TopicShape,
+};
+use super::group::Context;
+use super::messages::GroupError;
+use super::patterns::{Matches, pattern_bytes};
+use super::{Coordinator, check_name};
+
+/// How often the topics of all groups are looked up.
+const LOOKUP_INTERVAL_MS: u64 = 5_000;
+
+/// What the driver has to find out.
+#[derive(Debug, Default)]
+pub struct Lookup {
+    pub topics: BTreeSet<TopicName>,
+    /// `None` unless they are due.
+    pub patterns: Option<Vec<String>>,
+    groups: Vec<String>,
+}
+
+/// The result of a [`Lookup`]. It lacks what has failed, which changes nothing.
+#[derive(Debug, Default)]
+pub struct Found {
+    /// `None` if a leader has confirmed that the topic does not exist.
+    pub topics: BTreeMap<TopicName, Option<TopicShape>>,
+    pub matches: BTreeMap<String, Matches>,
+}
+
+/// What the coordinator knows about the pattern of a member.
+#[derive(Debug)]
+pub enum PatternState {
+    /// The member has no pattern.
+    None,
+    /// No member has used it, so it may be invalid.
+    New,
+    /// The topics have not been listed for it yet.
+    Unmatched,
+    Matched(Matches),
+}
+
+impl Coordinator {
+    pub fn handle_consumer_heartbeat(
+        &mut self,
+        request: &Heartbeat,
+        now_ms: u64,
+    ) -> Result<Heard, GroupError> {
+        let name = request.group.as_str();
+        check_name(name)?;
+        let id = match request.member_id.as_str() {
+            "" => self.new_consumer_id(),
+            id => id.to_owned(),
+        };
+        let new_pattern = request.pattern.as_deref();
+        let new_pattern = new_pattern.filter(|one| !one.is_empty() && !self.patterns.has(one));
+        if let Some(pattern) = new_pattern {
+            if self.patterns.is_full() {
+                return Err(GroupError::TooManyPatterns);
+            }
+            if pattern_bytes(pattern) > self.free_bytes() {
+                return Err(GroupError::NoMemory);
+            }
+            self.patterns.add(pattern);
+        }
+
+        let result = self.change(name, now_ms, |group, context| match group {
+            AnyGroup::Consumer(group) => group.heartbeat(&id, request, context),
+            AnyGroup::Classic(_) if request.epoch != JOIN_EPOCH => Err(GroupError::UnknownMemberId),
+            AnyGroup::Classic(classic) => {
+                let mut converted = ConsumerGroup::from_classic(name, classic, context)?;
+                let heard = converted.heartbeat(&id, request, context)?;
+                *group = AnyGroup::Consumer(converted);
+                Ok(heard)
+            }
+        });
+        if let Some(pattern) = new_pattern {
+            match result {
+                Ok(_) => self.next_lookup_ms = now_ms,
+                Err(_) => self.patterns.retain(|other| other != pattern),
+            }
+        }
+        result
+    }
+
+    /// The pattern of a member is that of its request, or else its last one.
+    pub fn pattern_state(&self, request: &Heartbeat) -> PatternState {
+        let group = self.consumer_group(&request.group).filter(|_| request.epoch != JOIN_EPOCH);
+        let last = || group?.pattern_of(&request.member_id);
+        match request.pattern.as_deref().or_else(last) {
+            None | Some("") => PatternState::None,
+            Some(pattern) if !self.patterns.has(pattern) => PatternState::New,
+            Some(pattern) => self
+                .patterns
+                .matches(pattern)
+                .map_or(PatternState::Unmatched, PatternState::Matched),
+        }
+    }
+
+    /// `None` for a classic group, and for one without members.
+    pub fn describe_consumers(&self, group: &str) -> Option<ConsumerGroupDescription> {
+        let group = self.consumer_group(group).filter(|group| group.has_members())?;
+        Some(group.describe_consumers())
+    }
+
+    pub fn has_consumer_groups(&self) -> bool {
+        !self.consumer_groups.is_empty()
+    }
+
+    /// How many subscribed partitions a limit keeps from their groups.
+    pub fn unassigned_partitions(&self) -> usize {
+        let groups = self.consumer_groups.iter().filter_map(|name| self.consumer_group(name));
+        groups.map(|group| group.unassigned).sum()
+    }
+
+    /// Whether [`Coordinator::begin_lookup`] may have work.
+    pub fn wants_lookup(&self, now_ms: u64) -> bool {
+        let is_in_use = self.has_consumer_groups() || self.patterns.bytes > 0;
+        !self.due_lookups.is_empty() || (is_in_use && now_ms >= self.next_lookup_ms)
+    }
+
+    /// The driver must end each lookup before it begins the next, so that no topic goes back.
+    pub fn begin_lookup(&mut self, now_ms: u64) -> Option<Lookup> {
+        if !self.wants_lookup(now_ms) {
+            return None;
+        }
+        let mut lookup = Lookup::default();
+        if now_ms >= self.next_lookup_ms {
+            self.next_lookup_ms = now_ms.saturating_add(LOOKUP_INTERVAL_MS);
+            self.forget_unused_patterns();
+            lookup.patterns = Some(self.patterns.names().cloned().collect());
+            lookup.groups = self.consumer_groups.iter().cloned().collect();
+        } else {
+            lookup.groups = self.due_lookups.iter().cloned().collect();
+        }
+        for name in &lookup.groups {
+            let topics = self.change_consumers(name, now_ms, |group, _| group.begin_lookup());
+            lookup.topics.extend(topics.unwrap_or_default());
+        }
+        Some(lookup)
+    }
+
+    /// Fails if the matches of a pattern do not fit into the memory. The rest is applied.
+    pub fn end_lookup(
+        &mut self,
+        lookup: &Lookup,
+        found: Found,
+        now_ms: u64,
+    ) -> Result<(), GroupError> {
+        for name in &lookup.groups {
+            self.change_consumers(name, now_ms, |group, context| {
+                group.end_lookup(&found.topics, context);
+            });
+        }
+        let mut result = Ok(());
+        for (pattern, matches) in found.matches {
+            let bytes_max = self.patterns.bytes + self.free_bytes();
+            if !self.patterns.update(&pattern, matches, bytes_max) {
+                result = Err(GroupError::NoMemory);
+            }
+        }
+        result
+    }
+
+    /// The groups for which [`Coordinator::begin_targets`] may have work.
+    pub fn due_targets(&self) -> &BTreeSet<String> {
+        &self.due_targets
+    }
+
+    pub fn begin_targets(&mut self, group: &str, now_ms: u64) -> Option<TargetRequest> {
+        self.change_consumers(group, now_ms, |group, _| group.begin_targets(now_ms))?
+    }
+
+    pub fn end_targets(&mut self, group: &str, targets: Targets, now_ms: u64) {
+        self.change_consumers(group, now_ms, |group, context| group.end_targets(targets, context));
+    }
+
+    pub(super) fn consumer_group(&self, name: &str) -> Option<&ConsumerGroup> {
+        match &self.groups.get(name)?.group {
+            AnyGroup::Consumer(group) => Some(group),
+            AnyGroup::Classic(_) => None,
+        }
+    }
+
+    /// Like [`Coordinator::change`], but `None` unless the group has the new protocol.
+    pub(super) fn change_consumers<T>(
+        &mut self,
+        name: &str,
+        now_ms: u64,
+        action: impl FnOnce(&mut ConsumerGroup, &Context<'_>) -> T,
+    ) -> Option<T> {
+        self.consumer_group(name)?;
+        self.change(name, now_ms, |group, context| match group {
+            AnyGroup::Consumer(group) => Some(action(group, context)),
+            AnyGroup::Classic(_) => None,
+        })
+    }
+
+    /// Enters a group into the sets by which its work is found, or takes it out.
+    pub(super) fn index_consumers(&mut self, name: &str) {
+        let group = self.consumer_group(name);
+        let is_consumer_group = group.is_some();
+        let is_lookup_due = group.is_some_and(ConsumerGroup::is_lookup_due);
+        let is_target_due = group.is_some_and(ConsumerGroup::is_target_due);
+        let keep = |names: &mut BTreeSet<String>, belongs: bool| {
+            if !belongs {
+                names.remove(name);
+            } else if !names.contains(name) {
+                names.insert(name.to_owned());
+            }
+        };
+        keep(&mut self.consumer_groups, is_consumer_group);
+        keep(&mut self.due_lookups, is_lookup_due);
+        keep(&mut self.due_targets, is_target_due);
+    }
+
+    pub(super) fn patterns_of(&self, group: &str) -> Vec<String> {
+        let subscriptions = self.consumer_group(group).into_iter().flat_map(|g| g.subscriptions());
+        subscriptions.filter_map(|subscription| subscription.pattern.clone()).collect()
+    }
+
+    fn forget_unused_patterns(&mut self) {
+        let groups = self.consumer_groups.iter();
+        let used: BTreeSet<String> = groups.flat_map(|group| self.patterns_of(group)).collect();
+        self.patterns.retain(|pattern| used.contains(pattern));
+    }
+}

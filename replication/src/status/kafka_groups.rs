@@ -1,0 +1,16 @@
+//! What the front end for Kafka's clients reports about the new group protocol.
+
+use serde::{Deserialize, Serialize};
+
+/// The status field `kafka_groups`. A node that serves Kafka's clients has it if its version has
+/// the new group protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KafkaGroups {
+    /// Whether a group has had the new protocol.
+    pub in_use: bool,
+    /// The other nodes that serve Kafka's clients without that protocol.
+    pub older_nodes: Vec<u64>,
+    /// On the leader of log 1: the subscribed partitions that a limit keeps from their groups.
+    pub unassigned_partitions: u64,
+}
