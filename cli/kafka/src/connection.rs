@@ -132,13 +132,7 @@ async fn read_requests(
     let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
     let mut expiry = pin!(sleep(time_left.unwrap_or_default()));
     loop {
-        let Session { stage, client_kind, client, groups, .. } = &session;
-        let unwanted = async {
-            tokio::select! {
-                () = stage.stalled(client, groups) => {}
-                () = client_kind.outdated(client, groups) => {}
-            }
-        };
+        let unwanted = session.usage.unwanted(&session.client, &session.groups);
         let (frame, share) = tokio::select! {
             biased;
             _ = closing.wait_for(|must_close| *must_close) => return Ok(()),

@@ -10,7 +10,7 @@
 //! | `listener` | accepts and limits connections, with or without TLS |
 //! | `connection` | reads requests ahead, and responds to them in order |
 //! | `requests` | hands each request to its handler |
-//! | `waking`, `inheriting` | close the idle connections on which a client would get stuck |
+//! | `closing` | closes the connections on which a client would get stuck |
 //! | `operator` | the requests of commands and of the web UI |
 //! | `produce`, `fetch`, `offsets`, `search`, `topic_names` | records and their positions |
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
@@ -31,6 +31,7 @@
 mod acls;
 mod admin;
 mod broker;
+mod closing;
 mod cluster;
 mod config_names;
 mod configs;
@@ -38,7 +39,6 @@ mod connection;
 mod fetch;
 mod groups;
 mod guards;
-mod inheriting;
 mod keys;
 mod listener;
 mod login;
@@ -61,7 +61,6 @@ mod topic_ids;
 mod topic_names;
 mod topics;
 mod transactions;
-mod waking;
 
 // Public for the fuzz targets.
 #[doc(hidden)]

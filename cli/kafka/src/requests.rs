@@ -12,13 +12,12 @@ use futures_util::future::{BoxFuture, ready};
 use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::broker::{Broker, Client, FrameMemory};
+use super::closing::Usage;
 use super::fetch::{Fetches, fetch};
 use super::groups::Groups;
-use super::inheriting::ClientKind;
 use super::login::Login;
 use super::produce::{KeptFrame, Producer, Submitted};
 use super::refusal::Refusal;
-use super::waking::Stage;
 use super::wire::messages::{ApiVersionsResponse, EndTxnRequest, ProduceRequest, ProduceResponse};
 use super::wire::{
     ErrorCode, Request, RequestHeader, Response, ResponseFrame, decode_request,
@@ -53,8 +52,7 @@ pub(super) struct Session {
     pub(super) meter: ConnectionMeter,
     /// What the latest frame was.
     pub(super) kind: RequestKind,
-    pub(super) stage: Stage,
-    pub(super) client_kind: ClientKind,
+    pub(super) usage: Usage,
     pub(super) groups: Arc<Groups>,
     login: Login,
     producer: Producer,
@@ -80,8 +78,7 @@ impl Session {
             client,
             meter,
             kind: RequestKind::Other,
-            stage: Stage::Other,
-            client_kind: ClientKind::Unknown,
+            usage: Usage::default(),
             groups,
             login,
             producer: Producer::new(must_close.clone()),
@@ -135,7 +132,9 @@ impl Session {
                 });
             }
             Request::EndTxn(request) => return self.end_transaction(header, request, memory),
-            Request::ApiVersions(_) => reply(&header, &api_versions(&self.client, ErrorCode::NONE).await),
+            Request::ApiVersions(_) => {
+                reply(&header, &api_versions(&self.client, ErrorCode::NONE).await)
+            }
             Request::SaslHandshake(request) => {
                 let mechanism = &request.mechanism;
                 reply(&header, &self.login.handshake(&mut self.client, header.version, mechanism))
@@ -159,8 +158,7 @@ impl Session {
 
     /// Notes the kind of a request, and its client.
     fn classify(&mut self, header: &RequestHeader, request: &Request) {
-        self.stage = self.stage.after(header.version, request);
-        self.client_kind = self.client_kind.after(header, request);
+        self.usage.note(header, request);
         match request {
             Request::Produce(_) => self.kind = RequestKind::Append,
             Request::Fetch(_) => self.kind = RequestKind::Read,
@@ -207,11 +205,15 @@ impl Session {
         let client = self.client.clone();
         let groups = Arc::clone(&self.groups);
         let must_close = self.must_close.clone();
+        let usage = self.usage;
         Box::pin(async move {
             let _memory = memory;
             let response = transactions::end(&client, &groups, header.version, &request).await;
             if response.error_code == ErrorCode::NOT_COORDINATOR {
                 must_close.send_replace(true);
+                if usage.prefers_no_refusal() && groups.term_of(&client).is_ok() {
+                    return Reply::Close;
+                }
             }
             reply(&header, &response)
         })
@@ -271,7 +273,9 @@ fn turns_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<
             Some(topics) => version == 0 && topics.is_empty(),
             None => true,
         },
-        Request::DescribeGroups(_) | Request::ConsumerGroupDescribe(_) | Request::DescribeProducers(_) => {
+        Request::DescribeGroups(_)
+        | Request::ConsumerGroupDescribe(_)
+        | Request::DescribeProducers(_) => {
             return Some(&broker.descriptions);
         }
         Request::OffsetFetch(request) if request.groups.is_empty() => request.topics.is_none(),

@@ -4,14 +4,18 @@
 //! The coordinator has no state. The table of streams decides each request in the append that
 //! carries it out.
 //!
-//! Invariant COORDINATION-1. A request whose result is unknown gets an error that clients retry.
-//! After a final error, a program would repeat work that may be committed.
+//! Invariants
+//!  COORDINATION-1. A request whose result is unknown gets an error that clients retry. After a
+//!      final error, a program would repeat work that may be committed.
+//!  COORDINATION-2. A producer whose transaction a timeout or an operator has aborted can abort it
+//!      too, and go on in the next epoch, unless it has a successor.
+//!      Test: `a_timeout_aborts_and_the_producer_goes_on` in tests/kafka.
 
 mod listing;
 
 use cairnlog_replication::frontend::{
-    InTransaction, Permission, ProducerEpoch, StreamUse, TransactionOutcome, TransactionQuery,
-    TransactionRequest,
+    InTransaction, Permission, ProducerEpoch, StreamUse, TransactionFault, TransactionOutcome,
+    TransactionQuery, TransactionRequest,
 };
 use cairnlog_replication::{ClientError, Epoch, StreamAppend, StreamError};
 
@@ -33,6 +37,8 @@ use super::wire::messages::{
 const INIT_FENCED_VERSION: i16 = 4;
 /// The same for the other requests.
 const FENCED_VERSION: i16 = 2;
+/// The error for the epoch that an abort has ended. Clients then abort, and ask for the next epoch.
+const ALREADY_ABORTED: ErrorCode = ErrorCode::UNKNOWN_PRODUCER_ID;
 
 pub(super) async fn init_producer_id(
     client: &Client,
@@ -173,7 +179,8 @@ pub(super) async fn add_offsets(
             request.producer_epoch,
         )?;
         client.check_group(&request.group_id)?;
-        add(client, groups, &transaction).await
+        // The errors that ask for a new epoch would end a Kafka Streams application here.
+        add(client, groups, &transaction).await.map_err(fenced_if_aborted)
     };
     let error_code = code_of_result(added.await, version >= FENCED_VERSION);
     AddOffsetsToTxnResponse { throttle_time_ms: 0, error_code }
@@ -216,7 +223,12 @@ pub(super) async fn end(
         {
             // With any other code, a Flink job would fail at each recovery.
             Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING) => Err(ErrorCode::INVALID_PRODUCER_EPOCH),
-            result => result,
+            // COORDINATION-2. The query waits until the earlier abort is committed.
+            Err(ALREADY_ABORTED) if !request.committed => {
+                let found = client.streams().transactions(epoch, TransactionQuery::Id(id), 1).await;
+                found.map(drop).map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)
+            }
+            result => result.map_err(fenced_if_aborted),
         }
     };
     let error_code = code_of_result(ended.await, version >= FENCED_VERSION);
@@ -236,6 +248,9 @@ async fn submit(
         ClientError::Stream(StreamError::LevelMax { .. }) => {
             ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
         }
+        ClientError::Stream(StreamError::Transaction {
+            fault: TransactionFault::Aborted, ..
+        }) => ALREADY_ABORTED,
         // The log has no streams at all.
         _ if is_missing(&error) => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
         ClientError::Stream(_) => Refusal::from(error).code_of_coordinator(),
@@ -244,6 +259,10 @@ async fn submit(
         _ => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
     };
     Err(client.deny(code, text).code)
+}
+
+fn fenced_if_aborted(code: ErrorCode) -> ErrorCode {
+    if code == ALREADY_ABORTED { ErrorCode::INVALID_PRODUCER_EPOCH } else { code }
 }
 
 fn code_of_result(result: Result<(), ErrorCode>, has_fenced_code: bool) -> ErrorCode {

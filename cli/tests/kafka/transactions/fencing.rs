@@ -5,13 +5,13 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use kafka_protocol::error::ResponseError as Error;
-use kafka_protocol::messages::InitProducerIdRequest;
+use kafka_protocol::messages::{ApiVersionsRequest, InitProducerIdRequest};
 
 use super::producer::{HOUR_MS, Producer, init_request, read_committed};
 use super::{ends, stable_offset, start_with_topic};
 use crate::common::Scratch;
 use crate::common::serving::{Node, eventually, serve};
-use crate::kafka::client::Connection;
+use crate::kafka::client::{Connection, text};
 use crate::kafka::{json_of, start};
 
 /// Requests the next epoch as the same instance. Returns that epoch, or the error code.
@@ -127,10 +127,10 @@ fn an_id_outlasts_its_epochs() {
     assert_eq!(read_committed(&node, "a", 0), ["next"]);
 }
 
-/// ENDING-2.
+/// ENDING-2, COORDINATION-2.
 #[test]
 #[ignore = "slow"]
-fn a_timeout_aborts_and_fences() {
+fn a_timeout_aborts_and_the_producer_goes_on() {
     let scratch = Scratch::new();
     let node = start_with_topic(&scratch, &[]);
     let mut paused = TIMEOUTS.into_iter().find_map(|ms| try_open(&node, ms)).unwrap();
@@ -138,7 +138,12 @@ fn a_timeout_aborts_and_fences() {
         stable_offset(&mut paused.kafka).map_err(|code| code.to_string())
     });
     assert_eq!(offset, -1);
-    assert_eq!([paused.try_add("a", 1), paused.try_commit()], [Error::ProducerFenced.code(); 2]);
+    assert_eq!([paused.try_add_group("g"), paused.try_commit()], [Error::ProducerFenced.code(); 2]);
+    // Without a new epoch, no further transaction begins.
+    for _ in 0..2 {
+        assert_eq!(paused.try_add("a", 1), Error::UnknownProducerId.code());
+        paused.abort();
+    }
     node.wait_for_log(&["transactional id \"t\"", "a timeout"]);
 
     assert_eq!(raise_epoch(&mut paused, 4), Ok(paused.epoch + 1));
@@ -147,6 +152,9 @@ fn a_timeout_aborts_and_fences() {
     paused.commit();
     assert!(read_committed(&node, "a", 0).is_empty());
     assert_eq!(read_committed(&node, "a", 1), ["again"]);
+    Producer::init(&node, "t");
+    paused.epoch -= 1;
+    assert_eq!(paused.try_abort(), Error::ProducerFenced.code());
 }
 
 #[test]
@@ -206,4 +214,17 @@ fn a_late_end_does_not_tear_the_next_transaction() {
     assert_eq!(read_committed(&node, "a", 0), ["first half", "second half"]);
     assert_eq!(read_committed(&node, "a", 1), ["earlier"]);
     node.wait_for_log(&["transactional id \"t\"", "outdated connection"]);
+}
+
+/// After a refusal, franz-go would search for the coordinator, and fail at a dead broker.
+#[test]
+fn an_outdated_connection_of_franz_go_is_closed_without_a_response() {
+    let scratch = Scratch::new();
+    let node = start_with_topic(&scratch, &[]);
+    let mut outdated = Connection::to(&node);
+    outdated.call(3, ApiVersionsRequest::default().with_client_software_name(text("kgo")));
+    let mut producer = Producer::init(&node, "t");
+    producer.send("a", 0, None, "x");
+    assert_eq!(outdated.try_call(3, producer.commit_request()), None);
+    producer.commit();
 }
