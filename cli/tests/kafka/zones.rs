@@ -114,11 +114,10 @@ fn a_follower_that_lags_sends_consumers_back() {
     for _ in 0..240 {
         assert_eq!(producer.produce("a", 0, &long).0, 0);
     }
-    let sent_back = Error::NotLeaderOrFollower.code();
-    eventually("an error for an offset that the follower lacks", || {
-        let code = fetch(follower, "east", 240).error_code;
-        assert!(code == 0 || code == sent_back, "{code}");
-        if code == sent_back { Ok(()) } else { Err("records".to_owned()) }
+    eventually("the leader for an offset that the follower lacks", || {
+        let (code, replica, _) = summary(&fetch(follower, "east", 240));
+        assert_eq!(code, 0);
+        if replica == 1 { Ok(()) } else { Err("records".to_owned()) }
     });
     wait_for(leader, "east", (0, NO_REPLICA, 1));
     assert_eq!(summary(&fetch(follower, "", 240)), (0, NO_REPLICA, 1));

@@ -165,6 +165,9 @@ pub(super) async fn fetch(
             partitions,
         });
     }
+    if subscription.is_sent_back {
+        zones::name_leaders(client, &names, &mut responses).await;
+    }
     subscription.end_request(&client.broker);
     (FetchResponse { responses, ..Default::default() }, reservation)
 }

@@ -1,15 +1,16 @@
 //! Keeps a consumer with `client.rack` in its zone.
 //!
 //! A node outside the consumer's zone names a replica in that zone instead of sending records. The
-//! consumer stays there until it gets an error, and then returns to the leader. Followers name a
+//! consumer stays there until it gets an error, or is sent back to the leader. Followers name a
 //! replica too: they serve Fetch, so a consumer that takes one for the leader would not leave it.
 //! Any node gives correct responses (KAFKAFETCH-2), so a wrong choice only costs time.
 //!
 //! Invariants
 //!  KAFKAZONES-1. A node names only a replica that is up and in sync. Test:
 //!      `a_consumer_is_sent_to_the_follower_in_its_zone` in tests/kafka.
-//!  KAFKAZONES-2. A follower that lags sends the consumers of its zone back, with an error that
-//!      resets no offset. Test: `a_follower_that_lags_sends_consumers_back` in tests/kafka.
+//!  KAFKAZONES-2. A follower that lags names the leader to the consumers of its zone. After an
+//!      error, kafkajs would stay.
+//!      Test: `a_follower_that_lags_sends_consumers_back` in tests/kafka.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -19,6 +20,10 @@ use cairnlog_replication::StreamInfo;
 use tokio::time::sleep;
 
 use crate::broker::Client;
+use crate::names::stream_of;
+use crate::refusal::Refusal;
+use crate::wire::ErrorCode;
+use crate::wire::messages::FetchableTopicResponse;
 
 /// How often a follower checks its lag while a lookup waits for its replica.
 const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -67,6 +72,27 @@ impl Location {
                 return;
             }
             sleep(LAG_CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// For a consumer that is sent back: replaces each error that this has caused with the leader of
+/// the partition's log, if that is another broker. `names` has the name of each topic.
+pub(super) async fn name_leaders(
+    client: &Client,
+    names: &[Result<String, Refusal>],
+    responses: &mut [FetchableTopicResponse],
+) {
+    let view = client.view_with_leader().await;
+    for (name, response) in names.iter().zip(responses) {
+        let Ok(name) = name else { continue };
+        for partition in &mut response.partitions {
+            let Ok(stream) = stream_of(name, partition.partition_index) else { continue };
+            let leader = view.broker_for(client.streams().log_for_new(&stream));
+            if partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER && leader != view.own_id {
+                partition.error_code = ErrorCode::NONE;
+                partition.preferred_read_replica = leader;
+            }
         }
     }
 }
