@@ -1576,7 +1576,7 @@ components:
           has_more: false
 
     Status:
-      description: The most important fields. reference/status.md in the manual describes all of them.
+      description: The most important fields. status.schema.json, beside this file in the repository, describes all of them.
       type: object
       additionalProperties: true
       required: [node_id, live, ready, not_ready_because, all_logs_ready, problems]

@@ -1,4 +1,5 @@
-//! `cli/docs/reference` lists exactly the events, status fields and metrics of a server.
+//! `cli/docs/reference` lists exactly the events and metrics of a server, and
+//! `cli/http/status.schema.json` the fields of its status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use serde_json::Value;
 
 const EVENTS: &str = include_str!("../../docs/reference/events.md");
 const STATUS: &str = include_str!("../../docs/reference/status.md");
+const STATUS_SCHEMA: &str = include_str!("../../http/status.schema.json");
 const METRICS: &str = include_str!("../../docs/reference/metrics.md");
 const ALERTS: &str = include_str!("../../packaging/alerts.yaml");
 
@@ -57,7 +59,7 @@ fn fields(value: &Value, front: &str, found: &mut BTreeMap<String, BTreeSet<&'st
             Value::String(_) => "string",
             Value::Array(_) => "array",
             Value::Object(_) => "object",
-            Value::Number(_) => "float",
+            Value::Number(_) => "number",
         };
         found.entry(format!("{front}{name}")).or_default().insert(kind);
         // The keys of `without` are node IDs.
@@ -68,6 +70,42 @@ fn fields(value: &Value, front: &str, found: &mut BTreeMap<String, BTreeSet<&'st
             fields(object, &format!("{front}{name}[]."), found);
         }
     }
+}
+
+/// Collects the types that a schema gives each field, under the same names as [`fields`]. It leaves
+/// out optional fields.
+fn schema_fields(schema: &Value, front: &str, found: &mut BTreeMap<String, BTreeSet<String>>) {
+    let Some(properties) = schema["properties"].as_object() else { return };
+    for (name, field) in properties {
+        let description = field["description"].as_str().unwrap_or_default();
+        assert!(description.ends_with('.'), "no sentence explains {front}{name}");
+        if field.get("x-present").is_some() {
+            continue;
+        }
+        let types = match &field["type"] {
+            Value::Array(types) => types.clone(),
+            only => vec![only.clone()],
+        };
+        let types = types.iter().map(|kind| kind.as_str().unwrap().to_owned());
+        found.insert(format!("{front}{name}"), types.collect());
+        schema_fields(field, &format!("{front}{name}."), found);
+        schema_fields(&field["items"], &format!("{front}{name}[]."), found);
+    }
+}
+
+/// The page has a selection of the fields, and the schema has all of them.
+fn assert_fields_are_documented(mut found: BTreeMap<String, BTreeSet<&'static str>>) {
+    for row in rows(STATUS, "Fields") {
+        assert!(found.contains_key(&row[0]), "no status has {row:?}");
+    }
+    let schema: Value = serde_json::from_str(STATUS_SCHEMA).unwrap();
+    let mut documented = BTreeMap::new();
+    schema_fields(&schema, "", &mut documented);
+    for (name, types) in &documented {
+        let types: BTreeSet<&str> = types.iter().map(String::as_str).collect();
+        assert_eq!(found.remove(name), Some(types), "the types of {name}");
+    }
+    assert!(found.is_empty(), "not in the schema: {found:?}");
 }
 
 /// Replicas with different records are too rare for a running cluster, so this status is made up.
@@ -214,11 +252,7 @@ fn every_field_and_metric_is_on_the_page() {
     });
     fields(&troubled, "", &mut found);
     add_rare_fields(&mut found);
-    for row in rows(STATUS, "Fields") {
-        let types: BTreeSet<&str> = row[1].split(" or ").collect();
-        assert_eq!(found.remove(&row[0]), Some(types), "{row:?}");
-    }
-    assert!(found.is_empty(), "not on the page: {found:?}");
+    assert_fields_are_documented(found);
     assert_metrics_are_on_the_page(&text);
 }
 
