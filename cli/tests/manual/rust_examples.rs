@@ -48,6 +48,8 @@ mod readme_engine {
         let (log, _report) = Log::open("my-log", Config::default())?; // recovers after a crash
         let lsn = log.append(b"deposit 100")?; // durable when it returns
         println!("stored at LSN {lsn}");
+        let _buffered = log.append_buffered(b"page view")?; // asynchronous: a crash can lose it
+        log.sync()?; // now it is durable too
         Ok(log.close()?)
     }
 

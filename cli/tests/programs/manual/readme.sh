@@ -13,7 +13,7 @@ grep -q '^RPO 0: ' <(output run-it.1)
 elsewhere run-it.2 .ci/tests
 
 run_rust embed-it readme_engine
-equal "$(cairnlog read --dir my-log)" "deposit 100"
+equal "$(cairnlog read --dir my-log)" $'deposit 100\npage view'
 
 elsewhere serve-it.1 .ci/deep
 for number in 2 3 4 5; do run "serve-it.$number"; done
