@@ -32,7 +32,7 @@ pub fn check(bytes: &[u8]) {
     }
 
     if let Some(lookup) = first.begin_lookup(0) {
-        first.end_lookup(&lookup, Found::default(), 0).expect("it adds nothing");
+        first.end_lookup(&lookup, &Found::new(), 0);
     }
     if let Some(request) = first.begin_targets(&group, 0) {
         first.end_targets(&group, request.assign(), 0);

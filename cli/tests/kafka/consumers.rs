@@ -5,7 +5,8 @@ use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
-    DeleteGroupsRequest, DeleteTopicsRequest, ListGroupsRequest, MetadataRequest,
+    DeleteGroupsRequest, DeleteTopicsRequest, DescribeGroupsRequest, ListGroupsRequest,
+    MetadataRequest,
 };
 
 use super::client::{Connection, log_in, text, topic};
@@ -151,6 +152,8 @@ fn a_member_gets_only_topics_that_it_may_read() {
     let file = scratch.path().join("tokens.toml");
     let arguments = ["mill", "--manage", "", "--read", "north", "--group", "billing", "--file"];
     let secret = String::from_utf8(stdout_of(bare("token").args(arguments).arg(&file))).unwrap();
+    let arguments = ["visitor", "--group", "billing", "--file"];
+    let visitor = String::from_utf8(stdout_of(bare("token").args(arguments).arg(&file))).unwrap();
     let node = start(&scratch, &["--token-file", file.to_str().unwrap()]);
     let mut kafka = log_in(&node, &secret).unwrap();
     assert_eq!([("north", 1), ("south", 2)].map(|(name, n)| kafka.create(name, n, &[])), [0, 0]);
@@ -159,6 +162,17 @@ fn a_member_gets_only_topics_that_it_may_read() {
     assert_eq!(refused, Err(Error::TopicAuthorizationFailed.code()));
     let by_pattern = join_request("m", &[]).with_subscribed_topic_regex(Some(text(".*th")));
     Member::join_with(&mut kafka, by_pattern).unwrap().wait_for(&mut kafka, 1);
+
+    for (secret, sees_topic) in [(secret, true), (visitor, false)] {
+        let mut kafka = log_in(&node, &secret).unwrap();
+        let names = vec![text("billing").into()];
+        let old = kafka.call(5, DescribeGroupsRequest::default().with_groups(names.clone()));
+        let new = kafka.call(1, ConsumerGroupDescribeRequest::default().with_group_ids(names));
+        assert_eq!([old.groups[0].members.len(), new.groups[0].members.len()], [1, 1]);
+        for response in [format!("{old:?}"), format!("{new:?}")] {
+            assert_eq!(response.contains("north"), sees_topic, "{response}");
+        }
+    }
 }
 
 /// An assignment has only ids, so librdkafka asks for their names.

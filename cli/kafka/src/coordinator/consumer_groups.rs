@@ -13,25 +13,19 @@ use super::messages::GroupError;
 use super::patterns::{Matches, pattern_bytes};
 use super::{Coordinator, check_name};
 
-/// How often the topics of all groups are looked up.
+/// How often the topics of all groups are looked up, and all patterns are matched.
 const LOOKUP_INTERVAL_MS: u64 = 5_000;
 
-/// What the driver has to find out.
+/// The topics that the driver has to look up.
 #[derive(Debug, Default)]
 pub struct Lookup {
     pub topics: BTreeSet<TopicName>,
-    /// `None` unless they are due.
-    pub patterns: Option<Vec<String>>,
     groups: Vec<String>,
 }
 
-/// The result of a [`Lookup`]. It lacks what has failed, which changes nothing.
-#[derive(Debug, Default)]
-pub struct Found {
-    /// `None` if a leader has confirmed that the topic does not exist.
-    pub topics: BTreeMap<TopicName, Option<TopicShape>>,
-    pub matches: BTreeMap<String, Matches>,
-}
+/// The result of a [`Lookup`]: `None` if a leader has confirmed that a topic does not exist. It
+/// lacks the topics whose lookup has failed, which changes nothing.
+pub type Found = BTreeMap<TopicName, Option<TopicShape>>;
 
 /// What the coordinator knows about the pattern of a member.
 #[derive(Debug)]
@@ -81,7 +75,7 @@ impl Coordinator {
         });
         if let Some(pattern) = new_pattern {
             match result {
-                Ok(_) => self.next_lookup_ms = now_ms,
+                Ok(_) => self.next_matching_ms = now_ms,
                 Err(_) => self.patterns.retain(|other| other != pattern),
             }
         }
@@ -120,8 +114,8 @@ impl Coordinator {
 
     /// Whether [`Coordinator::begin_lookup`] may have work.
     pub fn wants_lookup(&self, now_ms: u64) -> bool {
-        let is_in_use = self.has_consumer_groups() || self.patterns.bytes > 0;
-        !self.due_lookups.is_empty() || (is_in_use && now_ms >= self.next_lookup_ms)
+        !self.due_lookups.is_empty()
+            || (self.has_consumer_groups() && now_ms >= self.next_lookup_ms)
     }
 
     /// The driver must end each lookup before it begins the next, so that no topic goes back.
@@ -132,8 +126,6 @@ impl Coordinator {
         let mut lookup = Lookup::default();
         if now_ms >= self.next_lookup_ms {
             self.next_lookup_ms = now_ms.saturating_add(LOOKUP_INTERVAL_MS);
-            self.forget_unused_patterns();
-            lookup.patterns = Some(self.patterns.names().cloned().collect());
             lookup.groups = self.consumer_groups.iter().cloned().collect();
         } else {
             lookup.groups = self.due_lookups.iter().cloned().collect();
@@ -145,20 +137,33 @@ impl Coordinator {
         Some(lookup)
     }
 
-    /// Fails if the matches of a pattern do not fit into the memory. The rest is applied.
-    pub fn end_lookup(
-        &mut self,
-        lookup: &Lookup,
-        found: Found,
-        now_ms: u64,
-    ) -> Result<(), GroupError> {
+    pub fn end_lookup(&mut self, lookup: &Lookup, found: &Found, now_ms: u64) {
         for name in &lookup.groups {
-            self.change_consumers(name, now_ms, |group, context| {
-                group.end_lookup(&found.topics, context);
-            });
+            self.change_consumers(name, now_ms, |group, context| group.end_lookup(found, context));
         }
+    }
+
+    /// Whether [`Coordinator::begin_matching`] has work.
+    pub fn wants_matching(&self, now_ms: u64) -> bool {
+        self.patterns.bytes > 0 && now_ms >= self.next_matching_ms
+    }
+
+    /// Forgets the patterns that no member has, and returns the others.
+    pub fn begin_matching(&mut self, now_ms: u64) -> Option<Vec<String>> {
+        if !self.wants_matching(now_ms) {
+            return None;
+        }
+        self.next_matching_ms = now_ms.saturating_add(LOOKUP_INTERVAL_MS);
+        let groups = self.consumer_groups.iter();
+        let used: BTreeSet<String> = groups.flat_map(|group| self.patterns_of(group)).collect();
+        self.patterns.retain(|pattern| used.contains(pattern));
+        Some(self.patterns.names().cloned().collect())
+    }
+
+    /// Fails if the matches of a pattern do not fit into the memory. The others are applied.
+    pub fn end_matching(&mut self, found: BTreeMap<String, Matches>) -> Result<(), GroupError> {
         let mut result = Ok(());
-        for (pattern, matches) in found.matches {
+        for (pattern, matches) in found {
             let bytes_max = self.patterns.bytes + self.free_bytes();
             if !self.patterns.update(&pattern, matches, bytes_max) {
                 result = Err(GroupError::NoMemory);
@@ -222,11 +227,5 @@ impl Coordinator {
     pub(super) fn patterns_of(&self, group: &str) -> Vec<String> {
         let subscriptions = self.consumer_group(group).into_iter().flat_map(|g| g.subscriptions());
         subscriptions.filter_map(|subscription| subscription.pattern.clone()).collect()
-    }
-
-    fn forget_unused_patterns(&mut self) {
-        let groups = self.consumer_groups.iter();
-        let used: BTreeSet<String> = groups.flat_map(|group| self.patterns_of(group)).collect();
-        self.patterns.retain(|pattern| used.contains(pattern));
     }
 }

@@ -422,6 +422,7 @@ impl Group {
             state: self.state.name(),
             protocol_type: self.protocol_type.clone(),
             protocol_name: if stable { self.protocol_name.clone() } else { String::new() },
+            subscribed: None,
             members: members.collect(),
         }
     }

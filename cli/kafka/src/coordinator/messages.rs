@@ -1,5 +1,8 @@
 //! What goes into the coordinator, and what comes out.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 /// What a coordinator is told at its start.
@@ -136,6 +139,8 @@ pub struct GroupDescription {
     pub state: &'static str,
     pub protocol_type: String,
     pub protocol_name: String,
+    /// Only for a group of the new protocol, whose members have no metadata: their topics.
+    pub subscribed: Option<BTreeSet<Arc<str>>>,
     pub members: Vec<MemberDescription>,
 }
 

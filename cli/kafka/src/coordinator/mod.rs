@@ -89,6 +89,7 @@ pub struct Coordinator {
     due_lookups: BTreeSet<String>,
     due_targets: BTreeSet<String>,
     next_lookup_ms: u64,
+    next_matching_ms: u64,
     patterns: Patterns,
 }
 
@@ -109,6 +110,7 @@ impl Coordinator {
             due_lookups: BTreeSet::new(),
             due_targets: BTreeSet::new(),
             next_lookup_ms: now_ms,
+            next_matching_ms: now_ms,
             patterns: Patterns::default(),
         }
     }

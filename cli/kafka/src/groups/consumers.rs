@@ -144,7 +144,14 @@ impl Groups {
             None | Some(PatternState::None) => {}
             Some(PatternState::Matched(all)) => {
                 let readable = all.iter().filter(|topic| may_read(client, topic));
-                request.matches = Some(readable.cloned().collect());
+                let matches = request.matches.insert(readable.cloned().collect());
+                if matches.len() > MEMBER_TOPICS_MAX {
+                    self.broker.warn(format!(
+                        "a pattern in the Kafka group {:?} matches more than {MEMBER_TOPICS_MAX} \
+                         topics, so the others are not read",
+                        request.group
+                    ));
+                }
             }
             Some(PatternState::Unmatched) => awaits_matches = true,
             Some(PatternState::New) => {

@@ -26,6 +26,9 @@ pub(crate) struct Subscriptions(BTreeSet<String>);
 impl Subscriptions {
     /// `None` if the members are no consumers, or are rebalancing. No offset may be deleted then.
     pub(crate) fn of(group: &GroupDescription) -> Option<Subscriptions> {
+        if let Some(topics) = &group.subscribed {
+            return Some(Subscriptions(topics.iter().map(ToString::to_string).collect()));
+        }
         let mut topics = BTreeSet::new();
         for member in &group.members {
             topics.extend(decode_subscription(&group.protocol_type, &member.metadata)?);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Groups;
 use super::positions::{groups_with_offsets, has_offsets};
 use crate::broker::Client;
-use crate::coordinator::{ConsumerDescription, GroupSummary, TopicPartitions};
+use crate::coordinator::{ConsumerDescription, GroupDescription, GroupSummary, TopicPartitions};
 use crate::names::stream_of_topic;
 use crate::wire::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribeGroupsRequest,
@@ -13,7 +13,7 @@ use crate::wire::messages::{
     DescribedGroup, DescribedGroupMember, DescribedPartitions, ListGroupsRequest,
     ListGroupsResponse, ListedGroup,
 };
-use crate::wire::{CONSUMER, ErrorCode};
+use crate::wire::{CONSUMER, ErrorCode, decode_assignment, encode_assignment};
 
 /// The state of a group that has offsets, but no members.
 const EMPTY: &str = "Empty";
@@ -23,6 +23,15 @@ const SUBSCRIBED_NAMES_MAX: usize = 100_000;
 
 fn may_know(client: &Client, topic: &str) -> bool {
     stream_of_topic(topic).is_ok_and(|stream| client.may_describe(&stream))
+}
+
+/// The assignments of a classic group are its leader's bytes, and stay as they are.
+fn hide_topics(client: &Client, group: &mut GroupDescription) {
+    for member in group.members.iter_mut().filter(|_| group.subscribed.is_some()) {
+        let mut topics = decode_assignment(CONSUMER, &member.assignment);
+        topics.retain(|assigned| may_know(client, &assigned.topic));
+        member.assignment = encode_assignment(&topics);
+    }
 }
 
 fn described_assignment(client: &Client, topics: Vec<TopicPartitions>) -> DescribedAssignment {
@@ -113,7 +122,8 @@ impl Groups {
                 .handle(client, &group_id, |coordinator, _| Ok(coordinator.describe(&group_id)))
                 .await
             {
-                Ok(Some(live)) => {
+                Ok(Some(mut live)) => {
+                    hide_topics(client, &mut live);
                     group.group_state = live.state.to_owned();
                     group.protocol_type = live.protocol_type;
                     group.protocol_data = live.protocol_name;

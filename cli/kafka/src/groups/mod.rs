@@ -1,9 +1,9 @@
 //! Drives the coordinator of consumer groups on the leader of log 1.
 //!
 //! `members` serves the requests about membership in the classic protocol, and `consumers` those of
-//! the new one, whose topics and targets `targets` keeps current. `listing` describes groups.
-//! `commits` and `fetching` serve the requests about offsets. `keeping` stores the groups in
-//! `slots`, for the next coordinator.
+//! the new one, for which `targets` and `matching` work in the background. `listing` describes
+//! groups. `commits` and `fetching` serve the requests about offsets. `keeping` stores the groups
+//! in `slots`, for the next coordinator.
 //!
 //! Invariants
 //!  GROUPS-1. The coordinator responds only under the lease of log 1, and forgets everything when
@@ -21,6 +21,7 @@ mod keeping;
 mod label;
 mod listing;
 mod markers;
+mod matching;
 mod members;
 mod oversight;
 mod positions;
@@ -66,9 +67,10 @@ pub(super) struct Groups {
     term: Mutex<Option<Term>>,
     /// Tells `keeping` of a new term, or of a change of a snapshot.
     changed: Notify,
-    /// Tell `targets` that the coordinator has work.
+    /// Tell `targets` and `matching` that the coordinator has work.
     lookup_due: Notify,
     targets_due: Notify,
+    matching_due: Notify,
     /// The first connection of the last term that has inherited an open transaction.
     inherited_at: watch::Sender<u64>,
     /// One permit for each commit that adds a group to a partition.
@@ -125,6 +127,7 @@ impl Groups {
             changed: Notify::new(),
             lookup_due: Notify::new(),
             targets_due: Notify::new(),
+            matching_due: Notify::new(),
             inherited_at: watch::Sender::new(0),
             newcomers: Semaphore::new(NEWCOMERS_MAX),
             locks: Mutex::default(),
@@ -133,7 +136,13 @@ impl Groups {
 
     /// Does the work that no request starts. Never returns.
     pub(super) async fn run(&self) {
-        tokio::join!(self.keep_time(), self.keep_groups(), self.keep_topics(), self.keep_targets());
+        tokio::join!(
+            self.keep_time(),
+            self.keep_groups(),
+            self.keep_topics(),
+            self.keep_targets(),
+            self.keep_matches()
+        );
     }
 
     /// Passes the time and the changes of the leadership to the coordinator. Never returns.
@@ -143,6 +152,9 @@ impl Groups {
                 term.coordinator.handle_time(now_ms);
                 if term.coordinator.wants_lookup(now_ms) {
                     self.lookup_due.notify_one();
+                }
+                if term.coordinator.wants_matching(now_ms) {
+                    self.matching_due.notify_one();
                 }
                 if !term.coordinator.due_targets().is_empty() {
                     self.targets_due.notify_one();

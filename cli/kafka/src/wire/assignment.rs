@@ -58,6 +58,7 @@ impl ClassicSubscription {
         Some(subscription)
     }
 
+    #[cfg(test)]
     pub(crate) fn encode(&self) -> Bytes {
         let mut writer = Writer::plain();
         GENERATION_VERSION.encode(&mut writer);

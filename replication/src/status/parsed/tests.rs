@@ -7,6 +7,7 @@ use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, Strea
 use serde_json::{Value, json};
 
 use super::{Nullable, ParsedStatus};
+use crate::status::kafka_groups::KafkaGroups;
 use crate::status::report::{
     BackupGap, BackupPeriod, BackupStatus, FollowerStatus, LoadedTokens, LogStatus, MismatchStatus,
     Restorability, Role, Status,

@@ -80,9 +80,11 @@ impl ConsumerGroup {
         };
         let previous_id = if join.member_id.is_empty() {
             // Each attempt has a new member id, so the instance id must stand for the newcomer.
-            self.predecessor("", join.instance_id.as_deref()).map_err(|error| match error {
-                GroupError::UnreleasedInstanceId => GroupError::FencedInstanceId,
-                error => error,
+            self.predecessor("", join.instance_id.as_deref(), context.now_ms).map_err(|error| {
+                match error {
+                    GroupError::UnreleasedInstanceId => GroupError::FencedInstanceId,
+                    error => error,
+                }
             })?
         } else {
             let known = self.classic_member(id, join.instance_id.as_deref())?;

@@ -1,14 +1,15 @@
 //! Describes a consumer group, for ConsumerGroupDescribe and in the form of a classic group.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::classic::classic_assignment;
 use super::group::ConsumerGroup;
 use super::member::{Member, Protocol};
 use super::messages::{ConsumerDescription, ConsumerGroupDescription, SUSPEND_EPOCH};
 use crate::coordinator::messages::{GroupDescription, GroupSummary, MemberDescription};
-use crate::wire::{CONSUMER, ClassicSubscription};
+use crate::wire::CONSUMER;
 
 impl ConsumerGroup {
     fn state(&self) -> &'static str {
@@ -33,27 +34,22 @@ impl ConsumerGroup {
         }
     }
 
-    /// With subscriptions and assignments as classic consumers encode them, so that all tools for
-    /// classic groups can show this one.
+    /// With assignments as classic consumers encode them, so that all tools for classic groups can
+    /// show this one. Metadata would repeat a shared subscription for each member.
     pub(in crate::coordinator) fn describe(&self) -> GroupDescription {
-        let mut encoded = BTreeMap::new();
-        for subscription in self.subscriptions() {
-            let topics = subscription.topics().map(ToString::to_string).collect();
-            let metadata = ClassicSubscription { topics, owned: Vec::new(), generation: None };
-            encoded.insert(Arc::as_ptr(subscription), metadata.encode());
-        }
         let members = self.members.iter().map(|(id, member)| MemberDescription {
             member_id: id.clone(),
             instance_id: member.instance_id.clone(),
             client_id: member.profile.client_id.clone(),
             client_host: member.profile.client_host.clone(),
-            metadata: encoded[&Arc::as_ptr(&member.subscription)].clone(),
+            metadata: Bytes::new(),
             assignment: classic_assignment(member),
         });
         GroupDescription {
             state: self.state(),
             protocol_type: CONSUMER.to_owned(),
             protocol_name: self.assignor().name().to_owned(),
+            subscribed: Some(self.subscriptions().flat_map(|one| one.topics()).cloned().collect()),
             members: members.collect(),
         }
     }

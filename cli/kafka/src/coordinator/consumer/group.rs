@@ -12,6 +12,11 @@ use crate::coordinator::messages::{GroupError, MemberRef};
 /// librdkafka reads a member id up to the first byte of the epoch, which must therefore be 0. One
 /// request can take an epoch for each member.
 pub(super) const EPOCH_MAX: i32 = (1 << 24) - 2_000;
+/// A group begins below this epoch. Above it, each conversion uses up only a few epochs.
+const FIRST_EPOCH_MAX: i32 = 1 << 23;
+const FIRST_EPOCHS_MIN: i32 = 1 << 12;
+/// A newcomer that has not asked again for this long has given up.
+const RIVAL_MS: u64 = 10_000;
 /// Two heartbeats, by which reachable members have learned that they are forgotten.
 pub(super) const QUARANTINE_MS: u64 = 6_000;
 /// Estimates of what is allocated beside strings. A partition is in a target, is held by a member,
@@ -66,8 +71,10 @@ pub(in crate::coordinator) struct ConsumerGroup {
 /// A random number from `generation` on, so that a member that returns to a forgotten group gets no
 /// epoch again. The generation alone will not do: a group can adopt it from one of its members.
 pub(super) fn first_epoch(generation: i32, context: &Context<'_>) -> i32 {
-    let choices = u64::try_from(EPOCH_MAX.saturating_sub(generation) / 2).unwrap_or(0).max(1);
-    generation + i32::try_from(context.random % choices).expect("it is below `EPOCH_MAX`")
+    let choices = u64::from(
+        FIRST_EPOCH_MAX.saturating_sub(generation.max(0)).max(FIRST_EPOCHS_MIN).unsigned_abs(),
+    );
+    generation.saturating_add(i32::try_from(context.random % choices).expect("it has 23 bits"))
 }
 
 fn subscription_bytes(subscription: &Subscription) -> usize {
@@ -169,6 +176,7 @@ impl ConsumerGroup {
         &mut self,
         newcomer: &str,
         instance_id: Option<&str>,
+        now_ms: u64,
     ) -> Result<Option<String>, GroupError> {
         let Some(id) = self.holder_of(instance_id).cloned() else {
             let is_full = self.members.len() >= MEMBERS_MAX;
@@ -180,10 +188,13 @@ impl ConsumerGroup {
         }
         let mut digest = DefaultHasher::new();
         newcomer.hash(&mut digest);
-        match holder.rival.take().filter(|rival| rival.id == digest.finish()) {
+        let is_same =
+            |rival: &Rival| rival.id == digest.finish() && now_ms < rival.asked_ms + RIVAL_MS;
+        match holder.rival.take().filter(is_same) {
             Some(Rival { has_lost: true, .. }) => Err(GroupError::UnreleasedInstanceId),
             _ => {
-                holder.rival = Some(Rival { id: digest.finish(), has_lost: false });
+                holder.rival =
+                    Some(Rival { id: digest.finish(), asked_ms: now_ms, has_lost: false });
                 Err(GroupError::LoadInProgress)
             }
         }
@@ -280,6 +291,9 @@ impl ConsumerGroup {
                 Stage::Revoking { .. } => false,
             };
             if must_go {
+                if holding.stage == Stage::Offered {
+                    member.withdrawn_ms = Some(context.now_ms);
+                }
                 holding.stage = Stage::Revoking { epoch };
                 has_revoked = true;
             }

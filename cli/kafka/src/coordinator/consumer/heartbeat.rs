@@ -18,6 +18,8 @@ use crate::coordinator::messages::GroupError;
 
 /// Two such intervals fit into the quarantine of a group.
 const INTERVAL_MS: i32 = 3_000;
+/// How long a member may take to give up a partition that it has never acknowledged.
+const WITHDRAWAL_MS: u64 = 10_000;
 
 /// `old` with the changes that a request has. `None` if there are none.
 fn changed_subscription(old: &Subscription, request: &Heartbeat) -> Option<Subscription> {
@@ -39,6 +41,14 @@ fn changed_subscription(old: &Subscription, request: &Heartbeat) -> Option<Subsc
     })
 }
 
+/// A member that has never received an offer sees no change in its revocation, and so sends no
+/// list. It has to join again, or it would get nothing until its rebalance timeout.
+fn has_missed_offer(member: &Member, request: &Heartbeat, now_ms: u64) -> bool {
+    request.listed.is_none()
+        && member.withdrawn_ms.is_some_and(|since_ms| now_ms >= since_ms + WITHDRAWAL_MS)
+        && member.held.values().any(Holding::is_revoking)
+}
+
 impl ConsumerGroup {
     /// `id` is the id in the request, or a new one if that is empty.
     pub(in crate::coordinator) fn heartbeat(
@@ -55,6 +65,9 @@ impl ConsumerGroup {
             _ if request.epoch == JOIN_EPOCH => self.join(id, request, context)?,
             None => return Err(self.stranger(request.instance_id.as_deref())),
             Some(_) if request.epoch < JOIN_EPOCH => return Ok(self.depart(id, request, context)),
+            Some(member) if has_missed_offer(member, request, context.now_ms) => {
+                return Err(GroupError::FencedMemberEpoch);
+            }
             Some(member) if member.has_had(request.epoch) => self.update(id, request, context)?,
             Some(_) => return Err(GroupError::FencedMemberEpoch),
         }
@@ -77,7 +90,7 @@ impl ConsumerGroup {
         let previous_id = match self.members.get(id) {
             Some(known) if known.instance_id == request.instance_id => Some(id.to_owned()),
             Some(_) => return Err(GroupError::FencedInstanceId),
-            None => self.predecessor(id, request.instance_id.as_deref())?,
+            None => self.predecessor(id, request.instance_id.as_deref(), context.now_ms)?,
         };
         let previous_id = previous_id.as_deref();
         let matches = previous_id.map(|id| self.members[id].subscription.matches.clone());
@@ -173,6 +186,7 @@ impl ConsumerGroup {
         };
 
         let member = self.members.get_mut(id).expect("the caller has found the member");
+        member.withdrawn_ms.take_if(|_| request.epoch == member.epoch);
         let mut has_taken = false;
         let mut released = BTreeSet::new();
         for (partition, holding) in &mut member.held {

@@ -60,6 +60,7 @@ pub(super) enum Protocol {
 pub(super) struct Rival {
     /// A digest of its member id.
     pub(super) id: u64,
+    pub(super) asked_ms: u64,
     /// The member has sent a heartbeat since the newcomer first asked.
     pub(super) has_lost: bool,
 }
@@ -85,6 +86,8 @@ pub(super) struct Member {
     pub(super) seen_ms: u64,
     /// Since when the move of a partition has waited for it.
     pub(super) blocking_since_ms: Option<u64>,
+    /// When an offer was revoked, unless the member has listed its partitions since.
+    pub(super) withdrawn_ms: Option<u64>,
     /// The epoch in the last Heartbeat or SyncGroup of a classic member.
     pub(super) confirmed_epoch: i32,
     pub(super) rival: Option<Rival>,
@@ -106,6 +109,7 @@ impl Member {
             change: 0,
             seen_ms: now_ms,
             blocking_since_ms: None,
+            withdrawn_ms: None,
             confirmed_epoch: 0,
             rival: None,
         }

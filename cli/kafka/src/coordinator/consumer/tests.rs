@@ -24,16 +24,16 @@ pub(super) const ID: [u8; 16] = [1; 16];
 pub(super) fn work(coordinator: &mut Coordinator, topics: &[(&str, TopicShape)], now_ms: u64) {
     coordinator.handle_time(now_ms);
     if let Some(lookup) = coordinator.begin_lookup(now_ms) {
-        let mut found = Found::default();
+        let mut found = Found::new();
         for name in &lookup.topics {
             let shape = topics.iter().find(|(other, _)| **other == **name).map(|(_, shape)| *shape);
-            found.topics.insert(Arc::clone(name), shape);
+            found.insert(Arc::clone(name), shape);
         }
-        for pattern in lookup.patterns.iter().flatten() {
-            let names = topics.iter().map(|(name, _)| TopicName::from(*name));
-            found.matches.insert(pattern.clone(), names.collect());
-        }
-        coordinator.end_lookup(&lookup, found, now_ms).unwrap();
+        coordinator.end_lookup(&lookup, &found, now_ms);
+    }
+    for pattern in coordinator.begin_matching(now_ms).unwrap_or_default() {
+        let names = topics.iter().map(|(name, _)| TopicName::from(*name));
+        coordinator.end_matching([(pattern, names.collect())].into()).unwrap();
     }
     for group in coordinator.due_targets().clone() {
         if let Some(request) = coordinator.begin_targets(&group, now_ms) {
@@ -364,6 +364,49 @@ fn a_static_member_hands_its_partitions_to_its_successor() {
 }
 
 #[test]
+fn a_rival_that_gave_up_does_not_doom_the_next_one() {
+    let mut bench = Bench::new(1);
+    let join = Heartbeat { instance_id: Some("x".to_owned()), ..heartbeat("a", JOIN_EPOCH, None) };
+    bench.send(&join).unwrap();
+    let rival = Heartbeat { member_id: "rival".to_owned(), ..join };
+    assert_eq!(bench.send(&rival), Err(LoadInProgress));
+    bench.beat("a", None);
+    bench.pass(10_000);
+    assert_eq!(bench.send(&rival), Err(LoadInProgress));
+}
+
+#[test]
+fn a_member_that_has_missed_a_revoked_offer_joins_again() {
+    let mut bench = Bench::new(1);
+    bench.join("a");
+    let old = bench.epochs["a"];
+    assert_eq!(bench.beat("a", None), Some(vec![0]), "this response is lost");
+    let retry = Heartbeat { topics: Some(BTreeSet::new()), ..heartbeat("a", old, Some(&[])) };
+    bench.send(&retry).unwrap();
+    bench.pass(10_000);
+    assert_eq!(bench.send(&heartbeat("a", bench.epochs["a"], None)), Err(FencedMemberEpoch));
+    bench.send(&Heartbeat { epoch: JOIN_EPOCH, ..retry }).unwrap();
+    bench.beat("a", Some(&[]));
+    bench.pass(10_000);
+    assert_eq!((bench.beat("a", None), bench.state()), (None, "Stable"));
+}
+
+#[test]
+fn conversions_leave_enough_epochs() {
+    let mut bench = Bench::new(1);
+    let (id, mut generation) = bench.join_classic(classic_join("", None, &[]));
+    for _ in 0..200 {
+        bench.sync(&id, generation, Bytes::new());
+        bench.send(&heartbeat("a", JOIN_EPOCH, None)).unwrap();
+        bench.send(&heartbeat("a", -1, None)).unwrap();
+        let (_, common) = bench.join_classic(classic_join(&id, None, &[]));
+        bench.sync(&id, common, Bytes::new());
+        generation = bench.join_classic(classic_join(&id, None, &[])).1;
+    }
+    assert!(generation < EPOCH_MAX / 4 * 3, "{generation}");
+}
+
+#[test]
 fn a_member_that_holds_up_a_move_is_expelled() {
     let mut bench = moving();
     for _ in 0..20 {
@@ -399,7 +442,7 @@ fn a_group_begins_anew_when_its_epochs_run_out() {
     bench.beat("a", None);
     assert_eq!(bench.send(&heartbeat("b", bench.epochs["b"], None)), Err(UnknownMemberId));
     bench.join("b");
-    assert!(bench.settle("b").is_empty() && bench.epochs["b"] < EPOCH_MAX / 2 + 2_000);
+    assert!(bench.settle("b").is_empty() && bench.epochs["b"] < EPOCH_MAX / 4 * 3);
     bench.pass(6_000);
     assert_eq!(bench.settle("b"), [0, 1]);
 }
@@ -414,7 +457,7 @@ fn topics_grow_vanish_and_return() {
     assert_eq!(bench.settle("a"), [0, 1]);
 
     let lookup = bench.coordinator.begin_lookup(bench.now_ms + 5_000).unwrap();
-    bench.coordinator.end_lookup(&lookup, Found::default(), bench.now_ms).unwrap();
+    bench.coordinator.end_lookup(&lookup, &Found::new(), bench.now_ms);
     assert_eq!(bench.beat("a", None), None, "a failed lookup changes nothing");
 
     let old = bench.epochs["a"];
