@@ -7,7 +7,7 @@ use cairnlog_replication::frontend::{MergeStep, MergedVisitor, ReadCursor, Recor
 use cairnlog_replication::wire::request::{Request, Response};
 use cairnlog_replication::wire::streams::StreamRefusal;
 use cairnlog_replication::{
-    AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, KeyOptions, NewRecord,
+    AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, KeyOptions, NewRecord,
     OptionsChange, Server, ServerConfig, StreamAppend, StreamError, StreamReadOptions,
     StreamSettings, StreamUse,
 };
@@ -22,6 +22,7 @@ clocked_tests!(
     a_client_reads_across_holes,
     an_older_read_ends_at_a_hole,
     claims_lie_between_holes,
+    a_claim_spans_holes_and_markers_on_request,
     a_front_end_stops_at_an_end_in_a_hole,
     #[ignore = "slow"]
     the_option_for_keys_waits_for_the_witness,
@@ -167,6 +168,37 @@ async fn claims_lie_between_holes() {
     let wanted = ClaimOptions::of_stream("late", "a");
     let (claim, _) = nodes.client.claim(&wanted).await.unwrap().unwrap();
     assert_eq!((claim.missing(), claim.first), (Some(0..start), 1200));
+    nodes.stop().await;
+}
+
+/// WORK-3. The witness reads through the other nodes.
+async fn a_claim_spans_holes_and_markers_on_request() {
+    let mut nodes = Nodes::start_cleaned(3).await;
+    let more = StreamAppend::to("a")
+        .command(Command::Trim(0), None)
+        .record("1204")
+        .command(Command::Trim(0), None);
+    nodes.append(more).await.unwrap();
+    let wanted = |consumer: &str, limit| {
+        ClaimOptions::of_stream(consumer, "a").with_limit(limit).with_spans_holes(true)
+    };
+
+    for (limit, end) in [(3, 1201), (4, 1204), (5, 1206), (1000, 1206)] {
+        let expected: Vec<u64> = KEPT.into_iter().chain([1204]).take(limit).collect();
+        let limit = limit as u64;
+        let options = wanted(&format!("far{limit}"), limit);
+        let (claim, records) = nodes.client.claim(&options).await.unwrap().unwrap();
+        assert!(records.iter().map(|record| &record.sequence).eq(&expected));
+        assert_eq!((claim.first..claim.to, claim.missing()), (1..end, None));
+        nodes.append(claim.commit()).await.unwrap();
+
+        for (index, server) in nodes.servers.iter().enumerate() {
+            let options = wanted(&format!("near{limit}-{index}"), limit);
+            let claimed = server.streams().claim_with_records(&options).await.unwrap().unwrap();
+            assert!(claimed.records.iter().map(|record| &record.sequence).eq(&expected));
+            assert_eq!(claimed.claim.to, end);
+        }
+    }
     nodes.stop().await;
 }
 

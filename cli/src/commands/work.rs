@@ -112,6 +112,7 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
     };
     let wait = if args.once { Duration::ZERO } else { CLAIM_WAIT };
     let options = options.with_limit(args.count).with_seconds(CLAIM_SECONDS).with_wait(wait);
+    let options = options.with_spans_holes(true);
     let mut leftovers = Leftovers::default();
     loop {
         let claimed = tokio::select! {

@@ -267,6 +267,29 @@ fn workers_get_only_committed_records() {
 }
 
 #[test]
+fn a_worker_gets_several_transactions_at_once() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut producer = interleave(&node);
+    producer.commit();
+    for value in ["two\nlines", "last"] {
+        producer.send("a", 0, None, value);
+        producer.commit();
+    }
+    // A record with a newline has a run of its own, so the claim is committed in three parts.
+    let mut work = node.client("work --stream a --consumer c --once");
+    assert_eq!(stdout_of(work.args(["--", "wc", "-l"])), b"3\n2\n1\n");
+    assert_eq!(json_of(node.client("stream info a"))["consumers"][0]["lag"], 0);
+
+    let headers = "Content-Type: application/json\r\n";
+    let request = json!({"consumer": "http", "stream": "a"}).to_string();
+    let response = exchange(&node.http, "POST /v1/log/claim", headers, &request).unwrap();
+    let claim: Value = response.body.parse().unwrap();
+    assert_eq!(offsets_in(&claim), [0, 1, 4, 11, 13]);
+    assert_eq!(claim["commit"]["to"], 15);
+}
+
+#[test]
 fn durable_streams_and_prefixes_show_open_records_until_the_abort() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);

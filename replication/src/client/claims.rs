@@ -123,7 +123,7 @@ impl Client {
         claim: &Claim,
     ) -> Result<Option<Vec<StreamRecord>>, ClientError> {
         match self.read_claimed(claim).await {
-            Ok(records) if records.len() as u64 == claim.to - claim.first => Ok(Some(records)),
+            Ok(records) if records.len() as u64 == claim.record_count() => Ok(Some(records)),
             incomplete => {
                 // Release the claim, so that a worker gets the records at once.
                 let _ = self.keep_claim_in_this_log(claim, 0).await;
@@ -195,7 +195,11 @@ impl Client {
         wait: Duration,
     ) -> Result<Option<Claim>, ClientError> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let request = JsonRequest::TakeClaim(TakeClaim { wanted: wanted.clone(), wait_ms });
+        let request = JsonRequest::TakeClaim(TakeClaim {
+            wanted: wanted.clone(),
+            wait_ms,
+            spans_holes: wanted.spans_holes,
+        });
         match self.request_about_claims::<Option<HeldClaim>>(&request).await? {
             ClaimResponse::Supported(held) => Ok(held.map(Claim::from)),
             ClaimResponse::Unsupported => {
@@ -211,7 +215,9 @@ impl Client {
         let mut reader = self.read_stream(&claim.stream, options).await?;
         let mut records = Vec::new();
         while let Some(record) = reader.next_record().await? {
-            records.push(record);
+            if record.record.envelope().command().is_none() {
+                records.push(record);
+            }
         }
         if reader.next_sequence() != Some(claim.to) {
             return Err(ClientError::retryable(

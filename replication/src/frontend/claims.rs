@@ -83,7 +83,7 @@ impl NodeStreams {
         while let Some(grant) = self.wait_for_grant(wanted, RecordCopies::Include).await? {
             let claim = grant.claim;
             match self.read_claimed_records(&claim, grant.records).await {
-                Ok(records) if records.len() as u64 == claim.to - claim.first => {
+                Ok(records) if records.len() as u64 == claim.record_count() => {
                     return Ok(Some(ClaimedRecords { claim, records }));
                 }
                 incomplete => {
@@ -99,8 +99,8 @@ impl NodeStreams {
     }
 
     /// Claims records as [`claim_with_records`](Self::claim_with_records) does, but returns only
-    /// their sequence numbers. If a read finds a hole among them, release the claim, and request
-    /// another one.
+    /// their sequence numbers. A read must leave out commands. If it then finds fewer records than
+    /// [`Claim::record_count`], release the claim, and request another one.
     ///
     /// # Errors
     /// [`ClientError::Stream`] if the options name a stream that does not exist. Retryable if no
@@ -131,7 +131,8 @@ impl NodeStreams {
         let open_claims = claims.into_iter().map(|(claim, left_ms)| {
             // Only the worker that owns a claim may know its holder token. A follower does not
             // receive these fields from the leader, so clear them on the leader too.
-            let claim = Claim { holder: None, has_failed_alone: false, skipped: 0, ..claim };
+            let claim =
+                Claim { holder: None, has_failed_alone: false, skipped: 0, omitted: 0, ..claim };
             OpenClaim { claim, left_ms }
         });
         Ok(open_claims.collect())
@@ -253,6 +254,9 @@ impl NodeStreams {
         let mut cursor = ReadCursor::at(claim.first);
         cursor.end_before(end);
         let read = self.read_records(&info, &mut cursor, Vec::new(), |records, record| {
+            if record.envelope.command().is_some() {
+                return ControlFlow::Continue(());
+            }
             records.push(OwnedRecord {
                 sequence: record.sequence,
                 lsn: record.lsn,

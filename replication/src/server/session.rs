@@ -345,7 +345,8 @@ async fn serve_json(
         JsonRequest::Claim { wanted, wait_ms } => {
             run(sender, log.claim_for_client(wanted, wait_ms)).await
         }
-        JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms }) => {
+        JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms, spans_holes }) => {
+            let wanted = wanted.with_spans_holes(spans_holes);
             run(sender, log.held_claim_for_client(wanted, wait_ms)).await
         }
         JsonRequest::KeepClaim(claim, seconds) => run(sender, log.keep_claim(claim, seconds)).await,

@@ -21,6 +21,9 @@ const QUOTED_CHARS: usize = 32;
 pub(crate) struct TakeClaim {
     pub(crate) wanted: ClaimOptions,
     pub(crate) wait_ms: u64,
+    /// [`ClaimOptions::spans_holes`], which the JSON of the options leaves out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) spans_holes: bool,
 }
 
 /// The claim to renew, and the new duration of its lease.
@@ -45,6 +48,8 @@ pub(crate) struct HeldClaim {
     has_failed_alone: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted: Option<u64>,
 }
 
 impl From<Claim> for HeldClaim {
@@ -53,6 +58,7 @@ impl From<Claim> for HeldClaim {
             holder: claim.holder.clone(),
             has_failed_alone: claim.has_failed_alone,
             skipped: (claim.skipped > 0).then_some(claim.skipped),
+            omitted: (claim.omitted > 0).then_some(claim.omitted),
             claim,
         }
     }
@@ -64,6 +70,7 @@ impl From<HeldClaim> for Claim {
             holder: held.holder,
             has_failed_alone: held.has_failed_alone,
             skipped: held.skipped.unwrap_or(0),
+            omitted: held.omitted.unwrap_or(0),
             ..held.claim
         }
     }
@@ -148,7 +155,7 @@ mod tests {
         let passed =
             PassedClaim { held: claim().into(), left_ms: Some(5), length_ms: 6, failed_to: 7 };
         let examples = [
-            json(JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms: 1 })),
+            json(JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms: 1, spans_holes: false })),
             json(JsonRequest::RenewClaim(RenewClaim { held: claim().into(), seconds: 2 })),
             json(JsonRequest::PassClaims(PassClaims { epoch: 3, skip: 4 })),
             json(ClaimsPage { claims: vec![passed], next_lsn: Lsn::new(8) }),

@@ -84,6 +84,10 @@ pub struct ClaimOptions {
     /// Wait this long for records. Default: 0.
     #[serde(skip)]
     pub wait: Duration,
+    /// Let a claim span holes and the markers of Kafka's transactions, instead of ending before
+    /// them. The sequence numbers of its records then need not be consecutive. Default: false.
+    #[serde(skip)]
+    pub spans_holes: bool,
 }
 
 impl ClaimOptions {
@@ -109,6 +113,7 @@ impl ClaimOptions {
         with_limit(limit: u64),
         with_seconds(seconds: u64),
         with_wait(wait: Duration),
+        with_spans_holes(spans_holes: bool),
     }
 }
 
@@ -125,7 +130,7 @@ pub struct Claim {
     pub consumer: String,
     /// The consumer's committed position: the sequence number at which the claim starts.
     pub from: u64,
-    /// The sequence number after the last record.
+    /// The sequence number after the last record, and after the markers that the claim spans.
     pub to: u64,
     /// The sequence number of the first record. If it is above `from`, the records in `from..first`
     /// were removed before the consumer could process them: see [`missing`](Self::missing).
@@ -133,6 +138,9 @@ pub struct Claim {
     /// The length of the hole that ends at `first`.
     #[serde(skip)]
     pub(crate) skipped: u64,
+    /// How many sequence numbers in `first..to` belong to holes and markers.
+    #[serde(skip)]
+    pub(crate) omitted: u64,
     /// How many times the first record has been delivered to a worker, including this time. After a
     /// crash of the leader, the count starts again at 1.
     pub attempt: u32,
@@ -146,12 +154,18 @@ pub struct Claim {
     /// that version refuses the field.
     #[serde(skip_serializing)]
     pub holder: Option<String>,
-    /// The LSN of the last record.
+    /// A replica needs this LSN to return the records, and no others.
     #[doc(hidden)]
     pub last_lsn: Lsn,
 }
 
 impl Claim {
+    /// The number of records that the leader has granted. Markers do not count.
+    #[must_use]
+    pub fn record_count(&self) -> u64 {
+        self.to.saturating_sub(self.first).saturating_sub(self.omitted)
+    }
+
     /// The records that a trim, retention or a repair has removed before the consumer could process
     /// them. Records that were superseded by their key, or erased by it, do not count.
     #[must_use]

@@ -30,7 +30,7 @@ pub(super) const ENVELOPES: &[Mutation] = &[
         what: "envelopes: a claim contains a command",
         edits: &[(
             "node/work/mod.rs",
-            "if envelope.command().is_some() {",
+            "if !is_spanned_marker && envelope.command().is_some() {",
             "if false && envelope.command().is_some() {",
         )],
         test: "all::workers_step_over_commands",

@@ -102,7 +102,8 @@ impl ClaimRequest {
         let wait = self.wait.unwrap_or(0);
         check_range("wait", wait, 0..=WAIT_SECONDS_MAX)?;
 
-        Ok(options.with_limit(limit).with_seconds(seconds).with_wait(Duration::from_secs(wait)))
+        let options = options.with_limit(limit).with_seconds(seconds).with_spans_holes(true);
+        Ok(options.with_wait(Duration::from_secs(wait)))
     }
 }
 
@@ -158,7 +159,7 @@ async fn read_as_json(
         if progress.next_sequence < claim.to {
             return Err(HttpError::node_is_behind());
         }
-        if writer.records < claim.to - claim.first {
+        if writer.records != claim.record_count() {
             return Ok(None);
         }
 
@@ -184,6 +185,9 @@ struct RecordsWriter {
 
 impl RecordsWriter {
     fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+        if record.envelope.command().is_some() {
+            return ControlFlow::Continue(());
+        }
         let record = LogRecord {
             stream: None,
             sequence: record.sequence,

@@ -82,7 +82,8 @@ impl Worker<'_> {
         while !rest.is_empty() {
             let records = records_for_next_run(rest, self.args.format);
             rest = &rest[records.len()..];
-            part.to = part.first + records.len() as u64;
+            // A part includes the holes and markers that follow its records.
+            part.to = rest.first().map_or(claim.to, |next| next.sequence);
             if let Err(halt) = self.process_part(&part, records, &renewal).await {
                 drop(renewal);
                 return self.release_unprocessed(claim, &part, halt).await;

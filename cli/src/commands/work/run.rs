@@ -159,13 +159,13 @@ impl Run<'_> {
         let read = input.records_read();
         let count = self.records.len();
         if read < count && count > 1 {
-            let Claim { stream, to, .. } = self.claim;
+            let stream = &self.claim.stream;
             let first_unread = self.records[read].sequence;
             print_message(format_args!(
                 "warning: the command read only {read} of {count} records, but exited with code 0, \
                  so the unread records {first_unread} to {} of {stream:?} are committed too. If \
                  the command handles only one record at a time, use --count 1",
-                to - 1
+                self.records[count - 1].sequence
             ));
         }
         Verdict::Succeeded(printed)

@@ -390,6 +390,9 @@ impl Claims {
                 if next > last.claim.from {
                     last.claim.from = next;
                     last.claim.first = last.claim.first.max(next);
+                    // It is unknown where the holes are. If the rest counted as too few records,
+                    // one of them could be blamed for the failure of another.
+                    last.claim.omitted = 0;
                     last.claim.attempt = 1;
                     last.claim.has_failed_alone = false;
                     last.extend(now_ms);
@@ -412,8 +415,7 @@ impl Claims {
                 if last.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
                     last.expires_ms = None;
                     last.failed_to = last.failed_to.max(last.claim.to);
-                    let record_count = last.claim.to.saturating_sub(last.claim.first);
-                    last.claim.has_failed_alone |= record_count == 1;
+                    last.claim.has_failed_alone |= last.claim.record_count() == 1;
                     expired.push(Arc::clone(stream));
                 }
             }

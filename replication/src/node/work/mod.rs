@@ -6,10 +6,11 @@
 //!
 //! Invariants
 //!  WORK-1. A claim covers only committed records. See [`next_records`].
-//!  WORK-2. A claim never contains a command (a record that fences or trims its stream). The leader
+//!  WORK-2. A worker never gets a command (a record that fences or trims its stream). The leader
 //!      commits the consumer past it. Test: `workers_step_over_commands` in tests/envelopes.rs.
-//!  WORK-3. A claim ends before a hole, or begins after it, because workers count their records.
-//!      Test: `claims_lie_between_holes` in tests/holes.rs.
+//!  WORK-3. A claim spans holes and the markers of transactions only if its worker asks for that,
+//!      because other workers count their records. Tests: `claims_lie_between_holes` and
+//!      `a_claim_spans_holes_and_markers_on_request` in tests/holes.rs.
 //!  WORK-4. A worker is told that there is no work only after what was acknowledged before is
 //!      committed: its own commit may free further records. Test:
 //!      `a_degraded_leader_serves_what_is_committed` in tests/uncommitted.rs.
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{
-    Envelope, ReplicaStreams, StreamChange, StreamError, StreamRecord, StreamRecords,
+    Command, Envelope, ReplicaStreams, StreamChange, StreamError, StreamRecord, StreamRecords,
 };
 use cairnlog_engine::{Epoch, Lsn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -394,7 +395,7 @@ fn grant(
     let read = |stream: &str, limit| -> Result<Found, StreamError> {
         // Frees the copies of a stream that was skipped because a worker holds its records.
         records.clear();
-        let next = next_records(streams, consumer, stream, limit, copies)?;
+        let next = next_records(streams, wanted, stream, limit, copies)?;
         records = next.records;
         Ok(next.found)
     };
@@ -425,11 +426,12 @@ fn is_uncommitted(streams: &ReplicaStreams, claim: &Claim) -> bool {
 /// their claim.
 fn next_records(
     streams: &ReplicaStreams,
-    consumer: &str,
+    wanted: &ClaimOptions,
     stream: &str,
     limit: u64,
     copies: RecordCopies,
 ) -> Result<NextRecords, StreamError> {
+    let consumer = wanted.consumer.as_str();
     let (Ok(info), _) = streams.info_with(stream, &ConsumerFilter::Named(consumer.into())) else {
         return Ok(NextRecords::without_copies(Found::Nothing));
     };
@@ -448,7 +450,8 @@ fn next_records(
 
     let mut reader = streams.read_stable(stream, first)?;
     let mut bytes = 0;
-    while claim.to - claim.first < limit {
+    // A full claim still takes the markers that follow it. Each would cost a commit of its own.
+    while claim.record_count() < limit || (wanted.spans_holes && limit > 0) {
         let has_records = claim.to > claim.first;
         let next = match reader.next_record() {
             Ok(Some(next)) => next,
@@ -468,12 +471,15 @@ fn next_records(
         if !has_records {
             claim.skipped = next.sequence - claim.first;
             claim.first = next.sequence;
-        } else if next.sequence > claim.to {
+            claim.to = next.sequence;
+        } else if !wanted.spans_holes && next.sequence > claim.to {
             // WORK-3.
             break;
         }
         let envelope = next.record.envelope();
-        if envelope.command().is_some() {
+        let is_spanned_marker =
+            has_records && wanted.spans_holes && envelope.command() == Some(Command::Trim(0));
+        if !is_spanned_marker && envelope.command().is_some() {
             if has_records {
                 break;
             }
@@ -481,18 +487,25 @@ fn next_records(
             return Ok(NextRecords::without_copies(Found::Commands(claim)));
         }
         bytes += next.record.stored_bytes() + RECORD_OVERHEAD_BYTES;
-        if has_records && bytes > CLAIM_BYTES_MAX {
+        let exceeds_limit = !is_spanned_marker && claim.record_count() == limit;
+        if exceeds_limit || (has_records && bytes > CLAIM_BYTES_MAX) {
             break;
         }
+        claim.omitted += next.sequence - claim.to + u64::from(is_spanned_marker);
         claim.to = next.sequence + 1;
         claim.last_lsn = next.record.lsn;
-        if copies == RecordCopies::Include {
+        if copies == RecordCopies::Include && !is_spanned_marker {
             records.push(OwnedRecord::copy_of(&next));
         }
     }
 
     if claim.to == claim.first {
         return Ok(NextRecords::without_copies(Found::Nothing));
+    }
+    if claim.omitted > 0 {
+        // An abort or a pass can follow the last record. A replica that lacks it would return the
+        // removed records.
+        claim.last_lsn = Lsn::new(streams.committed_lsn().get().saturating_sub(1));
     }
     Ok(NextRecords { found: Found::Records(claim), records })
 }
