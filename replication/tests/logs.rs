@@ -22,6 +22,7 @@ clocked_tests!(
     a_folder_has_a_log_of_its_own,
     the_plan_describes_old_programs_by_what_they_lack,
     one_append_reaches_one_log,
+    an_append_finds_its_log_from_any_other,
     workers_get_records_of_all_logs,
     a_log_that_is_missing_stays_closed,
     a_log_keeps_what_its_limits_say,
@@ -227,6 +228,44 @@ async fn one_append_reaches_one_log() {
         assert!(matches!(refused, ClientError::Stream(_)), "{refused:?}");
         let refused = both("orders", &own[1]).await.unwrap_err().to_string();
         assert!(refused.contains("cannot combine these streams in one request"), "{refused}");
+    }
+    server.shutdown().await.unwrap();
+}
+
+/// A witness or a lagging node does not know where a stream is, and may begin at any log.
+async fn an_append_finds_its_log_from_any_other() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start_again(&single(folder.path())).await;
+    for name in ["jobs/old", "users/a", "users/b"] {
+        create(&server.streams(), name).await.unwrap();
+    }
+    add(&server, new_logs("jobs/")).await;
+    add(&server, new_logs("jobs/")).await;
+    add(&server, NewLogs { count: 2, ..new_logs("users/") }).await;
+    create(&server.streams(), "jobs/new").await.unwrap();
+
+    for log in 1..=5 {
+        let config = ClientConfig::new([server.local_addr()]).with_log(log);
+        let result = format!("results{log}");
+        for (first, second, is_valid) in [
+            ("jobs/old", result.as_str(), true),
+            ("users/a", "users/b", true),
+            ("jobs/new", "jobs/results", true),
+            ("jobs/new", "results", false),
+            ("jobs/old", "jobs/new", false),
+        ] {
+            // A client remembers where it has found a stream.
+            let client = Client::connect(config.clone()).await.unwrap();
+            let parts = [
+                StreamAppend::to(first).record("x"),
+                StreamAppend::to(second).creating(StreamSettings::default()).record("x"),
+            ];
+            match client.append_to_streams(&parts, AppendOptions::default()).await {
+                Ok(_) if is_valid => {}
+                Err(ClientError::Stream(StreamError::SeveralLogs(_))) if !is_valid => {}
+                other => panic!("{first} and {second} from log {log}: {other:?}"),
+            }
+        }
     }
     server.shutdown().await.unwrap();
 }

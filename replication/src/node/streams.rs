@@ -208,7 +208,7 @@ impl Log {
                 && let Some(name) = append.stream_name()
                 && let Some(redirect) = self.redirect_to_other_log(name).await?
             {
-                return Ok(Some(redirect));
+                return Ok(Some(self.redirect_by_first_stream(content, redirect).await?));
             }
         }
         Ok(None)
@@ -301,6 +301,35 @@ impl Log {
         use StreamError::{Deleted, Expired, Unknown};
         let (Unknown(name) | Deleted(name) | Expired(name)) = &refusal else { return Ok(refusal) };
         Ok(self.redirect_to_other_log(name).await?.unwrap_or(refusal))
+    }
+
+    /// A client looks for the log of the first stream of its append, and gives up if that log
+    /// refuses another stream. So such a refusal becomes a redirect if the first stream is not here
+    /// either: all streams may be together in another log.
+    pub(super) async fn redirect_by_first_stream(
+        self: &Arc<Self>,
+        content: Content<'_>,
+        refusal: StreamError,
+    ) -> Result<StreamError, Failure> {
+        let Content::Streams(appends) = content else { return Ok(refusal) };
+        let mut names = appends.iter().filter_map(StreamAppend::stream_name);
+        let Some(first) = names.next() else { return Ok(refusal) };
+        let ends_search = match &refusal {
+            StreamError::InLog { name, .. } => name != first,
+            StreamError::SeveralLogs(_) => true,
+            _ => false,
+        };
+        if !ends_search || names.all(|name| name == first) {
+            return Ok(refusal);
+        }
+        if let Some(redirect) = self.redirect_to_other_log(first).await? {
+            return Ok(redirect);
+        }
+        let log = self.context.logs.borrow().list.log_of(first);
+        if log > self.number() && !self.has_stream(first) {
+            return Ok(StreamError::InLog { name: first.to_owned(), log });
+        }
+        Ok(refusal)
     }
 
     /// The error that directs a client to the older log that has a stream, or that would create it.

@@ -304,7 +304,7 @@ impl Log {
                     return Ok(Decision::Pending(pending));
                 }
                 Admission::Unchanged(mut pending, confirmation) => {
-                    self.redirect_if_stream_is_elsewhere(&mut pending).await?;
+                    self.redirect_if_stream_is_elsewhere(append.content, &mut pending).await?;
                     if confirmation == Confirmation::Required {
                         self.confirm_leadership().await?;
                     }
@@ -380,13 +380,15 @@ impl Log {
     /// stream.
     async fn redirect_if_stream_is_elsewhere(
         self: &Arc<Self>,
+        content: Content<'_>,
         pending: &mut PendingAppend,
     ) -> Result<(), Failure> {
         if let Some(error) = pending.refusal().cloned() {
             // The check may have found the stream expired, which appends a record. Wake the event
             // loop so that the record is written.
             self.handle.notify_appended();
-            pending.replace_refusal(self.refusal_or_redirect(error).await?);
+            let error = self.refusal_or_redirect(error).await?;
+            pending.replace_refusal(self.redirect_by_first_stream(content, error).await?);
         }
         Ok(())
     }
