@@ -2,12 +2,14 @@
 
 use std::fmt::Write as _;
 use std::process::Command;
+use std::time::Duration;
 
 use cairnlog_kafka::partition_for_key;
 use serde_json::{Value, json};
 
 use super::transactions::producer::Producer;
 use super::{messages, run, start};
+use crate::common::http::exchange;
 use crate::common::serving::Node;
 use crate::common::{Running, Scratch, assert_code, cairnlog, feed, lines_of, stdout_of};
 
@@ -63,6 +65,30 @@ fn a_topic_is_written_by_key_and_read_in_the_order_of_its_appends() {
     check(&|command| node.client(command));
     node.stop();
     check(&|command| cairnlog(command, &scratch.log()));
+}
+
+/// MERGED-1.
+#[test]
+fn a_followed_topic_stays_in_order() {
+    const RECORDS: u64 = 1500;
+    let scratch = Scratch::new();
+    let node = start_with_topic(&scratch);
+    let mut reader = node.client("read --topic shop.orders --follow");
+    let mut reader = Running::start(&mut reader);
+    let headers = "Content-Type: application/json\r\n";
+    for number in 0..RECORDS {
+        if number == RECORDS - 1 {
+            // The reader must also wake up after a time without commits.
+            std::thread::sleep(Duration::from_millis(1500));
+        }
+        let stream = if number % 2 == 0 { "shop%2Forders" } else { "shop%2Forders~1" };
+        let request = format!("POST /v1/streams/{stream}/records");
+        let body = json!({"records": [{"body": number.to_string()}]}).to_string();
+        assert_eq!(exchange(&node.http, &request, headers, &body).unwrap().status, 200);
+    }
+    for number in 0..RECORDS {
+        assert_eq!(reader.read_line(), format!("{number}\n"));
+    }
 }
 
 #[test]

@@ -9,13 +9,16 @@
 //!
 //! Bounds: one set of connections for each log, and [`CACHED_STREAMS_MAX`] cached stream names.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{LogList, StreamError, StreamInfo};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::cluster::Cluster;
 use super::error::ClientError;
@@ -171,6 +174,42 @@ impl Client {
             // A server of an older version has one log.
             Err(ClientError::Final(_)) => Ok(vec![1]),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Waits up to `wait` until a log that can have streams with this prefix has another commit LSN
+    /// than in `seen`, and updates `seen`. Returns false only if all their leaders have confirmed
+    /// that nothing has changed.
+    #[doc(hidden)]
+    pub async fn wait_for_commit(
+        &self,
+        prefix: &str,
+        seen: &mut BTreeMap<u32, Lsn>,
+        wait: Duration,
+    ) -> bool {
+        let Ok(mut silent_logs) = self.logs_for_prefix(prefix).await else { return true };
+        let deadline = Instant::now() + wait;
+        let (sender, mut reports) = mpsc::unbounded_channel();
+        let mut watches = JoinSet::new();
+        for &log in &silent_logs {
+            let client = self.of_log(log);
+            let sender = sender.clone();
+            watches.spawn(async move {
+                // The send fails only after the wait has ended.
+                client.watch_commits(|committed| _ = sender.send((log, committed.lsn))).await
+            });
+        }
+        loop {
+            tokio::select! {
+                Some((log, lsn)) = reports.recv() => {
+                    if seen.insert(log, lsn) != Some(lsn) {
+                        return true;
+                    }
+                    silent_logs.retain(|silent| *silent != log);
+                }
+                _ = watches.join_next() => return true,
+                () = sleep_until(deadline) => return !silent_logs.is_empty(),
+            }
         }
     }
 

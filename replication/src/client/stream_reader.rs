@@ -180,7 +180,9 @@ impl StreamReadOptions {
     }
 
     /// Makes the server wait until it has the record at `last_lsn` before it serves the read.
-    pub(crate) fn after(mut self, last_lsn: Lsn) -> StreamReadOptions {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after(mut self, last_lsn: Lsn) -> StreamReadOptions {
         self.min_lsn = Some(last_lsn.next());
         self
     }

@@ -345,7 +345,9 @@ impl Client {
     #[doc(hidden)]
     pub async fn readable_stream_info(&self, stream: &str) -> Result<StreamInfo, ClientError> {
         self.in_log_of_stream(stream, |client| async move {
-            client.describe_and_touch_stream(stream, StreamUse::Look).await
+            let mut info = client.describe_and_touch_stream(stream, StreamUse::Look).await?;
+            info.log = client.cluster.config.log;
+            Ok(info)
         })
         .await
     }

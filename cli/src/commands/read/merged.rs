@@ -1,6 +1,12 @@
 //! `--topic` and `--prefix`: prints the records of several streams in the order of their appends.
 //!
-//! Each round describes the streams, and prints them up to these ends. `--follow` repeats that.
+//! Each round describes the streams, and prints them up to these ends. `--follow` repeats that
+//! after each commit.
+//!
+//! Invariants
+//!  MERGED-1. The records of one log are printed in the order of their LSNs, also across rounds,
+//!      unless they wait for an open transaction. Test: `a_followed_topic_stays_in_order` in
+//!      tests/kafka/records.rs.
 //!
 //! Bounds: [`STREAMS_MAX`] streams. Their records in memory have [`BUFFER_BYTES_MAX`] together, and
 //! one more record for each stream.
@@ -8,7 +14,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
@@ -29,8 +35,11 @@ const STREAMS_MAX: usize = 10_000;
 const BUFFER_BYTES_MAX: usize = 64 << 20;
 /// The most records that one step reads.
 const STEP_RECORDS_MAX: u64 = 4096;
-/// The pause between two rounds.
-const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
+/// The shortest time between the starts of two rounds. The commits of a busy log may all be for
+/// other streams.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(200);
+/// While nothing is committed, the end of `--until` and a closed pipe are noticed this often.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The streams to read.
 #[derive(Clone, Copy)]
@@ -63,6 +72,8 @@ struct Cursor {
     id: Lsn,
     /// The next records to read. Its end is that of this round.
     step: Step,
+    /// Records after this LSN are left to a later round.
+    last_lsn_of_round: Lsn,
     records: VecDeque<Buffered>,
     /// The record before the position, if it was read.
     last_read: Option<Identity>,
@@ -85,11 +96,29 @@ pub(super) fn print(
     if let Some(count) = args.last {
         start_at_last(source, &infos, &mut cursors, count, printer)?;
     }
+    let mut commit_lsns = BTreeMap::new();
     loop {
+        let started = Instant::now();
+        if follows && cursors.iter().any(|cursor| !cursor.is_drained) {
+            // MERGED-1. The streams are not described at one moment, so one may lack a record that
+            // precedes the last one of another. A second description has all of those.
+            let last_lsns = last_lsn_by_log(&infos);
+            source.refresh()?;
+            infos = selection.describe(source)?;
+            cursors = next_round(cursors, &infos, args, selection, printer)?;
+            for (cursor, info) in cursors.iter_mut().zip(&infos) {
+                cursor.last_lsn_of_round = last_lsns.get(&info.log).copied().unwrap_or(Lsn::NONE);
+            }
+        }
         print_round(source, selection, &mut cursors, printer)?;
         let is_last = !follows || printer.is_done() || printer.handle(ReadEvent::Idle)?.is_break();
         if !is_last {
-            std::thread::sleep(FOLLOW_INTERVAL);
+            std::thread::sleep(ROUND_INTERVAL_MIN.saturating_sub(started.elapsed()));
+            let prefix = selection.prefix()?;
+            while printer.follows()
+                && !source.wait_for_commit(&prefix, &mut commit_lsns, IDLE_CHECK_INTERVAL)
+                && printer.handle(ReadEvent::Idle)?.is_continue()
+            {}
         }
         follows = printer.follows();
         source.refresh()?;
@@ -106,6 +135,15 @@ pub(super) fn print(
     }
 }
 
+fn last_lsn_by_log(infos: &[StreamInfo]) -> BTreeMap<u32, Lsn> {
+    let mut last_lsns = BTreeMap::new();
+    for info in infos {
+        let last_lsn = last_lsns.entry(info.log).or_insert(Lsn::NONE);
+        *last_lsn = info.last_lsn.max(*last_lsn);
+    }
+    last_lsns
+}
+
 /// Whether the read may have ended before the records that replace removed ones. The descriptions
 /// are from before and after the last round.
 fn may_lack_keys(args: &ReadArgs, earlier: &[StreamInfo], infos: &[StreamInfo]) -> bool {
@@ -118,6 +156,14 @@ fn may_lack_keys(args: &ReadArgs, earlier: &[StreamInfo], infos: &[StreamInfo]) 
 }
 
 impl Selection<'_> {
+    /// What the names of all selected streams begin with.
+    fn prefix(self) -> Result<String, Failure> {
+        match self {
+            Selection::Topic(topic) => Ok(topic_stream(topic)?),
+            Selection::Prefix(prefix) => Ok(prefix.to_owned()),
+        }
+    }
+
     fn describe(self, source: &Source<'_>) -> Result<Vec<StreamInfo>, Failure> {
         let mut infos = Vec::new();
         match self {
@@ -293,12 +339,14 @@ impl Cursor {
             end: has_fixed_end.then_some(end),
             records_max: STEP_RECORDS_MAX,
             is_stable: args.stable,
+            needed_lsn: Some(info.last_lsn.max(info.revision)),
         };
         let is_drained = info.sequences.start >= end;
         Cursor {
             name: info.name.clone(),
             id: info.id,
             step,
+            last_lsn_of_round: Lsn::MAX,
             records: VecDeque::new(),
             last_read: None,
             is_drained,
@@ -342,6 +390,9 @@ impl Cursor {
         let mut is_full = false;
         source.read(&self.name, &self.step, |offset, record| {
             let OutputRecord { lsn, epoch, time_ms, data, envelope, .. } = *record;
+            if lsn > self.last_lsn_of_round {
+                return ControlFlow::Break(());
+            }
             let envelope = envelope.encoded().to_vec();
             bytes += size_of::<Buffered>() + envelope.len() + data.len();
             let data = data.to_vec();

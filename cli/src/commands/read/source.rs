@@ -1,8 +1,11 @@
 //! Describes and reads many streams in short steps, with one connection or one open directory.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
+use std::time::Duration;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_replication::{Client, ClientError, StreamError, StreamInfo, StreamReadOptions};
 use tokio::runtime::Runtime;
@@ -28,6 +31,8 @@ pub(super) struct Step {
     /// Servers send no more records than this.
     pub(super) records_max: u64,
     pub(super) is_stable: bool,
+    /// A server must have this LSN. A follower may lack records that a description includes.
+    pub(super) needed_lsn: Option<Lsn>,
 }
 
 impl Step {
@@ -38,6 +43,7 @@ impl Step {
             end: Some(offsets.end),
             records_max: offsets.end - offsets.start,
             is_stable: false,
+            needed_lsn: None,
         }
     }
 }
@@ -60,6 +66,22 @@ impl<'a> Source<'a> {
             reader.get_mut().refresh()?;
         }
         Ok(())
+    }
+
+    /// Waits up to `wait` for a commit after those in `seen`. Returns whether the streams with this
+    /// prefix may have changed. A directory cannot tell, and does not wait.
+    pub(super) fn wait_for_commit(
+        &self,
+        prefix: &str,
+        seen: &mut BTreeMap<u32, Lsn>,
+        wait: Duration,
+    ) -> bool {
+        match self {
+            Source::Directory { .. } => true,
+            Source::Servers { runtime, client } => {
+                runtime.block_on(client.wait_for_commit(prefix, seen, wait))
+            }
+        }
     }
 
     /// `None` if there is no such stream.
@@ -111,6 +133,9 @@ impl<'a> Source<'a> {
                 let mut options = StreamReadOptions::default().with_count(step.records_max);
                 options.to = step.end;
                 options.stable = step.is_stable;
+                if let Some(lsn) = step.needed_lsn {
+                    options = options.after(lsn);
+                }
                 if let Some(from) = step.from {
                     options = options.with_from(from);
                 } else if step.since_ms > 0 {
