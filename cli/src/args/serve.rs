@@ -32,7 +32,7 @@ use crate::exit::{Context, Failure};
 ///
 /// The server logs one event per line to standard error, and notifies systemd when it is ready
 /// (Type=notify). On SIGTERM, SIGINT or SIGHUP, it flushes everything and exits with code 0. Exit
-/// code 3 means that the storage failed.
+/// code 1 means that the backup lacks records, and 3 that the storage failed.
 ///
 /// HTTP paths:
 ///   /                the web UI

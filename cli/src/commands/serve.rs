@@ -7,8 +7,8 @@
 //!  SERVE-1. The process announces readiness only after both addresses are bound and the log is
 //!           open. A new node of a cluster has no log yet: it announces readiness while it
 //!           waits for the other nodes.
-//!  SERVE-2. A signal stops the process after a flush, with exit code 0. A second signal, at least
-//!           0.5 s later, skips the flush.
+//!  SERVE-2. A signal stops the process after a flush, with exit code 0, or 1 if the backup lacks
+//!           records. A second signal, at least 0.5 s later, skips the flush.
 //!  SERVE-3. Signals and HTTP are handled even if the node is busy: they run on the main thread
 //!           and on the HTTP threads, and the node has a thread of its own.
 //!  SERVE-4. If the storage fails, the process exits with code 3 at once, without waiting for the
@@ -48,7 +48,7 @@ use tokio::time::sleep;
 use super::connecting;
 use super::ownership::switch_to_owner_of;
 use crate::args::ServeArgs;
-use crate::exit::{Context, Failure};
+use crate::exit::{Context, Exit, Failure};
 use crate::signals::Signals;
 use crate::tcp;
 use log::EventLog;
@@ -414,7 +414,7 @@ async fn stop(
     // would block on the disk.
     let last_reference = Server::clone(&server);
     drop(server);
-    let task = node_thread.spawn(last_reference.shutdown());
+    let task = node_thread.spawn(last_reference.shutdown_and_check_backup());
 
     let joined = tokio::select! {
         joined = task => joined,
@@ -424,5 +424,7 @@ async fn stop(
             return Err(text.into());
         }
     };
-    Ok(joined.unwrap_or_else(|panic| resume_unwind(panic.into_panic()))?)
+    let is_backup_complete = joined.unwrap_or_else(|panic| resume_unwind(panic.into_panic()))?;
+    // The server has reported the reason as an event.
+    if is_backup_complete { Ok(()) } else { Err(Exit::No.into()) }
 }

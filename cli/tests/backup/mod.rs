@@ -25,6 +25,7 @@ use crate::common::{
     Running, SEGMENT, Scratch, append, assert_code, bare, cairnlog, complaint, feed, lines_of,
     stdout_of,
 };
+use rustix::process::Signal;
 use serde_json::Value;
 
 /// The JSON object that a command prints.
@@ -459,4 +460,22 @@ fn a_backup_that_a_server_wrote_is_not_begun_by_hand() {
     let said = refusal(cairnlog("backup", log).arg("--to").arg(url), 2);
     assert!(said.contains("has disappeared") && said.contains("use another location"), "{said}");
     assert_eq!(back_up(&mut cairnlog("backup", log), scratch.path().join("other")), 2);
+}
+
+#[test]
+fn a_server_exits_with_1_if_its_last_copy_fails() {
+    let scratch = Scratch::new();
+    let url = scratch.path().join("backup");
+    let flags = ["--backup-to", url.to_str().unwrap(), "--backup-interval-seconds", "3600"];
+    let node = serve_short_segments(&scratch.log(), &flags);
+    text(feed(&mut node.client("append"), b"copied\n"));
+    node.stop();
+
+    std::fs::remove_dir_all(&url).unwrap();
+    std::fs::write(&url, "").unwrap();
+    let node = serve_short_segments(&scratch.log(), &flags);
+    text(feed(&mut node.client("append"), b"not copied\n"));
+    node.signal(Signal::TERM);
+    node.wait_for_log(&[" error backup_fails: ", "the last copy has failed"]);
+    assert_eq!(node.wait(), Some(1));
 }

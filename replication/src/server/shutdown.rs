@@ -44,11 +44,21 @@ impl Server {
     /// # Errors
     /// [`ServerError::Storage`] if the last records could not be made durable.
     pub async fn shutdown(self) -> Result<(), ServerError> {
+        self.shutdown_boxed().await.map(drop)
+    }
+
+    /// Like [`shutdown`](Self::shutdown), but returns false if the event `backup_fails` has
+    /// reported that a backup lacks records.
+    ///
+    /// # Errors
+    /// As for [`shutdown`](Self::shutdown).
+    #[doc(hidden)]
+    pub async fn shutdown_and_check_backup(self) -> Result<bool, ServerError> {
         self.shutdown_boxed().await
     }
 
     #[inline(never)]
-    fn shutdown_boxed(self) -> SyncBoxFuture<'static, Result<(), ServerError>> {
+    fn shutdown_boxed(self) -> SyncBoxFuture<'static, Result<bool, ServerError>> {
         Box::pin(async move {
             let context = Arc::clone(&self.process.node.context);
             let event_sink = Arc::clone(&context.event_sink);
@@ -79,7 +89,7 @@ impl Server {
             context.endpoint.close().await;
             close_registers(&slots).await;
             // No client gets an acknowledgement any more.
-            last_copies.make().await;
+            let is_backup_complete = last_copies.make().await;
 
             // A log closes only when nothing refers to it any more.
             self.process.logs.drop_nodes();
@@ -93,7 +103,7 @@ impl Server {
                 Some(end_lsn) => event.number("end_lsn", end_lsn.get()),
                 None => event,
             });
-            Ok(())
+            Ok(is_backup_complete)
         })
     }
 

@@ -104,7 +104,8 @@ class Node:
     def wait_for_exit(self) -> None:
         if self.process:
             code = self.process.wait(PATIENCE_SECONDS)
-            assert code in (0, -signal.SIGKILL), f"node {self.node_id} exited with {code}"
+            # 1: the backup lacks records, as when the last leader stops without a majority.
+            assert code in (0, 1, -signal.SIGKILL), f"node {self.node_id} exited with {code}"
         self.process = None
 
     def stop(self) -> None:

@@ -54,7 +54,8 @@ impl LastCopies {
     }
 
     /// Makes the last copies, all at the same time, and reports what the backups still lack.
-    pub(crate) async fn make(self) {
+    /// Returns whether they lack nothing.
+    pub(crate) async fn make(self) -> bool {
         let deadline = Instant::now() + TIME_LIMIT;
         let mut pending = Vec::new();
         for StoppingLog { log, has_led } in &self.logs {
@@ -64,17 +65,24 @@ impl LastCopies {
                 pending.push((log, response));
             }
         }
+        let mut is_complete = true;
         for (log, response) in pending {
-            match timeout_at(deadline, response).await {
-                Ok(Ok(Ok(copied))) => log.report_uncommitted_records(copied),
-                Ok(Ok(Err(reason))) => log.report_failed_last_copy(&reason),
-                Ok(Err(_)) => log.report_failed_last_copy("an internal error has stopped it"),
+            let lack = match timeout_at(deadline, response).await {
+                Ok(Ok(Ok(copied))) => log.lack_after_last_copy(copied),
+                Ok(Ok(Err(reason))) => log.lack_after_failed_copy(&reason),
+                Ok(Err(_)) => log.lack_after_failed_copy("an internal error has stopped it"),
                 Err(_) => {
                     let reason = format!("it has not ended within {} s", TIME_LIMIT.as_secs());
-                    log.report_failed_last_copy(&reason);
+                    log.lack_after_failed_copy(&reason)
                 }
+            };
+            if let Some(reason) = lack {
+                is_complete = false;
+                let event = Event::new(EventKind::BackupFails).text("reason", reason);
+                log.context.event_sink.emit(event);
             }
         }
+        is_complete
     }
 }
 
@@ -152,31 +160,29 @@ impl Log {
     }
 
     /// Only committed records are copied, but weaker ack levels acknowledge others too.
-    fn report_uncommitted_records(&self, copied: Copied) {
+    fn lack_after_last_copy(&self, copied: Copied) -> Option<String> {
         let end_lsn = self.engine().end_lsn();
-        if end_lsn > copied.end_lsn && self.has_begun_newest_epoch() {
-            let reason = format!(
+        (end_lsn > copied.end_lsn && self.has_begun_newest_epoch()).then(|| {
+            format!(
                 "the server stops, and the backup lacks {} records from LSN {} on, which are not \
                  on a majority of the nodes",
                 end_lsn.since(copied.end_lsn),
                 copied.end_lsn
-            );
-            self.context.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
-        }
+            )
+        })
     }
 
-    fn report_failed_last_copy(&self, failure: &str) {
+    fn lack_after_failed_copy(&self, failure: &str) -> Option<String> {
         let copied_lsn = self.backup.lock().copied.end_lsn;
         let first_lsn = copied_lsn.max(self.engine().first_lsn());
         let end_lsn = self.engine().end_lsn();
-        if end_lsn > first_lsn {
+        (end_lsn > first_lsn).then(|| {
             // The failed copy, or the next leader, may have stored some of them.
-            let reason = format!(
+            format!(
                 "the server stops, and the backup lacks up to {} records from LSN {first_lsn} on, \
                  because the last copy has failed: {failure}",
                 end_lsn.since(first_lsn)
-            );
-            self.context.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
-        }
+            )
+        })
     }
 }
