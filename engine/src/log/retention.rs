@@ -241,6 +241,32 @@ impl Retention {
         trimmed.map_err(|failure| log.health.handle_superblock_failure(failure))
     }
 
+    /// The end of the oldest segments that may be dropped if all records before `dead_lsn` are
+    /// dead. `None` if there is no such segment.
+    pub(crate) fn end_of_unneeded_dead(&self, log: &LogShared, dead_lsn: Lsn) -> Option<Lsn> {
+        let is_dead =
+            |segment: &Arc<Segment>| segment.is_sealed() && segment.extent().end_lsn <= dead_lsn;
+        let dead: Vec<_> = log.reads.segments().iter_from(0).take_while(is_dead).collect();
+        let level = log.superblock.level();
+        let mut due_bytes = total_segment_bytes(level, dead.iter().cloned());
+        // A follower can start again without these records, but the backup would lose restore
+        // points. So it has no limit, as in compaction.
+        let holds = log.compaction.holds.lock().clone();
+        let backup_segment = holds.and_then(|holds| holds.backup_segment).unwrap_or(u64::MAX);
+
+        let mut end_lsn = None;
+        for segment in dead {
+            if segment.number() >= backup_segment
+                || self.followers.keeps_dead_segment(&segment, due_bytes)
+            {
+                break;
+            }
+            due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
+            end_lsn = Some(segment.extent().end_lsn);
+        }
+        end_lsn
+    }
+
     /// Drops the segments that end at or before `lsn`, unless followers need them. Returns the new
     /// first LSN.
     fn drop_before(

@@ -2,6 +2,7 @@
 
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::internals::{ReplicaStreams, StreamSubmission};
+use cairnlog_engine::replica::CompactionHolds;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use super::*;
@@ -213,14 +214,20 @@ fn drop_dead(node: &Node, streams: &ReplicaStreams) -> u64 {
     node.replica.first_segment()
 }
 
-/// D4 of `streams::dead_front`: without a limit in bytes.
+/// D4 of `streams::dead_front`.
 /// RECLAIM-4.
 #[test]
 fn dead_records_wait_for_others() {
     let (leader, streams) = with_dead_records(None);
     let look = || drop_dead(&leader, &streams);
-    leader.replica.retain_from(3, 0);
-    assert_eq!(look(), 3, "a follower needs segment 3");
+    leader.replica.retain_from(2, u64::MAX);
+    assert_eq!(look(), 2, "a follower needs segment 2");
+    let mut holds = CompactionHolds::default();
+    holds.backup_segment = Some(3);
+    leader.replica.hold_compaction(holds);
+    leader.replica.retain_from(2, 0);
+    assert_eq!(look(), 3, "the follower is past the limit, and the backup has none");
+    leader.replica.hold_compaction(CompactionHolds::default());
     leader.replica.retain_from(u64::MAX, 0);
     leader.replica.retain_dead_from(leader.log().first_lsn());
     assert_eq!(look(), 3, "as a follower, it keeps what its leader keeps");

@@ -66,10 +66,10 @@ impl FollowerRetention {
             && due_bytes <= self.bytes_max.load(Ordering::Acquire)
     }
 
-    /// Whether a segment of dead records must be retained for other replicas. `bytes_max` does not
-    /// apply.
-    pub(crate) fn keeps_dead_segment(&self, segment: &Segment) -> bool {
-        segment.number() >= self.segment.load(Ordering::Acquire)
+    /// Like [`FollowerRetention::keeps`], for a segment of dead records. What the leader stores
+    /// needs no limit, because the leader applies its own.
+    pub(crate) fn keeps_dead_segment(&self, segment: &Segment, due_bytes: u64) -> bool {
+        self.keeps(segment.number(), due_bytes)
             || segment.extent().end_lsn.get() > self.dead_lsn.load(Ordering::Acquire)
     }
 }

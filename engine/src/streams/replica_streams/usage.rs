@@ -258,8 +258,9 @@ impl ReplicaStreams {
             plain_record_lsn,
             // A follower also keeps what its leader keeps, for whatever reason.
             is_kept_for_others: self.leads(self.led())
-                && first
-                    .is_some_and(|first| shared.retention.followers().keeps_dead_segment(&first)),
+                && first.is_some_and(|first| {
+                    shared.retention.followers().keeps_dead_segment(&first, 0)
+                }),
         };
         let stored_bytes = self.stored_bytes.lock().count(&self.streams);
         let usage = LogUsage::of_streams(&self.streams, stored_bytes, removal)?;

@@ -14,7 +14,8 @@
 //!  RECLAIM-3. A readable record that belongs to no stream keeps its segment.
 //!     Test: `plain_records_stay`.
 //!  RECLAIM-4. Dead records stay as long as another replica or the backup needs them, unless the
-//!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
+//!     disk is full, or they exceed the limit for replicas.
+//!     Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
 //!  RECLAIM-5. A stream that expires when it is unused keeps the segment of its last use, unless
 //!     the disk is full. Test: `an_empty_stream_keeps_its_last_use`.
 //!  RECLAIM-6. A segment in which a stream of the current table begins is not dropped, whatever an
@@ -303,23 +304,35 @@ impl StreamRetention {
         // A consumer of the log may have moved backward since the checkpoint.
         let needed_lsn = state.needed_lsn.min(self.streams.with_table(StreamTable::consumed_lsn));
 
-        let dead_segments = shared.reads.segments().iter_from(0).take_while(|segment| {
-            segment.is_sealed()
-                && segment.extent().end_lsn <= needed_lsn
-                && (pass.is_disk_full || !shared.retention.followers().keeps_dead_segment(segment))
-        });
+        let dead_segments =
+            shared.reads.segments().iter_from(0).take_while(|segment| {
+                segment.is_sealed() && segment.extent().end_lsn <= needed_lsn
+            });
         let Some(last_dead) = dead_segments.last() else {
             return Ok(());
         };
 
+        let droppable_end = |dead_lsn| {
+            if pass.is_disk_full {
+                return Some(dead_lsn);
+            }
+            shared.retention.end_of_unneeded_dead(shared, dead_lsn)
+        };
         let end_lsn = last_dead.extent().end_lsn;
+        if droppable_end(end_lsn).is_none() {
+            return Ok(());
+        }
         if let Err(error) = self.scan_for_plain_records(state, end_lsn) {
             shared.jobs.record_error(Job::Reclaim, error);
         }
         if state.scanned_lsn < first_segment.extent().end_lsn {
             return Ok(());
         }
-        let dead_lsns = first_lsn..state.scanned_lsn.min(end_lsn);
+        // What follows a plain record stays anyway, so it does not count toward the limit.
+        let Some(end_lsn) = droppable_end(state.scanned_lsn.min(end_lsn)) else {
+            return Ok(());
+        };
+        let dead_lsns = first_lsn..end_lsn;
         let confirmed_lsn = self.confirm_dead(&dead_lsns, checkpoint_lsn)?;
         // The scans take time, in which a consumer of the log may have moved backward again.
         let consumed_lsn = self.streams.with_table(StreamTable::consumed_lsn);

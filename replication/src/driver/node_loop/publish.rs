@@ -81,6 +81,8 @@ impl NodeLoop {
     /// `bytes_max`.
     pub(crate) fn retain(&mut self, bytes_max: u64) {
         self.retain_for_followers_bytes = bytes_max;
+        // This comes first, because it exempts the backup's dead records from the limit.
+        self.hold_compaction();
         let first_needed_segment = self.node.needed_segment().min(self.storage.backup_segment());
         self.storage.replica().retain_from(first_needed_segment, bytes_max);
         self.storage.replica().retain_dead_from(self.node.first_lsn_of_leader());
@@ -101,7 +103,6 @@ impl NodeLoop {
     /// start of the log has moved, and records whether this leader awaits more voters.
     fn update_retention_and_followers(&mut self) {
         self.retain(self.retain_for_followers_bytes);
-        self.hold_compaction();
         let replica = self.storage.replica();
         let first_lsn = replica.log().first_lsn();
         if self.node.leads() && replica.log().has_streams() && first_lsn != self.announced_first_lsn
