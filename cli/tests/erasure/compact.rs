@@ -128,6 +128,29 @@ fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
 }
 
 #[test]
+fn compact_does_not_wait_for_a_backup_that_has_all_records() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let mut flags = vec!["--backup-to", backup.to_str().unwrap()];
+    flags.extend(SHRINKABLE.concat());
+    let mut node = serve(&scratch, &flags);
+    append_to(node.client("append"), "orders", &records("an order", 1));
+    printed(node.client("compact").args(PATIENT), 0);
+    append_to(node.client("append"), CUSTOMER, &format!("{}\n", "x".repeat(1000)).repeat(205));
+    stdout_of(node.client("stream delete").arg(CUSTOMER));
+
+    // Each start adds a batch without records, until one begins the second segment.
+    let segments = || String::from_utf8(stdout_of(&mut cairnlog("inspect", &scratch.log())));
+    assert!(!segments().unwrap().contains("sealed with"));
+    while !segments().unwrap().contains("sealed with") {
+        node.stop();
+        node = serve(&scratch, &flags);
+    }
+    let lines = printed(node.client("compact").args(["--confirm", "--timeout", "30"]), 0);
+    assert!(!lines.contains("freed 0 B, done"), "{lines}");
+}
+
+#[test]
 fn compact_stays_off_while_the_backup_fails() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");

@@ -52,6 +52,7 @@ impl Log {
     ) -> Result<Vec<NodeCompaction>, Failure> {
         // A deposed leader may not know all members.
         self.confirm_leadership().await?;
+        self.release_segment_held_for_backup().await;
         let mut others = self.nodes_with_records();
         others.remove(&self.context.config.node);
         let mut responses = JoinSet::new();
@@ -73,6 +74,18 @@ impl Log {
         nodes.push(self.own_compaction(end_lsn));
         nodes.sort_unstable_by_key(|node| node.node_id);
         Ok(nodes)
+    }
+
+    /// A backup copies the start of an epoch only when a record follows it. So if the starts of
+    /// epochs have begun a new segment, the backup of an idle log would need the previous one
+    /// forever. An empty erasure is such a record, and removes nothing.
+    async fn release_segment_held_for_backup(self: &Arc<Self>) {
+        let has_no_record = self.replica().newest_segment_lsn() >= self.engine().end_lsn();
+        if has_no_record && self.compaction_status().waits_for == Some(CompactionWait::Backup) {
+            // After a failure, the next question about the progress tries again.
+            let erasure = StreamAppend::to_log().erasing(Lsn::FIRST);
+            let _ = self.append_operation(erasure, Ack::Local).await;
+        }
     }
 
     /// A node that is down may return, but an older version needs an upgrade.
