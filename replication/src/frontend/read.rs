@@ -5,6 +5,9 @@
 //!      Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
 //!  STREAMREAD-2. The end in an earlier description does not count as the end of the stream if a
 //!      pass may have superseded records by later ones. Test: `a_pass_moves_the_present_end`.
+//!  STREAMREAD-3. A read or a count uses no replica that lacks a hole of its description. Otherwise
+//!      a position that one replica has counted could be wrong at the next. Test:
+//!      `a_pass_moves_the_present_end`.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -15,7 +18,7 @@ use cairnlog_engine::{Epoch, Lsn, RecordRef};
 
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
-use super::route::{Need, Route, local_log, missing_as_deleted, route};
+use super::route::{Need, Route, local_log, missing_as_deleted, needed_lsn, route};
 use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::handle::Client;
@@ -443,10 +446,10 @@ async fn read_described(
     Ok(progress)
 }
 
-/// Options that pin a read to the stream id in `info`, and to a node that has every record that
-/// `info` covers.
+/// Options that pin a read to the stream id in `info`, and to a node that has every record and hole
+/// that `info` covers (STREAMREAD-3).
 fn options_for(info: &StreamInfo) -> StreamReadOptions {
-    StreamReadOptions::default().identified(info.id).after(info.last_lsn)
+    StreamReadOptions::default().identified(info.id).after(needed_lsn(info))
 }
 
 /// Runs a read of a stream on the replica of this node. A leader also sees uncommitted deletions
@@ -530,6 +533,16 @@ mod tests {
         });
         assert!(Box::pin(read).await.unwrap().is_at_end);
         assert_eq!(offsets, [1, 1201]);
+
+        // STREAMREAD-3.
+        let mut cleaned = streams.look("a", StreamUse::Look).await.unwrap();
+        assert!(cleaned.revision > cleaned.last_lsn);
+        assert_eq!(options_for(&cleaned).min_lsn, Some(cleaned.revision.next()));
+        let node = streams.first_log().node().unwrap();
+        assert!(local_log(&node, Need::Stream(&cleaned)).is_some());
+        cleaned.revision = cleaned.revision.plus(1000);
+        assert!(local_log(&node, Need::Stream(&cleaned)).is_none());
+        drop(node);
         client.close().await;
         server.shutdown().await.unwrap();
     }

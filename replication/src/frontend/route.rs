@@ -44,8 +44,8 @@ pub(super) enum Need<'a> {
     RecordsBefore(Lsn),
     /// The replica has the acknowledged record with this LSN.
     Record(Lsn),
-    /// The replica has every record that this `StreamInfo` covers. The `StreamInfo` may come from
-    /// another node.
+    /// The replica has every record and hole that this `StreamInfo` covers. The `StreamInfo` may
+    /// come from another node.
     Stream(&'a StreamInfo),
 }
 
@@ -81,13 +81,17 @@ impl Need<'_> {
             Need::RecordsBefore(lsn) => log.committed_lsn() >= lsn && !log.cannot_follow(),
             Need::Record(lsn) => log.leads() || log.committed_lsn() > lsn,
             Need::Stream(info) => {
-                // The id is the LSN at which the stream was created. It covers the case of a stream
-                // without records, which has no last LSN.
-                let newest_lsn = info.last_lsn.max(info.id);
-                log.has_streams() && log.committed_lsn() > newest_lsn && !log.cannot_follow()
+                log.has_streams() && log.committed_lsn() > needed_lsn(info) && !log.cannot_follow()
             }
         }
     }
+}
+
+/// The LSN that a replica must have committed to agree with a description. The id is the LSN at
+/// which the stream was created, and covers a stream without records. The revision covers the holes
+/// that were made after the last record.
+pub(super) fn needed_lsn(info: &StreamInfo) -> Lsn {
+    info.last_lsn.max(info.id).max(info.revision)
 }
 
 /// Retries an operation that a leader runs on its own log, as a client would retry it.

@@ -87,8 +87,8 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
         what: "transactions: a new end meets the old holes of a replica",
         edits: &[(
             "../../replication/src/frontend/route.rs",
-            "info.last_lsn.max(info.id);",
-            "info.id;",
+            "info.last_lsn.max(info.id).max(info.revision)",
+            "info.id",
         )],
         test: "all::a_follower_that_lacks_an_abort_returns_none_of_its_records",
     },
