@@ -95,9 +95,7 @@ def run(cluster: history.Cluster, clients: history.Clients, options: argparse.Na
     java = history.compile_java("FlinkTally" if is_flink else "Tally", options.jars, folder)
     cluster.command("topic", "create", streams.OUTPUT)
     tallies = ExactTallies()
-    assert clients.java
-    clients.java.insert(1, "-Dsend.interval.ms=100")
-    clients.start("produce", "java")
+    clients.start("produce", "java", ["send.interval.ms=100"])
     for instance, kills in enumerate(LEADER_KILLS):
         if is_flink:
             arguments = flink_arguments(folder, instance, options.naming)

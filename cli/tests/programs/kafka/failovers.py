@@ -41,12 +41,12 @@ def run(cluster: history.Cluster, clients: history.Clients, library: str, kills:
     clients.start("produce", library)
     clients.wait_for("all partitions", lambda: len(clients.delivered_at) == history.PARTITIONS)
     for member in clients.consumers:
-        member.owned.clear()
+        member.changes.clear()
 
     for _ in range(kills):
         pause = pause_in_failover(cluster, clients)
         history.say(f"the group has paused for {pause:.1f} s")
-        assert not any(member.owned for member in clients.consumers), "the group has rebalanced"
+        assert not any(member.changes for member in clients.consumers), "the group has rebalanced"
         assert pause <= PAUSE_SECONDS_MAX, "the pause is too long"
     clients.stop_producers()
     history.finish(cluster, clients)

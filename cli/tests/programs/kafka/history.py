@@ -7,10 +7,12 @@ producer was told, and the group must have received it.
 
 import argparse
 import contextlib
+import functools
 import itertools
 import json
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -19,7 +21,7 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -36,13 +38,12 @@ TIMEOUT = 90
 PEER_PORT, HTTP_PORT, KAFKA_PORT = 7301, 7302, 7303
 # A second listener, for the clients that come through a proxy.
 PROXIED_PORT = 7304
-JAVA_MEMBER = [
-    # With the default of 45 s, each killed consumer would stop the group for that long.
-    "session.timeout.ms=6000",
-    "heartbeat.interval.ms=1000",
-    # The members need an assignor in common, and aiokafka offers only this one.
-    "partition.assignment.strategy=org.apache.kafka.clients.consumer.RoundRobinAssignor",
-]
+# With the default of 45 s, each killed consumer would stop the group for that long.
+SHORT_SESSION = ["session.timeout.ms=6000", "heartbeat.interval.ms=1000"]
+# The members need an assignor in common, and aiokafka offers only this one.
+ROUND_ROBIN = "partition.assignment.strategy=org.apache.kafka.clients.consumer.RoundRobinAssignor"
+CLASSIC_MEMBERS = {"confluent": SHORT_SESSION, "java": [*SHORT_SESSION, ROUND_ROBIN]}
+NEW_PROTOCOL = "group.protocol=consumer"
 START = time.monotonic()
 
 
@@ -65,6 +66,17 @@ def host(node: int) -> str:
 
 def addresses() -> str:
     return ",".join(f"{host(node)}:{KAFKA_PORT}" for node in NODES)
+
+
+def login_settings(ca: str, token: str) -> dict[str, str]:
+    """The settings of librdkafka for TLS and SASL."""
+    return {
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": ca,
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": "shop",
+        "sasl.password": token,
+    }
 
 
 def get(node, path, timeout=TIMEOUT):
@@ -94,8 +106,8 @@ def leader(log: int, among: Sequence[int] = NODES) -> int:
     return eventually(f"a leader of log {log}", lambda: next(filter(leads, among), None))
 
 
-def stream_of(partition):
-    return TOPIC.replace(".", "/") + (f"~{partition}" if partition else "")
+def stream_of(partition: int, topic: str = TOPIC) -> str:
+    return topic.replace(".", "/") + (f"~{partition}" if partition else "")
 
 
 def spawn(command: Sequence[str | Path], **streams: Any) -> subprocess.Popen[bytes]:
@@ -118,19 +130,30 @@ def dropping(node: int, packets: str) -> Iterator[None]:
 
 
 class Cluster:
-    def __init__(self, program, folder, zones=None, proxies=None):
-        self.program, self.folder, self.nodes = program, folder, {}
+    def __init__(
+        self,
+        program: str,
+        folder: Path,
+        zones: dict[int, str] | None = None,
+        proxies: dict[int, str] | None = None,
+    ) -> None:
+        self.program, self.folder = program, folder
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self.zones, self.proxies = zones or {}, proxies or {}
+        # Further flags of `serve`.
+        self.flags: list[str] = []
         # The first log has the coordinator of the group, and the last one has the topic.
         self.logs = [1]
-        command = [program, "cert", "dev", "--nodes", "3", "--out", folder / "tls"]
+        command = [program, "cert", "create", "--nodes", "3", "--out", str(folder / "tls")]
+        command += [f"--host={host(node)}" for node in NODES]
         subprocess.run(command, check=True, capture_output=True)
 
-    def start(self, node):
+    def start(self, node: int) -> None:
         command = [self.program, "serve", "--dir", self.folder / f"log-{node}"]
         command += ["--node-id", str(node), "--tls-dir", self.folder / f"tls/node-{node}"]
         command += ["--http", f"{host(node)}:{HTTP_PORT}", "--kafka", f"{host(node)}:{KAFKA_PORT}"]
         command += [f"--peer={peer}={host(peer)}:{PEER_PORT}" for peer in NODES]
+        command += self.flags
         if node in self.zones:
             command += ["--zone", self.zones[node]]
         if node in self.proxies:
@@ -165,8 +188,11 @@ class Cluster:
             self.command("handover", "--log", "2", "--to", str(other))
         assert leader(2) != leader(1), "one node leads both logs"
 
-    def leaders(self):
-        return ", ".join(f"node {leader(log)} leads log {log}" for log in self.logs)
+    def leader(self, log: int = 1, among: Sequence[int] = NODES) -> int:
+        return leader(log, among)
+
+    def leaders(self) -> str:
+        return ", ".join(f"node {self.leader(log)} leads log {log}" for log in self.logs)
 
     def wait_until_ready(self) -> None:
         def is_ready(node):
@@ -178,7 +204,7 @@ class Cluster:
     def outlast(self, node: int, seconds: float) -> None:
         """Waits until the others have leaders without this node, and then some more."""
         for log in self.logs:
-            leader(log, [other for other in NODES if other != node])
+            self.leader(log, [other for other in NODES if other != node])
         time.sleep(seconds)
 
     def kill(self, node: int, seconds: float) -> None:
@@ -203,19 +229,33 @@ class Cluster:
             self.outlast(node, seconds)
             before_healing()
 
-    def restart(self, node):
+    def restart(self, node: int) -> None:
         say(f"restart node {node}: {self.leaders()}")
         self.nodes[node].terminate()
         assert self.nodes[node].wait(TIMEOUT) == 0, f"node {node} did not stop in good order"
         self.start(node)
         self.wait_until_ready()
 
+    def kill_all(self) -> None:
+        for process in self.nodes.values():
+            process.kill()
+            process.wait()
+
+
+class Change(NamedTuple):
+    """A callback of a rebalance."""
+
+    time: float
+    # "assigned", "revoked" or "lost"
+    kind: str
+    partitions: set[int]
+
 
 class Worker:
     def __init__(self, command: Sequence[str | Path], path: Path) -> None:
         self.path, self.offset = path, 0
-        # The number of partitions after each assignment and revocation.
-        self.owned: list[int] = []
+        self.changes: list[Change] = []
+        self.owned: set[int] = set()
         with open(path, "wb") as events, open(f"{path}.err", "wb") as errors:
             self.process = spawn(command, stdout=events, stderr=errors)
 
@@ -225,6 +265,13 @@ class Worker:
             lines = events.read().split(b"\n")[:-1]
         self.offset += sum(len(line) + 1 for line in lines)
         return map(json.loads, lines)
+
+    def note_change(self, change: Change) -> None:
+        self.changes.append(change)
+        if change.kind == "assigned":
+            self.owned |= change.partitions
+        else:
+            self.owned -= change.partitions
 
 
 def compile_java(name: str, jars: str, folder: Path) -> list[str]:
@@ -240,68 +287,115 @@ def compile_java(name: str, jars: str, folder: Path) -> list[str]:
     return [*java, f"-Djava.io.tmpdir={folder}", "-cp", class_path, name]
 
 
+@functools.cache
+def worker_command(library: str, folder: Path, jars: str | None) -> list[str]:
+    """Builds the worker of a library in the folder. Returns the command that runs it."""
+    sources = Path(__file__).parent
+    if library == "java":
+        assert jars, "Java's client requires --jars"
+        return compile_java("Worker", jars, folder)
+    if library in ("franz_go", "sarama"):
+        program = folder.resolve() / "go_worker"
+        subprocess.run(["go", "build", "-o", program], cwd=sources / "go_worker", check=True)
+        return [str(program), library]
+    if library == "kafkajs":
+        # Node.js looks for packages beside the script. `.ci/clients` puts them beside this Python.
+        (folder / "node_modules").symlink_to(Path(sys.prefix).with_name("node_modules"))
+        return ["node", str(shutil.copy(sources / "kafkajs-worker.mjs", folder))]
+    return [sys.executable, "-B", str(sources / "workers.py"), library]
+
+
 class Clients:
-    """The workers, and what they have reported."""
+    """The workers of a topic and a group, and what they have reported."""
 
-    def __init__(self, folder, jars):
-        self.java = compile_java("Worker", jars, folder) if jars else None
-        self.libraries = [*PYTHON_LIBRARIES, "java"] if jars else PYTHON_LIBRARIES
-        self.folder, self.workers, self.producers, self.consumers = folder, [], [], []
-        self.sent, self.acknowledged, self.failed = set(), {}, {}
-        self.received, self.deliveries = set(), 0
+    def __init__(
+        self, folder: Path, jars: str | None, topic: str = TOPIC, group: str = GROUP
+    ) -> None:
+        self.folder, self.jars, self.topic, self.group = folder, jars, topic, group
+        self.workers: list[Worker] = []
+        self.producers: list[Worker] = []
+        self.consumers: list[Worker] = []
+        self.sent: set[str] = set()
+        self.acknowledged: dict[str, tuple[int, int]] = {}
+        self.failed: dict[str, str] = {}
+        self.received: set[tuple[str, tuple[int, int]]] = set()
+        self.deliveries = 0
+        # When each value was first sent, acknowledged, received and copied.
+        self.times: dict[str, dict[str, float]] = {
+            kind: {} for kind in ("sent", "acknowledged", "received", "copied")
+        }
         # When each partition has last delivered a record.
-        self.delivered_at = {}
-        self.commit_errors, self.longest_catch_up = [], 0
+        self.delivered_at: dict[int, float] = {}
+        self.commit_errors: list[str] = []
+        self.aborts: list[str] = []
+        self.longest_catch_up = 0.0
 
-    def start(self, role: str, library: str, java_member: Sequence[str] = JAVA_MEMBER) -> None:
-        if library == "java":
-            command = [*self.java, role, addresses(), TOPIC, GROUP, *java_member]
-        else:
-            script = Path(__file__).with_name("workers.py")
-            command = [sys.executable, script, role, library, addresses(), TOPIC, GROUP]
-        path = self.folder / f"{role}-{len(self.workers)}-{library}"
-        self.workers.append(Worker(command, path))
-        (self.producers if role == "produce" else self.consumers).append(self.workers[-1])
+    def start(self, role: str, library: str, settings: Sequence[str] = ()) -> Worker:
+        """workers.py explains the roles and the settings."""
+        command = worker_command(library, self.folder, self.jars)
+        # The copier has a group of its own.
+        group = f"{self.group}-copier" if role == "copy" else self.group
+        path = self.folder / f"{self.group}-{role}-{len(self.workers)}-{library}"
+        worker = Worker([*command, role, addresses(), self.topic, group, *settings], path)
+        self.workers.append(worker)
+        if role == "produce":
+            self.producers.append(worker)
+        elif role == "consume":
+            self.consumers.append(worker)
+        return worker
 
     def start_group(self, library: str, size: int) -> None:
-        """Starts the consumers, and waits until each owns an equal share of the partitions."""
         for _ in range(size):
-            self.start("consume", library, java_member=[])
-        share = PARTITIONS // size
-        members = self.consumers
-        self.wait_for("equal shares", lambda: all(one.owned[-1:] == [share] for one in members))
+            self.start("consume", library, SHORT_SESSION if library == "confluent" else [])
+        self.wait_for_equal_shares()
 
-    def replace_consumer(self, how, library):
+    def has_equal_shares(self, partitions: int) -> bool:
+        shares = [member.owned for member in self.consumers]
+        is_complete = sorted(itertools.chain(*shares)) == list(range(partitions))
+        return is_complete and max(map(len, shares)) - min(map(len, shares)) <= 1
+
+    def wait_for_equal_shares(self, partitions: int = PARTITIONS) -> None:
+        self.wait_for("equal shares", lambda: self.has_equal_shares(partitions))
+
+    def stop_oldest_consumer(self, how: signal.Signals) -> Worker:
         self.listen()
         leaving = self.consumers.pop(0)
         say(f"{how.name} for {leaving.path.name}")
         leaving.process.send_signal(how)
-        self.start("consume", library)
+        return leaving
 
-    def listen(self):
+    def listen(self) -> None:
         for worker in self.producers + self.consumers:
             assert worker.process.poll() is None, f"{worker.path.name} has ended"
+        self.read_events()
+
+    def read_events(self) -> None:
         for worker in self.workers:
-            for kind, value, *rest in worker.new_events():
-                if kind == "sent":
-                    self.sent.add(value)
-                elif kind == "acknowledged":
-                    self.acknowledged[value] = tuple(rest)
-                elif kind == "failed":
-                    self.failed[value] = rest[0]
-                elif kind == "received":
-                    self.received.add((value, tuple(rest)))
-                    self.deliveries += 1
-                    self.delivered_at[rest[0]] = time.monotonic()
-                elif kind == "owns":
-                    worker.owned.append(value)
-                elif kind == "uncommitted":
-                    self.commit_errors.append(value)
+            for moment, kind, *details in worker.new_events():
+                if kind in self.times:
+                    self.times[kind].setdefault(details[0], moment)
+                match [kind, *details]:
+                    case ["sent", value]:
+                        self.sent.add(value)
+                    case ["acknowledged", value, partition, offset]:
+                        self.acknowledged[value] = partition, offset
+                    case ["failed", value, error]:
+                        self.failed[value] = error
+                    case ["received", value, partition, offset]:
+                        self.received.add((value, (partition, offset)))
+                        self.deliveries += 1
+                        self.delivered_at[partition] = time.monotonic()
+                    case ["assigned" | "revoked" | "lost", *partitions]:
+                        worker.note_change(Change(moment, kind, set(partitions)))
+                    case ["uncommitted", error]:
+                        self.commit_errors.append(error)
+                    case ["aborted", error]:
+                        self.aborts.append(error)
 
     def wait_for(self, what: str, is_done: Callable[[], Any]) -> None:
         eventually(what, lambda: self.listen() or is_done())
 
-    def wait_for_answers(self):
+    def wait_for_answers(self) -> None:
         """Waits until all sends so far have an outcome, and each producer has a newer success."""
         self.listen()
         earlier = set(self.sent)
@@ -313,7 +407,7 @@ class Clients:
 
         self.wait_for("the answers to all sends", is_done)
 
-    def wait_for_group(self):
+    def wait_for_group(self) -> None:
         """Waits until the group has received all that is acknowledged now."""
         self.listen()
         expected = set(self.acknowledged.items())
@@ -331,9 +425,14 @@ class Clients:
             assert worker.process.wait(TIMEOUT) == 0, f"{worker.path.name} has failed"
         self.listen()
 
+    def kill_all(self) -> None:
+        for worker in self.workers:
+            worker.process.kill()
+            worker.process.wait()
 
-def stored_values(node, partition):
-    stream = "/v1/streams/" + urllib.parse.quote(stream_of(partition), safe="")
+
+def stored_values(node: int, topic: str, partition: int) -> list[str]:
+    stream = "/v1/streams/" + urllib.parse.quote(stream_of(partition, topic), safe="")
     end = get(node, f"{stream}/records/tail")["tail"]["seq_num"]
     values = []
     while len(values) < end:
@@ -343,37 +442,46 @@ def stored_values(node, partition):
     return values
 
 
-def check_stored(cluster, clients):
+def check_stored(cluster: Cluster, clients: Clients, partitions: int = PARTITIONS) -> None:
     say("reading all records over HTTP")
-    places, node = {}, leader(cluster.logs[-1])
-    for partition in range(PARTITIONS):
-        last = {}
-        for offset, value in enumerate(stored_values(node, partition)):
+    node = leader(cluster.logs[-1])
+    stored = [stored_values(node, clients.topic, partition) for partition in range(partitions)]
+    check_values(stored, clients.sent, [*clients.acknowledged.items(), *clients.received])
+
+
+def check_values(
+    stored: list[list[str]], sent: set[str], seen: list[tuple[str, tuple[int, int]]]
+) -> None:
+    """Compares the values of each partition with the places at which clients have seen them."""
+    places: dict[str, tuple[int, int]] = {}
+    for partition, values in enumerate(stored):
+        last: dict[str, int] = {}
+        for offset, value in enumerate(values):
             place = partition, offset
-            assert value in clients.sent, f"{value} at {place} was never sent"
+            assert value in sent, f"{value} at {place} was never sent"
             assert value not in places, f"{value} is at {places[value]} and at {place}"
             places[value] = place
             library, number = value.split()
             assert int(number) > last.get(library, -1), f"{value} at {place} is out of order"
             last[library] = int(number)
-    for value, place in itertools.chain(clients.acknowledged.items(), clients.received):
+    for value, place in seen:
         assert places.get(value) == place, f"{value} was seen at {place}: {places.get(value)}"
 
 
-def finish(cluster, clients):
+def finish(cluster: Cluster, clients: Clients, partitions: int = PARTITIONS) -> None:
     """Checks the history, after the producers have stopped."""
     assert clients.sent == clients.acknowledged.keys() | clients.failed, "sends have no outcome"
     try:
         clients.wait_for_group()
     finally:
         # If the group has waited in vain for a lost record, this names the record.
-        check_stored(cluster, clients)
+        check_stored(cluster, clients, partitions)
     repeats = clients.deliveries - len(clients.received)
     say(f"{len(clients.acknowledged)} acknowledged, {repeats} received again")
     say(f"the group needed at most {clients.longest_catch_up:.1f} s to catch up")
 
 
-def disturb(cluster, clients, libraries, options):
+def disturb(cluster, clients, members, options):
     def wait_for_clients():
         clients.wait_for_answers()
         clients.wait_for_group()
@@ -399,7 +507,8 @@ def disturb(cluster, clients, libraries, options):
         fault(node, seconds)
         cluster.wait_until_ready()
         how = signal.SIGKILL if turn % 2 else signal.SIGTERM
-        clients.replace_consumer(how, next(libraries))
+        clients.stop_oldest_consumer(how)
+        clients.start("consume", *next(members))
         clients.wait_for_answers()
         # Otherwise the group would spend the whole time in rebalances.
         if turn % 2 == 0:
@@ -407,14 +516,19 @@ def disturb(cluster, clients, libraries, options):
 
 
 def run(cluster, clients, options):
-    for library in clients.libraries:
+    libraries = [*PYTHON_LIBRARIES, "java"] if options.jars else PYTHON_LIBRARIES
+    for library in libraries:
         clients.start("produce", library)
-    libraries = itertools.cycle(clients.libraries)
-    for library in itertools.islice(libraries, CONSUMERS):
-        clients.start("consume", library)
+    if options.new_protocol:
+        kinds = [(one, [NEW_PROTOCOL]) for one in libraries if one in ("confluent", "java")]
+    else:
+        kinds = [(one, CLASSIC_MEMBERS.get(one, [])) for one in libraries]
+    members = itertools.cycle(kinds)
+    for library, settings in itertools.islice(members, CONSUMERS):
+        clients.start("consume", library, settings)
     clients.wait_for_answers()
     clients.wait_for_group()
-    disturb(cluster, clients, libraries, options)
+    disturb(cluster, clients, members, options)
 
     failed_before = set(clients.failed)
     for node in NODES:
@@ -428,10 +542,16 @@ def run(cluster, clients, options):
 
 
 @contextlib.contextmanager
-def running(options, zones=None, proxies=None):
+def running(
+    options: argparse.Namespace,
+    zones: dict[int, str] | None = None,
+    proxies: dict[int, str] | None = None,
+    flags: Sequence[str] = (),
+) -> Iterator[tuple[Cluster, Clients]]:
     """Provides a cluster with the topic, and ends all processes afterwards."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
     cluster = Cluster(options.program, options.folder, zones, proxies)
+    cluster.flags += flags
     clients = Clients(options.folder, options.jars)
     try:
         cluster.set_up(options.logs)
@@ -441,9 +561,8 @@ def running(options, zones=None, proxies=None):
             print(f"== {path.name}", *path.read_text().splitlines()[-15:], sep="\n")
         raise
     finally:
-        for process in [*(worker.process for worker in clients.workers), *cluster.nodes.values()]:
-            process.kill()
-            process.wait()
+        clients.kill_all()
+        cluster.kill_all()
 
 
 def common_parser(description: str | None) -> argparse.ArgumentParser:
@@ -478,12 +597,15 @@ def main():
     parser.add_argument("seconds", type=float, help="how long faults go on, after one of each kind")
     parser.add_argument("--seed", type=int, default=random.randrange(2**32))
     parser.add_argument("--cut-off", action="store_true", help="also drop packets, with nft")
+    parser.add_argument("--new-protocol", action="store_true", help="use the new group protocol")
     parser.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.cut_off:
         enter_network_namespace(options)
     say(f"seed {options.seed}")
-    with running(options) as (cluster, clients):
+    # In the new protocol, the server decides how long a killed member keeps its partitions.
+    flags = ["--kafka-session-timeout=6s"] if options.new_protocol else []
+    with running(options, flags=flags) as (cluster, clients):
         run(cluster, clients, options)
     print("passed")
 

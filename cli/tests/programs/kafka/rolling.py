@@ -27,14 +27,14 @@ def wait_until_stable(clients):
 def check_clients(clients):
     assert not clients.failed, f"sends have failed: {set(clients.failed.values())}"
     assert not clients.commit_errors, f"commits have failed: {set(clients.commit_errors)}"
-    assert not any(member.owned for member in clients.consumers), "the group has rebalanced"
+    assert not any(member.changes for member in clients.consumers), "the group has rebalanced"
     repeats = clients.deliveries - len(clients.received)
     assert repeats == 0, f"{repeats} records were received again"
 
 
 def run(cluster, clients, pauses):
     for _ in range(CONSUMERS):
-        clients.start("consume", "java", java_member=[])
+        clients.start("consume", "java", [])
     wait_until_stable(clients)
     # While the members arrive one by one, a commit can fail with any broker.
     clients.commit_errors.clear()
@@ -43,7 +43,7 @@ def run(cluster, clients, pauses):
     clients.wait_for_group()
     clients.wait_for("all partitions", lambda: len(clients.delivered_at) == history.PARTITIONS)
     for member in clients.consumers:
-        member.owned.clear()
+        member.changes.clear()
     for pause in pauses:
         history.say(f"a rolling restart with pauses of {pause} s")
         for node in history.NODES:

@@ -1,7 +1,16 @@
-"""The producers and consumers of history.py: `workers.py ROLE LIBRARY ADDRESSES TOPIC GROUP`.
+"""The clients of history.py: `workers.py LIBRARY ROLE ADDRESSES TOPIC GROUP [NAME=VALUE]...`.
 
-A worker prints each event as a JSON array on a line, and ends in good order at SIGTERM. The value
-of a record is its producer's library and a number. A consumer commits only what it has printed.
+Worker.java, kafkajs-worker.mjs and go_worker/ have the same roles, settings and events:
+
+- `produce` is idempotent. The value of a record is the library and a number.
+- `consume` is a member of the group. It commits only what it has printed.
+- `copy` writes each record to the same partition of TOPIC.copies, in a transaction that has the
+  offsets of the group. GROUP is also its transactional id.
+
+The settings `ca` and `token` turn on TLS and SASL, and `send.interval.ms` slows the producer. The
+others are for the consumer. A worker prints each event as a JSON array on a line, which begins with
+the time. It ends in good order at SIGTERM, and with a failure at an error that its library calls
+fatal.
 """
 
 import asyncio
@@ -14,12 +23,25 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
 
-ROLE, LIBRARY, ADDRESSES, TOPIC, GROUP = sys.argv[1:]
-SEND_INTERVAL = 0.01
+from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
+from history import login_settings
+from txn_workers import fields_of, retrying
+
+LIBRARY, ROLE, ADDRESSES, TOPIC, GROUP = sys.argv[1:6]
+SETTINGS = dict(setting.split("=", 1) for setting in sys.argv[6:])
+SEND_INTERVAL = int(SETTINGS.pop("send.interval.ms", 10)) / 1000
+SERVER: dict[str, Any] = {"bootstrap.servers": ADDRESSES}
+if "token" in SETTINGS:
+    SERVER |= login_settings(SETTINGS.pop("ca"), SETTINGS.pop("token"))
+# Lets faults arrive between the steps of a transaction.
+STEP_INTERVAL = 0.05
 COMMIT_INTERVAL = 0.5
 FLUSH_TIMEOUT = 60
-# With the default of 45 s, each killed consumer would stop the group for that long.
+# For kafka-python and aiokafka. With the default session, each killed one would stop the group.
 MEMBER = {
     "group_id": GROUP,
     "auto_offset_reset": "earliest",
@@ -30,8 +52,8 @@ MEMBER = {
 stopping = threading.Event()
 
 
-def report(*event):
-    os.write(sys.stdout.fileno(), json.dumps(event).encode() + b"\n")
+def report(*event: object) -> None:
+    os.write(sys.stdout.fileno(), json.dumps([time.time(), *event]).encode() + b"\n")
 
 
 def values():
@@ -41,7 +63,7 @@ def values():
         yield value
 
 
-def commits_due():
+def commits_due() -> Iterator[bool]:
     """Says in each round of a consumer whether to commit, until the worker is stopped."""
     last = time.monotonic()
     while not stopping.is_set():
@@ -57,15 +79,13 @@ def report_received(batches):
 
 
 def produce_with_confluent():
-    from confluent_kafka import Producer
-
     def note(error, sent):
         if error:
             report("failed", sent.value().decode(), str(error))
         else:
             report("acknowledged", sent.value().decode(), sent.partition(), sent.offset())
 
-    producer = Producer({"bootstrap.servers": ADDRESSES, "enable.idempotence": True})
+    producer = Producer(SERVER | {"enable.idempotence": True})
     for value in values():
         producer.produce(TOPIC, value, value, on_delivery=note)
         producer.poll(0)
@@ -106,28 +126,84 @@ async def produce_with_aiokafka():
             await asyncio.sleep(SEND_INTERVAL)
 
 
-def consume_with_confluent():
-    from confluent_kafka import Consumer, KafkaException
+def join_with_confluent() -> Consumer:
+    def note(change: str, _: Consumer, partitions: list[TopicPartition]) -> None:
+        report(change, *(one.partition for one in partitions))
 
-    settings = {name.replace("_", "."): value for name, value in MEMBER.items()}
-    consumer = Consumer({"bootstrap.servers": ADDRESSES} | settings)
+    member = {"group.id": GROUP, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    consumer = Consumer(SERVER | member | SETTINGS)
     consumer.subscribe(
         [TOPIC],
-        on_assign=lambda _, partitions: report("owns", len(partitions)),
-        on_revoke=lambda *_: report("owns", 0),
+        on_assign=partial(note, "assigned"),
+        on_revoke=partial(note, "revoked"),
+        on_lost=partial(note, "lost"),
     )
+    return consumer
+
+
+def poll_with_confluent(consumer: Consumer) -> list[Message]:
+    records = []
+    for got in consumer.consume(500, 0.2):
+        error = got.error()
+        if error is None:
+            records.append(got)
+        elif error.fatal():
+            raise KafkaException(error)
+        else:
+            logging.getLogger().warning("poll: %s", error)
+    return records
+
+
+def consume_with_confluent() -> None:
+    consumer = join_with_confluent()
     for is_due in commits_due():
-        for got in consumer.consume(500, 0.2):
-            if got.error():
-                logging.getLogger().warning("poll: %s", got.error())
-            else:
-                report("received", got.value().decode(), got.partition(), got.offset())
+        for partition, offset, value in map(fields_of, poll_with_confluent(consumer)):
+            report("received", value, partition, offset)
         if is_due:
             try:
                 consumer.commit(asynchronous=False)
             except KafkaException as error:
                 report("uncommitted", str(error))
     consumer.close()
+
+
+def copy_with_confluent() -> None:
+    producer = Producer(SERVER | {"transactional.id": GROUP})
+    retrying(producer.init_transactions)
+    consumer = join_with_confluent()
+    while not stopping.is_set():
+        batch = [fields_of(got) for got in poll_with_confluent(consumer)]
+        # The group has no other member, so the batch stays valid after an abort.
+        while batch and not transact_with_confluent(producer, consumer, batch):
+            retrying(producer.abort_transaction)
+        for _, _, value in batch:
+            report("copied", value)
+    consumer.close()
+
+
+def transact_with_confluent(
+    producer: Producer, consumer: Consumer, batch: list[tuple[int, int, str]]
+) -> bool:
+    """Returns whether it has committed. If not, the transaction needs an abort."""
+    ends = {partition: offset + 1 for partition, offset, _ in batch}
+    offsets = [TopicPartition(TOPIC, *end) for end in ends.items()]
+    producer.begin_transaction()
+    try:
+        for partition, _, value in batch:
+            producer.produce(f"{TOPIC}.copies", value, partition=partition)
+        time.sleep(STEP_INTERVAL)
+        member = consumer.consumer_group_metadata()
+        retrying(partial(producer.send_offsets_to_transaction, offsets, member))
+        time.sleep(STEP_INTERVAL)
+        retrying(producer.commit_transaction)
+    except KafkaException as failure:
+        error = failure.args[0]
+        # In a transaction that has failed, `produce` reports only the wrong state.
+        if not error.txn_requires_abort() and error.name() != "_STATE":
+            raise
+        report("aborted", str(error))
+        return False
+    return True
 
 
 def consume_with_kafka_python():
