@@ -1,6 +1,7 @@
 """The leader is killed ten times under a producer and a group of three.
 
-The group must have no rebalance, and no partition may pause for more than 3 s.
+The group must have no rebalance, and no partition may pause for more than 3 s. With
+`new_protocol`, its members are Java, librdkafka and franz-go, and use the new group protocol.
 """
 
 import threading
@@ -37,8 +38,14 @@ def pause_in_failover(cluster: history.Cluster, clients: history.Clients) -> flo
 
 
 def run(cluster: history.Cluster, clients: history.Clients, library: str, kills: int) -> None:
-    clients.start_group(library, CONSUMERS)
-    clients.start("produce", library)
+    if library == "new_protocol":
+        for member_library in ("java", "confluent", "franz_go"):
+            clients.start("consume", member_library, [history.NEW_PROTOCOL])
+        clients.wait_for_equal_shares()
+        clients.start("produce", "java")
+    else:
+        clients.start_group(library, CONSUMERS)
+        clients.start("produce", library)
     clients.wait_for("all partitions", lambda: len(clients.delivered_at) == history.PARTITIONS)
     for member in clients.consumers:
         member.changes.clear()
@@ -46,7 +53,8 @@ def run(cluster: history.Cluster, clients: history.Clients, library: str, kills:
     for _ in range(kills):
         pause = pause_in_failover(cluster, clients)
         history.say(f"the group has paused for {pause:.1f} s")
-        assert not any(member.changes for member in clients.consumers), "the group has rebalanced"
+        changes = {one.path.name: one.changes for one in clients.consumers if one.changes}
+        assert not changes, f"the group has rebalanced: {changes}"
         assert pause <= PAUSE_SECONDS_MAX, "the pause is too long"
     clients.stop_producers()
     history.finish(cluster, clients)
@@ -54,11 +62,11 @@ def run(cluster: history.Cluster, clients: history.Clients, library: str, kills:
 
 def main() -> None:
     parser = history.common_parser(__doc__)
-    parser.add_argument("library", choices=["confluent", "java"])
+    parser.add_argument("library", choices=["confluent", "java", "new_protocol"])
     parser.add_argument("--kills", type=int, default=10)
     options = parser.parse_args()
-    if options.library == "java" and not options.jars:
-        parser.error("java requires --jars")
+    if options.library != "confluent" and not options.jars:
+        parser.error(f"{options.library} requires --jars")
     with history.running(options) as (cluster, clients):
         run(cluster, clients, options.library, options.kills)
     print("passed")

@@ -167,7 +167,7 @@ class Cluster:
         command += ["--tls-dir", self.folder / "tls/client"]
         return subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=TIMEOUT).stdout
 
-    def set_up(self, logs):
+    def set_up(self, logs: int, partitions: int) -> None:
         """Starts the nodes, and creates the logs and the topic."""
         for node in NODES:
             self.start(node)
@@ -175,7 +175,7 @@ class Cluster:
         if logs == 2:
             self.add_log()
         admin = AdminClient({"bootstrap.servers": addresses()})
-        admin.create_topics([NewTopic(TOPIC, PARTITIONS)])[TOPIC].result(TIMEOUT)
+        admin.create_topics([NewTopic(TOPIC, partitions)])[TOPIC].result(TIMEOUT)
         # This fails unless the topic is in that log.
         self.command("stream", "info", stream_of(0), "--log", str(self.logs[-1]))
 
@@ -547,6 +547,7 @@ def running(
     zones: dict[int, str] | None = None,
     proxies: dict[int, str] | None = None,
     flags: Sequence[str] = (),
+    partitions: int = PARTITIONS,
 ) -> Iterator[tuple[Cluster, Clients]]:
     """Provides a cluster with the topic, and ends all processes afterwards."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
@@ -554,7 +555,7 @@ def running(
     cluster.flags += flags
     clients = Clients(options.folder, options.jars)
     try:
-        cluster.set_up(options.logs)
+        cluster.set_up(options.logs, partitions)
         yield cluster, clients
     except Exception:
         for path in sorted(options.folder.glob("*.err")):

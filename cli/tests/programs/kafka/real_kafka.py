@@ -8,10 +8,11 @@ import json
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import history
 from confluent_kafka import ElectionType, KafkaException
-from confluent_kafka.admin import AdminClient, PartitionMetadata
+from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from history import KAFKA_PORT, NODES, TIMEOUT, eventually, host
 from production import ProductionCluster
@@ -34,20 +35,21 @@ class RealKafka(ProductionCluster):
         ports = {"CLIENT": KAFKA_PORT, "BROKER": BROKER_PORT, "CONTROLLER": CONTROLLER_PORT}
         listeners = (f"{name}://{host(node)}:{port}" for name, port in ports.items())
         voters = (f"{voter}@{host(voter)}:{CONTROLLER_PORT}" for voter in NODES)
-        login = "org.apache.kafka.common.security.plain.PlainLoginModule"
+        protocols = "CLIENT:SASL_SSL,BROKER:PLAINTEXT,CONTROLLER:PLAINTEXT"
+        login = "org.apache.kafka.common.security.plain.PlainLoginModule required"
         return {
             "node.id": node,
             "process.roles": "broker,controller",
             "log.dirs": self.folder / f"log-{node}",
             "controller.quorum.voters": ",".join(voters),
             "listeners": ",".join(listeners),
-            "listener.security.protocol.map": "CLIENT:SASL_SSL,BROKER:PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "listener.security.protocol.map": protocols,
             "controller.listener.names": "CONTROLLER",
             "inter.broker.listener.name": "BROKER",
             "ssl.keystore.type": "PEM",
             "ssl.keystore.location": keystore,
             "sasl.enabled.mechanisms": "PLAIN",
-            "listener.name.client.plain.sasl.jaas.config": f'{login} required user_shop="{self.token}";',
+            "listener.name.client.plain.sasl.jaas.config": f'{login} user_shop="{self.token}";',
             "min.insync.replicas": 2,
             "auto.leader.rebalance.enable": "false",
             "offsets.topic.num.partitions": 1,
@@ -73,8 +75,8 @@ class RealKafka(ProductionCluster):
     def admin(self, node: int) -> AdminClient:
         return AdminClient({"bootstrap.servers": f"{host(node)}:{BROKER_PORT}", "log_level": 0})
 
-    def partitions(self, node: int) -> dict[tuple[str, int], PartitionMetadata] | None:
-        """What one broker knows, if it responds."""
+    def partitions(self, node: int) -> dict[tuple[str, int], Any] | None:
+        """The metadata of each partition at one broker, if it responds."""
         try:
             topics = self.admin(node).list_topics(timeout=2).topics
         except KafkaException:

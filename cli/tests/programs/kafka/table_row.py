@@ -1,4 +1,4 @@
-"""A row of table.py: a producer, a group and a copier of one library, and what a fault does to them."""
+"""A row of table.py: the clients of one library, and what a fault does to them."""
 
 import contextlib
 import time
@@ -14,6 +14,7 @@ CONSUMERS = 2
 SEND_INTERVAL_MS = 50
 # Twice the longest default timeout of a request, which is that of librdkafka.
 STALL_SECONDS = 120
+SLOW_COMMIT_SECONDS = 20
 # What a record goes through, and who reports it.
 STAGES = {"acknowledged": "producer", "received": "group", "copied": "transaction"}
 
@@ -94,14 +95,20 @@ class Row:
 
     def end_cell(self) -> Cell:
         """Call it when the fault is over, or has lasted long enough."""
-        moment = time.time()
+        moment, remarks = time.time(), []
         stops = self.wait_for_stages(moment)
         if self.has_gone_on("received", moment) and not self.wait_for_commits():
             stops.append("the group commits no offsets")
+        if not stops:
+            if time.time() - moment > SLOW_COMMIT_SECONDS:
+                remarks.append(f"the group has committed after {time.time() - moment:.0f} s")
+            # A client can go on for a while, before it misses its coordinator.
+            moment = time.time()
+            stops = self.wait_for_stages(moment)
         gone_on = [stage for stage in STAGES if self.has_gone_on(stage, moment)]
         seconds = {stage: self.longest_delay(stage) for stage in gone_on}
         counts = {name: now - self.counts_before[name] for name, now in self.counts().items()}
-        remarks = [f"{name}: {count}" for name, count in counts.items() if count]
+        remarks += [f"{name}: {count}" for name, count in counts.items() if count]
         return Cell(seconds, remarks, stops)
 
     def longest_delay(self, stage: str) -> float:
@@ -109,10 +116,9 @@ class Row:
         passed, longest = self.clients.times[stage], 0.0
         waiting_since = None
         for value, sent_at in self.clients.times["sent"].items():
-            if sent_at >= self.began:
-                waiting_since = waiting_since or sent_at
-                if value in passed:
-                    longest, waiting_since = max(longest, passed[value] - waiting_since), None
+            waiting_since = waiting_since or max(sent_at, self.began)
+            if value in passed:
+                longest, waiting_since = max(longest, passed[value] - waiting_since), None
         return longest
 
     def wait_for_commits(self) -> bool:

@@ -25,7 +25,7 @@ from history import NODES, PARTITIONS, Worker, say
 from txn_checks import Copies, Ledger, no_copies
 from txn_edges import LateRecords, OutgrownLimit
 from txn_proxy import Proxy
-from txn_workers import INPUT, SESSION_SECONDS, TRANSACTION_SECONDS
+from txn_workers import INPUT, SERVER_ASSIGNOR, SESSION_SECONDS, TRANSACTION_SECONDS
 
 ZONES = {1: "west", 2: "north", 3: "east"}
 COPIERS = 3
@@ -34,6 +34,10 @@ ASSIGNORS = ["range", "cooperative-sticky"]
 TURNS_MIN = 3
 # The topics in which a transaction is open all the time.
 LIMITS = {"brief": "--keep-for=1s", "small": "--keep-bytes=16KiB"}
+
+
+def assignor_of(options: argparse.Namespace) -> str:
+    return SERVER_ASSIGNOR if options.new_protocol else ASSIGNORS[int(options.seed) % 2]
 
 
 class Clients:
@@ -62,7 +66,8 @@ class Clients:
         serial, seed = len(self.started), self.options.seed
         own_id = inherited_id or f"id-{serial}"
         addresses = ",".join(self.proxy.addresses.values())
-        copier = self.start("copy", addresses, own_id, ASSIGNORS[seed % 2], f"{seed}/{serial}")
+        assignor = assignor_of(self.options)
+        copier = self.start("copy", addresses, own_id, assignor, f"{seed}/{serial}")
         self.copiers[copier] = own_id
 
     def stop(self, worker: Worker, how: signal.Signals) -> None:
@@ -268,6 +273,7 @@ def main() -> None:
     parser.add_argument(
         "--seed", type=int, default=random.randrange(2**32), help="odd: cooperative"
     )
+    parser.add_argument("--new-protocol", action="store_true", help="use the new group protocol")
     parser.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     # Only topics of log 1 take part in transactions.
     parser.set_defaults(logs=1, jars=None)
@@ -275,9 +281,10 @@ def main() -> None:
     history.enter_network_namespace(options)
     # On an overloaded machine, most transactions time out, and a commit can take minutes.
     history.TIMEOUT = 300
-    say(f"seed {options.seed}, assignor {ASSIGNORS[options.seed % 2]}")
+    say(f"seed {options.seed}, assignor {assignor_of(options)}")
     proxy = Proxy(options.seed)
-    with history.running(options, ZONES, proxy.addresses) as (cluster, processes):
+    flags = [f"--kafka-session-timeout={SESSION_SECONDS}s"] if options.new_protocol else []
+    with history.running(options, ZONES, proxy.addresses, flags) as (cluster, processes):
         cluster.command("topic", "create", INPUT, "--partitions", str(PARTITIONS))
         clients = Clients(options, proxy, processes.workers)
         try:

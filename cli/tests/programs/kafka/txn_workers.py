@@ -34,6 +34,8 @@ ABORTED_SHARE = 0.15
 SESSION_SECONDS = 4
 # Longer than a session, so that a successor finds the transaction of an expelled member open.
 TRANSACTION_SECONDS = 8
+# Only the new group protocol has it.
+SERVER_ASSIGNOR = "uniform"
 stopping = threading.Event()
 
 Settings = dict[str, Any]
@@ -109,6 +111,16 @@ def retrying(call: Callable[[float], None]) -> None:
                 raise
 
 
+def assignment_settings(assignor: str) -> Settings:
+    if assignor == SERVER_ASSIGNOR:
+        return {"group.protocol": "consumer", "group.remote.assignor": assignor}
+    return {
+        "partition.assignment.strategy": assignor,
+        "session.timeout.ms": 1000 * SESSION_SECONDS,
+        "heartbeat.interval.ms": 500,
+    }
+
+
 class Copier:
     """A member of the group, and one instance of a transactional id."""
 
@@ -126,12 +138,10 @@ class Copier:
             {
                 **settings,
                 "group.id": GROUP,
-                "partition.assignment.strategy": assignor,
+                **assignment_settings(assignor),
                 "isolation.level": "read_committed",
                 "enable.auto.commit": False,
                 "auto.offset.reset": "earliest",
-                "session.timeout.ms": 1000 * SESSION_SECONDS,
-                "heartbeat.interval.ms": 500,
                 "max.poll.interval.ms": 20_000,
             }
         )

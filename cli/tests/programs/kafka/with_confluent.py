@@ -1,7 +1,8 @@
-"""The scenario with confluent-kafka, and so with librdkafka."""
+"""The scenario with confluent-kafka, and so with librdkafka, after the cases of new_groups.py."""
 
 from contextlib import closing, contextmanager
 
+import new_groups
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
@@ -130,4 +131,6 @@ class Confluent:
             return take(lambda: poll(consumer), count)
 
 
-run(Confluent(), "confluent")
+library = Confluent()
+new_groups.run(library.admin)
+run(library, "confluent")
