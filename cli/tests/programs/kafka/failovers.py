@@ -1,7 +1,7 @@
 """The leader is killed ten times under a producer and a group of three.
 
 The group must have no rebalance, and no partition may pause for more than 3 s. With
-`new_protocol`, its members are Java, librdkafka and franz-go, and use the new group protocol.
+`new_protocol`, its members are Java, librdkafka and franz-go, which use the new group protocol.
 """
 
 import threading
@@ -39,8 +39,10 @@ def pause_in_failover(cluster: history.Cluster, clients: history.Clients) -> flo
 
 def run(cluster: history.Cluster, clients: history.Clients, library: str, kills: int) -> None:
     if library == "new_protocol":
-        for member_library in ("java", "confluent", "franz_go"):
-            clients.start("consume", member_library, [history.NEW_PROTOCOL])
+        clients.start("consume", "java", [history.NEW_PROTOCOL])
+        clients.start("consume", "confluent", [history.NEW_PROTOCOL])
+        # By default, franz-go asks for metadata at most every 5 s. The leaders change that often.
+        clients.start("consume", "franz_go", [history.NEW_PROTOCOL, "metadata.min.age.ms=250"])
         clients.wait_for_equal_shares()
         clients.start("produce", "java")
     else:

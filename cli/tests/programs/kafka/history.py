@@ -44,6 +44,8 @@ SHORT_SESSION = ["session.timeout.ms=6000", "heartbeat.interval.ms=1000"]
 ROUND_ROBIN = "partition.assignment.strategy=org.apache.kafka.clients.consumer.RoundRobinAssignor"
 CLASSIC_MEMBERS = {"confluent": SHORT_SESSION, "java": [*SHORT_SESSION, ROUND_ROBIN]}
 NEW_PROTOCOL = "group.protocol=consumer"
+# In that protocol, the server decides how long a killed member keeps its partitions.
+SHORT_SESSION_FLAG = "--kafka-session-timeout=6s"
 START = time.monotonic()
 
 
@@ -604,8 +606,7 @@ def main():
     if options.cut_off:
         enter_network_namespace(options)
     say(f"seed {options.seed}")
-    # In the new protocol, the server decides how long a killed member keeps its partitions.
-    flags = ["--kafka-session-timeout=6s"] if options.new_protocol else []
+    flags = [SHORT_SESSION_FLAG] if options.new_protocol else []
     with running(options, flags=flags) as (cluster, clients):
         run(cluster, clients, options)
     print("passed")

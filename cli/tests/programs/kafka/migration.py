@@ -1,7 +1,8 @@
 """Running groups roll from the classic protocol to the new one and back, under load.
 
-Java and librdkafka each have an eager and a cooperative group. No record may be lost, no member may
-lose its partitions, and no partition may have two owners at once.
+No record may be lost, no member may lose its partitions, and no partition may have two owners at
+once. As in Kafka, a cooperative group of librdkafka cannot change while it runs, because its
+assignments have user data.
 """
 
 import contextlib
@@ -20,7 +21,6 @@ GROUPS = {
     "java-eager": ("java", f"{JAVA_ASSIGNORS}.RangeAssignor"),
     "java-cooperative": ("java", f"{JAVA_ASSIGNORS}.CooperativeStickyAssignor"),
     "confluent-eager": ("confluent", "range"),
-    "confluent-cooperative": ("confluent", "cooperative-sticky"),
 }
 
 

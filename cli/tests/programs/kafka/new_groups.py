@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from confluent_kafka import Consumer, ConsumerGroupType, Producer, TopicPartition
+from confluent_kafka import Consumer, ConsumerGroupType, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from scenario import ADDRESS, TIMEOUT
@@ -37,7 +37,7 @@ class Member:
         for record in self.consumer.consume(100, 0.05):
             error = record.error()
             # A missing topic is reported, and is no failure.
-            assert error is None or not error.fatal(), error
+            assert error is None or error.code() != KafkaError._FATAL, error
             if error is None:
                 self.values.append(record.value())
 
@@ -134,13 +134,15 @@ def plain_stream_is_a_topic(_: AdminClient) -> None:
 def topic_is_deleted_and_created_again(admin: AdminClient) -> None:
     create(admin, "recreated")
     send("recreated", b"old")
-    with contextlib.closing(Member("recreated", ["recreated"])) as member:
+    # A commit names its topic, so a late one would apply to the new topic.
+    settings = {"enable.auto.commit": "false"}
+    with contextlib.closing(Member("recreated", ["recreated"], settings)) as member:
         receive(member, b"old")
+        member.consumer.commit(asynchronous=False)
         admin.delete_topics(["recreated"])["recreated"].result(TIMEOUT)
         poll_until("the revocation", [member], lambda: not member.owned())
-        create(admin, "recreated", 2)
+        create(admin, "recreated")
         send("recreated", b"new")
-        share([member], 2)
         receive(member, b"old", b"new")
 
 

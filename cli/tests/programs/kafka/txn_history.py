@@ -283,7 +283,7 @@ def main() -> None:
     history.TIMEOUT = 300
     say(f"seed {options.seed}, assignor {assignor_of(options)}")
     proxy = Proxy(options.seed)
-    flags = [f"--kafka-session-timeout={SESSION_SECONDS}s"] if options.new_protocol else []
+    flags = [history.SHORT_SESSION_FLAG] if options.new_protocol else []
     with history.running(options, ZONES, proxy.addresses, flags) as (cluster, processes):
         cluster.command("topic", "create", INPUT, "--partitions", str(PARTITIONS))
         clients = Clients(options, proxy, processes.workers)

@@ -27,7 +27,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from history import login_settings
 from txn_workers import fields_of, retrying
 
@@ -147,7 +147,7 @@ def poll_with_confluent(consumer: Consumer) -> list[Message]:
         error = got.error()
         if error is None:
             records.append(got)
-        elif error.fatal():
+        elif error.code() == KafkaError._FATAL:
             raise KafkaException(error)
         else:
             logging.getLogger().warning("poll: %s", error)

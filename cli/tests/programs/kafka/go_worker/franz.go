@@ -39,6 +39,9 @@ func franzMemberOptions(work job) []kgo.Opt {
 		kgo.OnPartitionsRevoked(note("revoked")),
 		kgo.OnPartitionsLost(note("lost")),
 	)
+	if work.metadataMinAge != 0 {
+		options = append(options, kgo.MetadataMinAge(work.metadataMinAge))
+	}
 	if work.newProtocol {
 		options = append(options, kgo.ServerSideBalancer(), kgo.WithHooks(noFallback{}))
 	}

@@ -2,7 +2,8 @@
 //
 //	go_worker LIBRARY ROLE ADDRESSES TOPIC GROUP [NAME=VALUE]...
 //
-// Its only setting for the consumer is group.protocol, for franz-go. SIGTERM ends it at once.
+// Only the consumer of franz-go has settings: group.protocol and metadata.min.age.ms. SIGTERM ends
+// the worker at once.
 package main
 
 import (
@@ -28,6 +29,8 @@ type job struct {
 	group        string
 	sendInterval time.Duration
 	newProtocol  bool
+	// Zero stands for the default.
+	metadataMinAge time.Duration
 	// Without a token, the client uses neither TLS nor SASL.
 	token string
 	tls   *tls.Config
@@ -66,6 +69,8 @@ func (work *job) set(setting string) (err error) {
 		work.token = value
 	case "send.interval.ms":
 		work.sendInterval, err = time.ParseDuration(value + "ms")
+	case "metadata.min.age.ms":
+		work.metadataMinAge, err = time.ParseDuration(value + "ms")
 	case "group.protocol":
 		work.newProtocol = value == "consumer"
 	default:
