@@ -11,13 +11,14 @@ import java.util.stream.Stream;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
-import org.apache.kafka.common.errors.ApplicationRecoverableException;
 import org.apache.kafka.common.errors.AuthorizationException;
 import org.apache.kafka.common.errors.OutOfOrderSequenceException;
+import org.apache.kafka.common.errors.ProducerFencedException;
 import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
@@ -198,21 +199,23 @@ public final class Worker {
             KafkaConsumer<String, String> consumer,
             ConsumerRecords<String, String> batch)
             throws InterruptedException {
+        Map<TopicPartition, OffsetAndMetadata> offsets = new HashMap<>();
         producer.beginTransaction();
         try {
             for (var got : batch) {
                 String copies = got.topic() + ".copies";
                 producer.send(new ProducerRecord<>(copies, got.partition(), null, got.value()));
+                var partition = new TopicPartition(got.topic(), got.partition());
+                offsets.put(partition, new OffsetAndMetadata(got.offset() + 1));
             }
             Thread.sleep(STEP_INTERVAL_MS);
-            producer.sendOffsetsToTransaction(batch.nextOffsets(), consumer.groupMetadata());
+            producer.sendOffsetsToTransaction(offsets, consumer.groupMetadata());
             Thread.sleep(STEP_INTERVAL_MS);
             retrying(producer::commitTransaction);
             return true;
-        } catch (ApplicationRecoverableException
-                | AuthorizationException
-                | OutOfOrderSequenceException fatal) {
-            throw fatal;
+        } catch (ProducerFencedException | AuthorizationException | OutOfOrderSequenceException e) {
+            // The manual of the producer calls these fatal.
+            throw e;
         } catch (KafkaException error) {
             report("aborted", error);
             return false;

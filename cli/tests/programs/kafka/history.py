@@ -555,6 +555,9 @@ def running(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
     cluster = Cluster(options.program, options.folder, zones, proxies)
     cluster.flags += flags
+    if options.jars:
+        # Later, the compiler would slow the nodes.
+        worker_command("java", options.folder, options.jars)
     clients = Clients(options.folder, options.jars)
     try:
         cluster.set_up(options.logs, partitions)

@@ -109,7 +109,7 @@ async function transact(producer, batch) {
   } catch (error) {
     report("aborted", String(error));
     // After a failed commit or abort, the producer refuses all calls.
-    await transaction.abort().catch((refusal) => fail(`${error}, and then ${refusal}`));
+    await transaction.abort().catch((refusal) => fail(`cannot abort after ${error}: ${refusal}`));
     return false;
   }
 }

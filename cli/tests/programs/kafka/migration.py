@@ -82,8 +82,8 @@ def main() -> None:
     parser = history.common_parser(__doc__)
     parser.add_argument("--groups", nargs="+", choices=GROUPS, default=list(GROUPS))
     options = parser.parse_args()
-    # The threads must not compile it at the same time.
-    history.worker_command("java", options.folder, options.jars)
+    if not options.jars:
+        parser.error("--jars is required")
     with history.running(options) as (cluster, _), contextlib.ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor(len(options.groups)))
         migrations = []

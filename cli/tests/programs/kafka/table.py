@@ -28,7 +28,12 @@ LIBRARIES = {
     "sarama": "sarama",
 }
 # The stops that occur with `--real-kafka` too, by a part of their message. They fail no run.
-KNOWN_STOPS: dict[str, list[str]] = {}
+KNOWN_STOPS = {
+    # It repeats neither a commit nor an abort that a fault has interrupted.
+    "kafkajs": ["the transaction has failed: fatal: cannot abort after"],
+    # It gives up if two lookups of the coordinator in a row go to dead addresses.
+    "franz_go": ["the transaction has failed: fatal: unable to dial"],
+}
 
 
 @contextlib.contextmanager
@@ -117,7 +122,7 @@ class Table:
         notes = []
         for library in self.options.libraries:
             cells = [column[library] for _, column in self.columns]
-            lines.append([LIBRARIES[library], *map(text_of, cells)])
+            lines.append([LIBRARIES[library], *(text_of(library, cell) for cell in cells)])
             for title, cell in zip(titles, cells, strict=True):
                 if notes_of(cell):
                     notes.append(f"- {LIBRARIES[library]}, {title}: {'; '.join(notes_of(cell))}")
@@ -146,8 +151,11 @@ def times_of(cell: Cell) -> str:
     return " / ".join(f"{cell.seconds[s]:.1f}" if s in cell.seconds else "-" for s in STAGES)
 
 
-def text_of(cell: Cell) -> str:
-    return times_of(cell) if cell.has_passed() else f"**fails:** {times_of(cell)}"
+def text_of(library: str, cell: Cell) -> str:
+    if cell.has_passed():
+        return times_of(cell)
+    verdict = "fails, as with Kafka" if is_acceptable(library, cell) else "fails"
+    return f"{times_of(cell)} **{verdict}**"
 
 
 def notes_of(cell: Cell) -> list[str]:

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log"
 	"os"
 	"time"
@@ -53,7 +54,7 @@ type noFallback struct{}
 
 func (noFallback) OnBrokerE2E(_ kgo.BrokerMetadata, key int16, _ kgo.BrokerE2E) {
 	if key == kmsg.JoinGroup.Int16() {
-		log.Fatal("fatal: the client uses the classic protocol")
+		check(errors.New("the client uses the classic protocol"))
 	}
 }
 

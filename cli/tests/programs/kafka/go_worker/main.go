@@ -11,7 +11,6 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"fmt"
-	"log"
 	"os"
 	"strings"
 	"time"
@@ -57,7 +56,8 @@ func main() {
 
 func check(err error) {
 	if err != nil {
-		log.Fatalf("fatal: %v", err)
+		fmt.Fprintln(os.Stderr, "fatal:", err)
+		os.Exit(1)
 	}
 }
 
