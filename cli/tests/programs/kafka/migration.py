@@ -1,8 +1,7 @@
 """Running groups roll from the classic protocol to the new one and back, under load.
 
-No record may be lost, no member may lose its partitions, and no partition may have two owners at
-once. As in Kafka, a cooperative group of librdkafka cannot change while it runs, because its
-assignments have user data.
+Java and librdkafka each have an eager and a cooperative group. No record may be lost, no member may
+lose its partitions, and no partition may have two owners at once.
 """
 
 import contextlib
@@ -21,6 +20,7 @@ GROUPS = {
     "java-eager": ("java", f"{JAVA_ASSIGNORS}.RangeAssignor"),
     "java-cooperative": ("java", f"{JAVA_ASSIGNORS}.CooperativeStickyAssignor"),
     "confluent-eager": ("confluent", "range"),
+    "confluent-cooperative": ("confluent", "cooperative-sticky"),
 }
 
 

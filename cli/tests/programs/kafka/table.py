@@ -32,7 +32,7 @@ KNOWN_STOPS = {
     # It repeats neither a commit nor an abort that a fault has interrupted.
     "kafkajs": ["the transaction has failed: fatal: cannot abort after"],
     # It gives up if two lookups of the coordinator in a row go to dead addresses.
-    "franz_go": ["the transaction has failed: fatal: unable to dial"],
+    "franz_go": ["the transaction has failed: fatal: unable to dial: dial tcp"],
 }
 
 
