@@ -27,7 +27,14 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
 from history import login_settings
 from txn_workers import fields_of, retrying
 
