@@ -126,3 +126,23 @@ fn a_follower_that_lags_sends_consumers_back() {
     wait_for(leader, "east", (0, 3, 0));
     wait_for(follower, "east", (0, NO_REPLICA, 1));
 }
+
+/// KAFKAZONES-2.
+#[test]
+#[ignore = "slow"]
+fn a_follower_without_a_leader_sends_consumers_away() {
+    let mut cluster = prepare(&[]);
+    start(&mut cluster);
+    wait_for(&cluster.nodes[&3], "east", (0, NO_REPLICA, 1));
+    wait_for(&cluster.nodes[&3], "west", (0, 1, 0));
+    cluster.kill(1);
+    cluster.kill(2);
+    eventually("another broker", || {
+        let request = fetch_request("a", &[1], 1).with_rack_id(text("east"));
+        let response = Connection::to(&cluster.nodes[&3]).try_call(11, request);
+        match response.map(|response| summary(&response.responses[0].partitions[0])) {
+            Some((0, 1 | 2, 0)) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+}

@@ -132,6 +132,7 @@ pub(super) async fn fetch(
     wait_for_records(client, &request, &slots, &location, subscription).await;
     let mut wanted = describe(&request, &slots, &location, &subscription.descriptions);
     let read = read(client, version, &wanted, request.max_bytes, filler, spans).await;
+    let has_read = read.is_ok();
     let (records, reservation) = match read {
         Ok(read) => read,
         // All partitions get this code, so it must be one that resets no consumer's offset.
@@ -165,8 +166,8 @@ pub(super) async fn fetch(
             partitions,
         });
     }
-    if subscription.is_sent_back {
-        zones::name_leaders(client, &names, &mut responses).await;
+    if has_read {
+        location.name_leaders(client, &names, &mut responses).await;
     }
     subscription.end_request(&client.broker);
     (FetchResponse { responses, ..Default::default() }, reservation)

@@ -73,8 +73,6 @@ pub(super) struct Subscription {
     needed_in: Vec<u64>,
     request_number: u64,
     has_errors: bool,
-    /// The last refresh has failed because this node lags.
-    pub(super) is_sent_back: bool,
     last_look: LastLook,
     /// Each returns its watch when the stream has changed. Empty until a request has to wait.
     changes: FuturesUnordered<BoxFuture<'static, StreamWatch>>,
@@ -209,13 +207,9 @@ impl Subscription {
         let names = Arc::clone(&self.streams);
         let describing =
             client.streams().look_at_changed(names, last_look, StreamUse::Read, Description::of);
-        self.is_sent_back = false;
         let described = tokio::select! {
             biased;
-            () = location.sent_back(client, &self.streams) => {
-                self.is_sent_back = true;
-                None
-            }
+            () = location.sent_back(client, &self.streams) => None,
             described = describing => Some(described),
             () = client.broker.cluster.stranded() => None,
         };

@@ -8,8 +8,8 @@
 //! Invariants
 //!  KAFKAZONES-1. A node names only a replica that is up and in sync. Test:
 //!      `a_consumer_is_sent_to_the_follower_in_its_zone` in tests/kafka.
-//!  KAFKAZONES-2. A follower that lags names the leader to the consumers of its zone. After an
-//!      error, kafkajs would stay.
+//!  KAFKAZONES-2. A follower that lags, or is cut off, names another broker to the consumers of its
+//!      zone. After an error, kafkajs would stay.
 //!      Test: `a_follower_that_lags_sends_consumers_back` in tests/kafka.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::broker::Client;
 use crate::names::stream_of;
 use crate::refusal::Refusal;
 use crate::wire::ErrorCode;
-use crate::wire::messages::FetchableTopicResponse;
+use crate::wire::messages::{FetchableTopicResponse, PartitionData};
 
 /// How often a follower checks its lag while a lookup waits for its replica.
 const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -74,24 +74,30 @@ impl Location {
             sleep(LAG_CHECK_INTERVAL).await;
         }
     }
-}
 
-/// For a consumer that is sent back: replaces each error that this has caused with the leader of
-/// the partition's log, if that is another broker. `names` has the name of each topic.
-pub(super) async fn name_leaders(
-    client: &Client,
-    names: &[Result<String, Refusal>],
-    responses: &mut [FetchableTopicResponse],
-) {
-    let view = client.view_with_leader().await;
-    for (name, response) in names.iter().zip(responses) {
-        let Ok(name) = name else { continue };
-        for partition in &mut response.partitions {
-            let Ok(stream) = stream_of(name, partition.partition_index) else { continue };
-            let leader = view.broker_for(client.streams().log_for_new(&stream));
-            if partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER && leader != view.own_id {
-                partition.error_code = ErrorCode::NONE;
-                partition.preferred_read_replica = leader;
+    /// Sends a consumer of this zone to the leader of each partition that this node cannot serve,
+    /// without an error (KAFKAZONES-2). `names` has the name of each topic.
+    pub(super) async fn name_leaders(
+        &self,
+        client: &Client,
+        names: &[Result<String, Refusal>],
+        responses: &mut [FetchableTopicResponse],
+    ) {
+        let is_unserved = |one: &PartitionData| one.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER;
+        let mut all = responses.iter().flat_map(|topic| &topic.partitions);
+        if !matches!(self, Location::Here) || !all.any(is_unserved) {
+            return;
+        }
+        let view = client.view_with_leader().await;
+        for (name, response) in names.iter().zip(responses) {
+            let Ok(name) = name else { continue };
+            for partition in response.partitions.iter_mut().filter(|one| is_unserved(one)) {
+                let Ok(stream) = stream_of(name, partition.partition_index) else { continue };
+                let leader = view.broker_for(client.streams().log_for_new(&stream));
+                if leader != view.own_id {
+                    partition.error_code = ErrorCode::NONE;
+                    partition.preferred_read_replica = leader;
+                }
             }
         }
     }
