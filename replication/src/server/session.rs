@@ -337,17 +337,15 @@ async fn serve_json(
 
         JsonRequest::Logs => list_logs(log, sender).await,
         // A change of the logs continues if its client disconnects.
-        JsonRequest::AddLogs(logs) => {
-            Ok(json_response(process.serve_new_logs(client, &logs).await))
-        }
+        JsonRequest::AddLogs(new) => Ok(json_response(process.serve_new_logs(client, &new).await)),
         JsonRequest::SetLog(limits) => Ok(json_response(process.set_log(&limits, client).await)),
 
         JsonRequest::Claim { wanted, wait_ms } => {
             run(sender, log.claim_for_client(wanted, wait_ms)).await
         }
         JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms, spans_holes }) => {
-            let wanted = wanted.with_spans_holes(spans_holes);
-            run(sender, log.held_claim_for_client(wanted, wait_ms)).await
+            run(sender, log.held_claim_for_client(wanted.with_spans_holes(spans_holes), wait_ms))
+                .await
         }
         JsonRequest::KeepClaim(claim, seconds) => run(sender, log.keep_claim(claim, seconds)).await,
         JsonRequest::RenewClaim(RenewClaim { held, seconds }) => {

@@ -149,7 +149,8 @@ pub(super) const KAFKA: &[Mutation] = &[
         edits: &[(
             COMMITS,
             "Err(code) => vec![code; topic.partitions.len()]",
-            "Err(_) => self.commit_topic(&client, group, topic).await",
+            "Err(_) => self.commit_topic(client, group, topic, \
+             Allowed { epoch: self.term_of(client).unwrap().0, transaction: None }).await",
         )],
         test: "all::offsets_are_positions",
     },

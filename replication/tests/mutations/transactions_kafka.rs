@@ -64,8 +64,8 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
         what: "transactions: a stale member adds offsets",
         edits: &[(
             COMMITS,
-            "coordinator.handle_transactional_commit(member, now)",
-            "coordinator.handle_transactional_commit(member, now).or(Ok(()))",
+            "coordinator.handle_transactional_commit(member, &partitions, now)",
+            "coordinator.handle_transactional_commit(member, &partitions, now).or(Ok(()))",
         )],
         test: STALE_MEMBER,
     },
@@ -73,8 +73,8 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
         what: "transactions: offsets are checked like a plain commit",
         edits: &[(
             COMMITS,
-            "coordinator.handle_transactional_commit(member, now)",
-            "coordinator.handle_commit(member, now)",
+            "coordinator.handle_transactional_commit(member, &partitions, now)",
+            "coordinator.handle_commit(member, &partitions, now)",
         )],
         test: STALE_MEMBER,
     },

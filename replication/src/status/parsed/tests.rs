@@ -46,6 +46,12 @@ fn full_streams() -> StreamsSummary {
     streams
 }
 
+fn failing_job() -> JobStatus {
+    let mut job = JobStatus::default();
+    job.last_error = Some(text());
+    job
+}
+
 /// A status in which each optional field has a value, and each list an entry.
 fn full_status() -> Status {
     let mut archive = Archive::default();
@@ -53,8 +59,6 @@ fn full_status() -> Status {
     archive.error = Some(text());
     let mut compaction = CompactionStatus::default();
     compaction.waits_for = Some(CompactionWait::Backup);
-    let mut job = JobStatus::default();
-    job.last_error = Some(text());
     Status {
         learners_behind_bytes: [(4, 4096)].into(),
         learners_catch_up_ms: [(4, Some(9000))].into(),
@@ -114,7 +118,7 @@ fn full_status() -> Status {
         streams: Some(full_streams()),
         compaction: Some(compaction),
         compaction_refused_because: Some(text()),
-        jobs: vec![job],
+        jobs: vec![failing_job()],
         kafka_groups: Some(KafkaGroups { older_nodes: vec![2], ..KafkaGroups::default() }),
         token_file: Some(LoadedTokens { fingerprint: text(), tokens: 2, since: Instant::now() }),
         advertised: [("kafka".to_owned(), vec![text()])].into(),
