@@ -30,6 +30,8 @@ pub use crate::node::{disk_id, rejoin_advice};
 #[doc(inline)]
 pub use crate::server::predecessor::retry_while_in_use;
 #[doc(inline)]
+pub use crate::status::kafka_groups::KafkaGroups;
+#[doc(inline)]
 pub use crate::status::parsed::{
     Nullable, ParsedArchive, ParsedBackup, ParsedBackupGap, ParsedBackupPeriod, ParsedCertificate,
     ParsedCompaction, ParsedConsumer, ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus,
