@@ -472,7 +472,7 @@ mod tests {
         let reported = NodeHealth::added_to(&node);
         assert_eq!(reported["ready"], true);
         assert_eq!(reported["all_logs_ready"], false);
-        assert_eq!(reported["problems"][6], json!({"log": 3, "kind": "not_ready", "text": "late"}));
+        assert_eq!(reported["problems"][8], json!({"log": 3, "kind": "not_ready", "text": "late"}));
     }
 
     #[test]
