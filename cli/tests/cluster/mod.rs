@@ -534,8 +534,7 @@ fn events_are_written_to_standard_error() {
 #[ignore = "slow"]
 fn removed_records_wait_for_a_member() {
     // Records are dropped in whole segments.
-    let flags =
-        [&SEGMENT[..], &["--undo-seconds", "1", "--retain-for-followers-bytes", "0"]].concat();
+    let flags = [&SEGMENT[..], &["--undo-seconds", "1"]].concat();
     let mut cluster = Cluster::manual(Loopback, &flags);
     let lines = format!("{}\n", "z".repeat(9000)).repeat(50);
     let chat = |cluster: &Cluster<Loopback>, name: &str| {
