@@ -12,7 +12,7 @@ use crate::common::{Running, SEGMENT};
 use crate::netns::cases_distance::link_metric;
 use crate::netns::cases_storms::number;
 use crate::netns::network::{Fault, HEALED, Host, Network, network, one_way, three_nodes};
-use crate::netns::producer::{Producer, compare};
+use crate::netns::producer::{Producer, SLOW_RECORD_BYTES, compare};
 
 /// All nodes and the client.
 const ALL: [Host; 4] = [Host::Node(1), Host::Node(2), Host::Node(3), Host::Client];
@@ -99,7 +99,6 @@ fn large_writes_are_compressed_for_the_followers() {
 const BUSY: Duration = Duration::from_secs(300);
 /// Half a megabyte a second.
 const SLOW_BITS_PER_SECOND: u64 = 4_000_000;
-const SLOW_RECORD_BYTES: usize = 16 << 10;
 /// A window that is small compared to the other buffers. Those of compression would count against
 /// [`MEMORY_BYTES`].
 const SLOW_FLAGS: [&str; 4] = ["--window-bytes", "1MiB", "--pack", "off"];

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -260,11 +260,28 @@ impl Shared {
     }
 }
 
+/// Records of this length are meant to fill a slow link, so nodes must fail to compress them.
+pub(crate) const SLOW_RECORD_BYTES: usize = 16 << 10;
+
+/// Letters without a repetition in reach of a compressor.
+static NOISE: LazyLock<String> = LazyLock::new(|| {
+    let mut state = 1_u64;
+    let letters = (0..2 << 20).map(|_| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        char::from(b'a' + state.to_le_bytes()[7] % 26)
+    });
+    letters.collect()
+});
+
 /// The record with this number.
 fn line(name: &str, number: usize, bytes: usize) -> String {
     let head = format!("{name} {number} ");
     let rest = bytes.saturating_sub(head.len());
-    head + &"x".repeat(rest)
+    if bytes != SLOW_RECORD_BYTES {
+        return head + &"x".repeat(rest);
+    }
+    let start = number * bytes % (NOISE.len() - bytes);
+    head + &NOISE[start..start + rest]
 }
 
 /// The journal of a client that has ended.
