@@ -51,7 +51,10 @@ impl Writer {
     }
 }
 
-/// Its methods return `None` for invalid bytes.
+/// The error of [`Reader::optional`], for which `None` is a valid result.
+pub(super) struct InvalidBytes;
+
+/// Reads fields. A method returns `None` for invalid bytes, unless it returns a `Result`.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -94,8 +97,9 @@ impl<'a> Reader<'a> {
         String::from_utf8(self.field()?).ok()
     }
 
-    pub(super) fn optional(&mut self) -> Option<Option<String>> {
-        if self.flag()? { self.text().map(Some) } else { Some(None) }
+    pub(super) fn optional(&mut self) -> Result<Option<String>, InvalidBytes> {
+        let is_present = self.flag().ok_or(InvalidBytes)?;
+        if is_present { self.text().map(Some).ok_or(InvalidBytes) } else { Ok(None) }
     }
 
     pub(super) fn profile(&mut self) -> Option<Profile> {

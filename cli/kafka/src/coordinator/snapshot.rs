@@ -52,7 +52,7 @@ pub(super) fn decode(bytes: &[u8], now_ms: u64) -> Option<(String, Group)> {
     let leader = reader.text()?;
     for _ in 0..reader.number()? {
         let id = reader.text()?;
-        let member = Member::new(reader.optional()?, reader.profile()?, now_ms);
+        let member = Member::new(reader.optional().ok()?, reader.profile()?, now_ms);
         group.insert(&id, Member { assignment: Bytes::from(reader.field()?), ..member });
     }
     while !reader.is_at_end() {

@@ -125,7 +125,7 @@ pub(in crate::coordinator) fn decode(
     for _ in 0..reader.fields.number()? {
         subscriptions.push(Arc::new(Subscription {
             names: reader.names()?,
-            pattern: reader.fields.optional()?,
+            pattern: reader.fields.optional().ok()?,
             matches: reader.names()?,
         }));
     }
@@ -171,7 +171,7 @@ impl GroupReader<'_> {
     }
 
     fn partition(&mut self, last: &mut Option<TopicName>) -> Option<Partition> {
-        if let Some(name) = self.fields.optional()? {
+        if let Some(name) = self.fields.optional().ok()? {
             *last = Some(self.shared(&name));
         }
         Some(Partition { topic: last.clone()?, index: self.fields.integer()? })
@@ -179,11 +179,11 @@ impl GroupReader<'_> {
 
     fn member(&mut self, now_ms: u64) -> Option<Member> {
         let protocol = *PROTOCOLS.get(self.fields.count()?)?;
-        let instance_id = self.fields.optional()?;
+        let instance_id = self.fields.optional().ok()?;
         let mut member = Member::new(protocol, self.fields.profile()?, now_ms);
         member.instance_id = instance_id;
-        member.rack_id = self.fields.optional()?;
-        member.assignor = self.fields.optional()?.and_then(|name| Assignor::named(&name));
+        member.rack_id = self.fields.optional().ok()?;
+        member.assignor = self.fields.optional().ok()?.and_then(|name| Assignor::named(&name));
         member.join_epoch = self.fields.integer()?;
         member.epoch = self.fields.integer()?;
 

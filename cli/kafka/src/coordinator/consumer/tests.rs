@@ -342,7 +342,8 @@ fn a_static_member_hands_its_partitions_to_its_successor() {
     let mut bench = Bench::new(2);
     bench.send(&fixed("a")).unwrap();
     bench.join("b");
-    let (own, others) = (bench.settle("a"), bench.settle("b"));
+    let own = bench.settle("a");
+    let others = bench.settle("b");
 
     assert_eq!(bench.send(&fixed("rival")), Err(LoadInProgress));
     assert_eq!(bench.send(&fixed("rival")), Err(LoadInProgress));
@@ -354,7 +355,8 @@ fn a_static_member_hands_its_partitions_to_its_successor() {
     bench.fail_over();
     assert_eq!(indices(&bench.send(&fixed("successor")).unwrap()), Some(own.clone()));
     bench.pass(500);
-    assert_eq!((bench.settle("successor"), bench.settle("b")), (own, others));
+    assert_eq!(bench.settle("successor"), own);
+    assert_eq!(bench.settle("b"), others);
     assert_eq!(bench.send(&Heartbeat { epoch: 9, ..fixed("a") }), Err(FencedInstanceId));
 
     let by_instance = MemberRef { instance_id: Some("x"), ..member("", -1) };
