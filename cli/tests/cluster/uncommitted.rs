@@ -1,13 +1,15 @@
 //! Commands and HTTP clients that read a log whose newest records are only on its leader.
 
 use std::io::{BufRead, BufReader};
+use std::thread::sleep;
+use std::time::Duration;
 
 use rustix::process::Signal;
 
 use crate::common::http::{Response, exchange};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{Running, assert_code, complaint};
+use crate::common::{Running, Scratch, assert_code, complaint};
 
 const PLAIN: &str = "Content-Type: text/plain\r\n";
 
@@ -130,4 +132,55 @@ fn a_degraded_leader_serves_committed_records_over_http() {
     assert_eq!(read_from(node, &next_offset(&read)).body, "alone");
     let at_end = read_from(node, &uncommitted);
     assert_eq!((at_end.status, &*at_end.body), (200, ""));
+}
+
+/// With manual coordination, the old leader learns nothing while the other nodes are suspended.
+#[test]
+#[ignore = "slow"]
+fn a_deposed_leader_does_not_blame_the_backup() {
+    let store = Scratch::new();
+    let url = store.path().join("backup");
+    let flags = ["--backup-to", url.to_str().unwrap(), "--backup-interval-seconds", "1"];
+    let mut cluster = Cluster::manual(Loopback, &flags);
+    create(&cluster.nodes[&1], "s");
+    cluster.wait_until_equal(1);
+    cluster.nodes[&1].wait_for_round("backup");
+
+    cluster.kill(2);
+    cluster.kill(3);
+    for _ in 0..5 {
+        append(&cluster.nodes[&1], "lost", "local");
+    }
+    cluster.nodes[&1].signal(Signal::STOP);
+    cluster.start(2);
+    cluster.start(3);
+    cluster.promote(2);
+    append(&cluster.nodes[&2], "new", "quorum");
+    let end_lsn = cluster.status(2)["end_lsn"].clone();
+    eventually("a copy by the new leader", || match cluster.status(2) {
+        status if status["backup"]["end_lsn"] == end_lsn => Ok(()),
+        status => Err(status.to_string()),
+    });
+    cluster.nodes[&2].signal(Signal::STOP);
+    cluster.nodes[&3].signal(Signal::STOP);
+
+    // The old leader's copies succeed until it has to save the manifest, and reads the new one.
+    let deposed = &cluster.nodes[&1];
+    deposed.signal(Signal::CONT);
+    eventually("the end of its copies", || {
+        let rounds = deposed.rounds_of("backup");
+        sleep(Duration::from_secs(3));
+        if deposed.rounds_of("backup") == rounds { Ok(()) } else { Err(deposed.status()) }
+    });
+    let status = cluster.status(1);
+    assert_eq!(status["role"], "leader");
+    assert!(status["backup"]["error"].is_null(), "{status}");
+    assert_ne!(status["backup"]["state"], "broken");
+
+    cluster.nodes[&2].signal(Signal::CONT);
+    cluster.nodes[&3].signal(Signal::CONT);
+    cluster.wait_until_equal(2);
+    deposed.wait_for_round("backup");
+    let lines = deposed.log_lines();
+    assert!(!lines.iter().any(|line| line.contains("backup_fails")), "{lines:#?}");
 }

@@ -7,7 +7,8 @@
 //!
 //! In each step, a node either copies the new records or reads the manifest. `stalls` notices a
 //! step that hangs, and `stopping` adds a last step to a shutdown. `watching` probes the backup
-//! between the steps, and `restorability` concludes what it can restore.
+//! between the steps, `restorability` concludes what it can restore, and `reporting` tells the
+//! operator. `divergence` keeps a deposed leader from blaming the backup.
 //!
 //! Invariants
 //!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at
@@ -23,9 +24,11 @@
 //! Threads: one dedicated thread, which may wait for the disk and the store, and one for each
 //! upload. They end with the server, and do not keep the log open while they wait for the store.
 
+mod divergence;
 mod erasing;
 mod paging;
 mod pruning;
+mod reporting;
 mod restorability;
 mod source;
 mod stalls;
@@ -40,6 +43,7 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::Job;
 
+use self::divergence::Divergence;
 use self::erasing::Erasure;
 use self::pruning::Pruner;
 use self::restorability::{Assessment, Observations};
@@ -57,13 +61,13 @@ use crate::backup::{
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
 use crate::node::config::in_ms;
-use crate::status::report::{BackupStatus, Restorability};
 
 /// A node that does not lead pauses for this many intervals.
 const FOLLOWER_PAUSE_FACTOR: u32 = 5;
 /// The most by which that pause exceeds the interval.
 const FOLLOWER_PAUSE_EXTENSION_MAX: Duration = Duration::from_secs(60);
-/// The longest pause of a leader that waits for a lease to expire, or for the backup of log 1.
+/// The longest pause of a leader that waits for a lease to expire, for the backup of log 1, or for
+/// the confirmation that it leads.
 const WAITING_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The longest time between two checks of whether a step is due, or the server is shutting down.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
@@ -163,6 +167,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
             stalls,
             copier: None,
             store: None,
+            divergence: Divergence::default(),
             pruner,
             verifier,
             watcher,
@@ -193,6 +198,7 @@ struct BackupThread {
     /// The store for prunes, erasures and verification, whose requests are not watched. It has its
     /// own connections, so that no upload depends on a thread with a low priority.
     store: Option<Arc<dyn Store>>,
+    divergence: Divergence,
     /// `None` if the backup keeps everything.
     pruner: Option<Pruner>,
     verifier: Verifier,
@@ -275,6 +281,7 @@ impl BackupThread {
         match result {
             // A follower may start before the first copy.
             Err(BackupError::Missing) => true,
+            Err(BackupError::Diverged(_)) => self.divergence.is_suspected(),
             Err(BackupError::AnotherWriter) => {
                 self.copier.as_ref().is_some_and(Copier::awaits_expiry)
             }
@@ -350,6 +357,7 @@ impl BackupThread {
         }
 
         let log = self.source.required_log()?;
+        self.divergence = self.divergence.after(&log, &result);
         if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
             log.remember_backup(&address);
         }
@@ -467,67 +475,6 @@ impl Log {
         self.backup.lock().requested_step_at = Some(Instant::now() + REQUESTED_PAUSE);
     }
 
-    /// The state of the backup for the status report. `None` if no backup is configured.
-    pub(super) fn backup_status(&self) -> Option<BackupStatus> {
-        let url = self.context.config.backup.as_ref()?.to_string();
-        let paging_supported = self.all_nodes_read_pages();
-        let leads = self.leads();
-        let settings = self.backup_scrub_settings();
-        let has_leader = self.has_leader();
-        let log_end_lsn = self.engine().end_lsn();
-        let state = self.backup.lock();
-        let scrub = state.scrub.as_ref();
-        let Copied { end_lsn, last_ms, .. } = state.copied;
-        let assessment = state.assess();
-        // Without a leader, nobody dates the manifest, but nobody appends either.
-        let is_complete = !has_leader
-            && end_lsn >= log_end_lsn
-            && assessment.state == Some(Restorability::Restorable);
-        Some(BackupStatus {
-            url,
-            state: assessment.state,
-            state_because: assessment.because,
-            restorable: assessment.period,
-            gaps: state.observations.gaps(),
-            interval_ms: in_ms(self.context.config.backup_interval),
-            end_lsn: end_lsn.get(),
-            last_record_ms: (last_ms > 0).then_some(last_ms),
-            age_ms: if is_complete { 0 } else { now_ms().saturating_sub(state.complete_ms()) },
-            error: state.stalls.describe(Instant::now()).or_else(|| state.error.clone()),
-            manifest_bytes: state.head.bytes,
-            paged: state.head.is_paged,
-            paging_supported,
-            verified_ms: scrub.and_then(|scrub| scrub.verified_ms),
-            listed_ms: scrub.and_then(|scrub| scrub.listed_ms),
-            listing_only: scrub.is_some_and(|scrub| scrub.interval_ms(settings).is_none()),
-            cold_objects: scrub.map_or(0, |scrub| scrub.cold_objects),
-            damage: scrub.filter(|_| leads).and_then(ScrubState::damage),
-        })
-    }
-
-    /// The end of what the backup can restore; 0 if nothing. `None` if there was a backup, but this
-    /// node has never read it, and cannot now.
-    pub(super) fn restorable_lsn(&self, backup: &BackupStatus) -> Option<u64> {
-        match backup.state {
-            Some(Restorability::Broken) => Some(0),
-            Some(Restorability::Unreachable) if backup.end_lsn == 0 => {
-                (!self.backup.lock().is_expected).then_some(0)
-            }
-            // It lacks a checkpoint.
-            None if backup.state_because.is_some() => Some(0),
-            _ => Some(backup.end_lsn),
-        }
-    }
-
-    pub(super) fn backup_falls_behind_because(&self) -> Option<&'static str> {
-        self.backup.lock().falls_behind_because
-    }
-
-    /// A restore lacks the records below this LSN. 0 until the first probe.
-    pub(super) fn backup_start_lsn(&self) -> u64 {
-        self.backup.lock().observations.findings.as_ref().map_or(0, |findings| findings.start_lsn)
-    }
-
     /// Reports to the other nodes, and records in a file next to the log, that this address has a
     /// backup.
     fn remember_backup(&self, address: &BackupPlace) {
@@ -557,38 +504,5 @@ impl Log {
     fn is_writer_of_cluster(&self, writer: &str) -> bool {
         let is_own = self.backup.lock().writer == writer;
         is_own || self.context.peers.backup_writers().iter().any(|id| id == writer)
-    }
-
-    fn record_backup_wait(&self) {
-        self.jobs().record_wait(Job::Backup);
-        self.backup.lock().error = None;
-    }
-
-    /// Updates the status and the retention. Emits an event if the backup has begun to fail, or
-    /// works again.
-    fn record_backup_result(
-        &self,
-        result: Result<Copied, BackupError>,
-        prune_error: Option<String>,
-    ) {
-        self.jobs().record_round(Job::Backup, &result);
-        let mut state = self.backup.lock();
-        let was_failing = state.error.take().is_some();
-        state.error = match result {
-            Ok(copied) => {
-                state.copied = copied;
-                self.storage.set_backup_segment(copied.next_segment);
-                prune_error
-            }
-            Err(error) => Some(error.to_string()),
-        };
-        let event = match &state.error {
-            Some(error) if !was_failing => {
-                Event::new(EventKind::BackupFails).text("reason", error.clone())
-            }
-            None if was_failing => Event::new(EventKind::BackupWorks),
-            _ => return,
-        };
-        self.context.event_sink.emit(event);
     }
 }

@@ -58,16 +58,29 @@ impl Log {
         self.visible(Visibility::Committed)
     }
 
+    /// Whether this node leads, and has confirmed that no other node did at `called_ms`, on the
+    /// clock of the event loop. If not, requests the confirmation.
+    pub(crate) fn try_confirm_leadership(&self, called_ms: u64) -> bool {
+        let is_confirmed = {
+            let progress = self.ack_progress();
+            let progress = progress.borrow();
+            progress.led.is_some() && self.handle.is_confirmed(&progress, called_ms)
+        };
+        if !is_confirmed {
+            // The lease of an idle log expires between its heartbeats.
+            self.handle.send(Event::ConfirmationWanted);
+        }
+        is_confirmed
+    }
+
     /// Waits until this leader has confirmed that no other node was the leader at the time of the
     /// call. Its log then contains every committed record.
     pub(crate) async fn confirm_leadership(&self) -> Result<(), Failure> {
         let called_ms = self.handle.now_ms();
         let mut progress = self.ack_progress();
-        if self.handle.is_confirmed(&progress.borrow(), called_ms) {
+        if self.try_confirm_leadership(called_ms) {
             return Ok(());
         }
-        // The lease of an idle log expires between its heartbeats.
-        self.handle.send(Event::ConfirmationWanted);
         let decided = progress.wait_for(|progress| {
             progress.led.is_none() || self.handle.is_confirmed(progress, called_ms)
         });

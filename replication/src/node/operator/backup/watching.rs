@@ -101,6 +101,7 @@ impl BackupThread {
     pub(super) fn observe_step(&mut self, leads: bool, result: &Result<Copied, BackupError>) {
         let step = match result {
             Ok(_) => Step::Succeeded { leads },
+            Err(_) if self.divergence.is_suspected() => Step::FoundNothing,
             Err(error)
                 if proves_broken(error)
                     || matches!(error, BackupError::Missing)

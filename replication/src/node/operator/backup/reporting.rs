@@ -1,0 +1,107 @@
+//! What the status, the events and the retention learn of the backup.
+
+use std::time::Instant;
+
+use cairnlog_engine::internals::Job;
+
+use crate::backup::{BackupError, Copied, ScrubState};
+use crate::events::{Event, EventKind, now_ms};
+use crate::node::Log;
+use crate::node::config::in_ms;
+use crate::status::report::{BackupStatus, Restorability};
+
+impl Log {
+    /// The state of the backup for the status report. `None` if no backup is configured.
+    pub(in crate::node::operator) fn backup_status(&self) -> Option<BackupStatus> {
+        let url = self.context.config.backup.as_ref()?.to_string();
+        let paging_supported = self.all_nodes_read_pages();
+        let leads = self.leads();
+        let settings = self.backup_scrub_settings();
+        let has_leader = self.has_leader();
+        let log_end_lsn = self.engine().end_lsn();
+        let state = self.backup.lock();
+        let scrub = state.scrub.as_ref();
+        let Copied { end_lsn, last_ms, .. } = state.copied;
+        let assessment = state.assess();
+        // Without a leader, nobody dates the manifest, but nobody appends either.
+        let is_complete = !has_leader
+            && end_lsn >= log_end_lsn
+            && assessment.state == Some(Restorability::Restorable);
+        Some(BackupStatus {
+            url,
+            state: assessment.state,
+            state_because: assessment.because,
+            restorable: assessment.period,
+            gaps: state.observations.gaps(),
+            interval_ms: in_ms(self.context.config.backup_interval),
+            end_lsn: end_lsn.get(),
+            last_record_ms: (last_ms > 0).then_some(last_ms),
+            age_ms: if is_complete { 0 } else { now_ms().saturating_sub(state.complete_ms()) },
+            error: state.stalls.describe(Instant::now()).or_else(|| state.error.clone()),
+            manifest_bytes: state.head.bytes,
+            paged: state.head.is_paged,
+            paging_supported,
+            verified_ms: scrub.and_then(|scrub| scrub.verified_ms),
+            listed_ms: scrub.and_then(|scrub| scrub.listed_ms),
+            listing_only: scrub.is_some_and(|scrub| scrub.interval_ms(settings).is_none()),
+            cold_objects: scrub.map_or(0, |scrub| scrub.cold_objects),
+            damage: scrub.filter(|_| leads).and_then(ScrubState::damage),
+        })
+    }
+
+    /// The end of what the backup can restore; 0 if nothing. `None` if there was a backup, but this
+    /// node has never read it, and cannot now.
+    pub(in crate::node::operator) fn restorable_lsn(&self, backup: &BackupStatus) -> Option<u64> {
+        match backup.state {
+            Some(Restorability::Broken) => Some(0),
+            Some(Restorability::Unreachable) if backup.end_lsn == 0 => {
+                (!self.backup.lock().is_expected).then_some(0)
+            }
+            // It lacks a checkpoint.
+            None if backup.state_because.is_some() => Some(0),
+            _ => Some(backup.end_lsn),
+        }
+    }
+
+    pub(in crate::node::operator) fn backup_falls_behind_because(&self) -> Option<&'static str> {
+        self.backup.lock().falls_behind_because
+    }
+
+    /// A restore lacks the records below this LSN. 0 until the first probe.
+    pub(in crate::node::operator) fn backup_start_lsn(&self) -> u64 {
+        self.backup.lock().observations.findings.as_ref().map_or(0, |findings| findings.start_lsn)
+    }
+
+    pub(super) fn record_backup_wait(&self) {
+        self.jobs().record_wait(Job::Backup);
+        self.backup.lock().error = None;
+    }
+
+    /// Updates the status and the retention. Emits an event if the backup has begun to fail, or
+    /// works again.
+    pub(super) fn record_backup_result(
+        &self,
+        result: Result<Copied, BackupError>,
+        prune_error: Option<String>,
+    ) {
+        self.jobs().record_round(Job::Backup, &result);
+        let mut state = self.backup.lock();
+        let was_failing = state.error.take().is_some();
+        state.error = match result {
+            Ok(copied) => {
+                state.copied = copied;
+                self.storage.set_backup_segment(copied.next_segment);
+                prune_error
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        let event = match &state.error {
+            Some(error) if !was_failing => {
+                Event::new(EventKind::BackupFails).text("reason", error.clone())
+            }
+            None if was_failing => Event::new(EventKind::BackupWorks),
+            _ => return,
+        };
+        self.context.event_sink.emit(event);
+    }
+}
