@@ -35,7 +35,7 @@ use super::requests::{PendingReply, Reply, Session};
 use super::wire::ResponseFrame;
 
 const FRAME_BYTES_MAX: usize = 17 << 20;
-/// Up to Kafka's own limit, a longer frame is read and discarded, so that its response is ready.
+/// Up to Kafka's own limit, a longer frame is read and discarded, so that it can get a response.
 const DISCARDED_FRAME_BYTES_MAX: usize = 100 << 20;
 /// This much of a Produce names its first partition.
 const FRAME_START_BYTES: usize = 4096;

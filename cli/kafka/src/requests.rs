@@ -149,7 +149,7 @@ impl Session {
                 let groups = Arc::clone(&self.groups);
                 return Box::pin(async move {
                     let _memory = memory;
-                    handle_in_turn(client, groups, header, request).await
+                    handle_with_permit(client, groups, header, request).await
                 });
             }
         };
@@ -266,7 +266,7 @@ async fn api_versions(client: &Client, error_code: ErrorCode) -> ApiVersionsResp
 }
 
 /// The permits for a request whose response grows with the cluster.
-fn turns_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<&'a Semaphore> {
+fn permits_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<&'a Semaphore> {
     let is_listing = match request {
         Request::Metadata(request) => match &request.topics {
             Some(topics) if topics.len() > FEW_TOPICS_MAX => return Some(&broker.descriptions),
@@ -288,14 +288,14 @@ fn turns_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<
 
 /// The size of such a response is unknown until it is built. So it reserves an estimate first, only
 /// a few are built at a time, and each keeps its permit until the budget has memory for its frame.
-async fn handle_in_turn(
+async fn handle_with_permit(
     client: Client,
     groups: Arc<Groups>,
     header: RequestHeader,
     request: Request,
 ) -> Reply {
     let broker = Arc::clone(&client.broker);
-    let permits = turns_for(&broker, header.version, &request);
+    let permits = permits_for(&broker, header.version, &request);
     let Some(permits) = permits.filter(|_| client.permissions.is_ok()) else {
         return handle(client, groups, header, request).await;
     };

@@ -176,7 +176,7 @@ fn compacted_text(header: &BatchHeader) -> String {
     let gap_lsn = first_lsn.plus(header.record_count.into());
     let mut text = "compacted".to_owned();
     if first_lsn < gap_lsn {
-        text += &format!(", living records among {first_lsn}..{gap_lsn}");
+        text += &format!(", live records among {first_lsn}..{gap_lsn}");
     }
     if gap_lsn < header.end_lsn() {
         text +=

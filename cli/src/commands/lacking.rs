@@ -68,7 +68,7 @@ fn warn(
             describe(streams)
         )),
         Err(error) => completeness.removed(format_args!(
-            "cannot tell whether a prune has removed living records from {backup}: {error}"
+            "cannot tell whether a prune has removed live records from {backup}: {error}"
         )),
     }
     found.unwrap_or_default()
@@ -97,7 +97,7 @@ pub(super) fn describe(streams: &[LackingStream]) -> String {
         parts.push(format!("the rest in {} more streams", streams.len() - NAMED_STREAMS_MAX));
     }
     let bound = if streams.iter().all(|stream| stream.is_exact) { "" } else { "up to " };
-    format!("{bound}{} living records: {}", count_records(streams), parts.join("; "))
+    format!("{bound}{} live records: {}", count_records(streams), parts.join("; "))
 }
 
 pub(super) fn to_json(streams: &[LackingStream]) -> Value {

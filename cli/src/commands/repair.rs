@@ -162,7 +162,7 @@ fn as_text(report: &RepairReport) -> String {
         line("kept", name);
     }
     if !report.keeps_originals {
-        line("space", &"the disk has no room for copies of the corrupt files, so none is kept");
+        line("space", &"the disk has no space for copies of the corrupt files, so none is kept");
     }
     if !report.is_done && !report.steps.is_empty() && report.missing_bytes == 0 {
         line("", &"nothing was changed; add --confirm to perform these steps");

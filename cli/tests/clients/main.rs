@@ -29,7 +29,7 @@ use crate::common::serving::Node;
 use crate::common::{Random, Scratch, bare, cairnlog, needs, stdout_of, take_lock};
 use axum::http::StatusCode;
 use ring::digest::{SHA256, digest};
-use routes::Site;
+use routes::Deployment;
 use serde_json::Value;
 use visits::{Language, Visit, visits};
 
@@ -143,10 +143,10 @@ const TEXT: &str = "Content-Type: text/plain; charset=utf-8";
 fn every_client_reads_20_mb() {
     let programs = needs::clients();
     let _lock = take_processors();
-    let site = Site::new();
+    let deployment = Deployment::new();
     let scratch = Scratch::new();
-    site.ask("PUT", "text", &[TEXT], "");
-    site.ask("PUT", "json", &[JSON], "");
+    deployment.ask("PUT", "text", &[TEXT], "");
+    deployment.ask("PUT", "json", &[JSON], "");
     let mut random = Random::new();
     let mut text = String::new();
     let mut json = String::new();
@@ -156,8 +156,8 @@ fn every_client_reads_20_mb() {
         let lines: Vec<String> = (0..10_000).map(|n| line(10_000 * part + n)).collect();
         let record = |line: &String| format!("{{\"line\":\"{}\"}}", line.trim_end());
         let records = lines.iter().map(record).collect::<Vec<_>>().join(",");
-        site.ask("POST", "text", &[TEXT], &lines.concat());
-        site.ask("POST", "json", &[JSON], &format!("[{records}]"));
+        deployment.ask("POST", "text", &[TEXT], &lines.concat());
+        deployment.ask("POST", "json", &[JSON], &format!("[{records}]"));
         text += &lines.concat();
         json = json + if part > 0 { "," } else { "[" } + &records;
     }
@@ -167,20 +167,20 @@ fn every_client_reads_20_mb() {
         let digest = digest(&SHA256, content.as_bytes());
         digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>()
     });
-    let visits = visits(&site, &scratch, &programs);
+    let visits = visits(&deployment, &scratch, &programs);
     let read = |client: usize, visits: &[Visit]| {
         for (way, visit) in visits.iter().enumerate() {
             // Through each proxy, half of the clients read text, and the others JSON.
             let streams = if way == 0 { &[0, 1][..] } else { &[(client + way) % 2] };
             visit.write_reader(streams);
-            let read = visit.start("read", &programs, &site.authority()).end();
+            let read = visit.start("read", &programs, &deployment.authority()).end();
             let expected: Vec<_> = streams.iter().map(|stream| &expected[*stream]).collect();
             assert!(read.iter().eq(expected), "{visit}: {read:?}");
         }
     };
     // Each client on its own thread.
     std::thread::scope(|scope| {
-        for (client, visits) in visits.chunks(site.routes.len()).enumerate() {
+        for (client, visits) in visits.chunks(deployment.routes.len()).enumerate() {
             scope.spawn(move || read(client, visits));
         }
     });
@@ -191,13 +191,13 @@ fn every_client_reads_20_mb() {
 #[ignore = "needs curl, nginx and haproxy"]
 fn a_cut_response_never_counts_as_whole() {
     let _lock = take_processors();
-    let mut site = Site::new();
+    let mut deployment = Deployment::new();
     let mut random = Random::new();
-    site.ask("PUT", "text", &[TEXT], "");
+    deployment.ask("PUT", "text", &[TEXT], "");
     let part: String = (0..900_000).map(|_| format!("{:016x}\n", random.next())).collect();
-    (0..4).for_each(|_| drop(site.ask("POST", "text", &[TEXT], &part)));
+    (0..4).for_each(|_| drop(deployment.ask("POST", "text", &[TEXT], &part)));
     let whole = 4 * part.len();
-    let authority = site.authority();
+    let authority = deployment.authority();
     let read = |(route, flag): (&routes::Route, &'static str)| {
         let mut curl = needs::program("curl", "curl");
         curl.args(["-s", "--noproxy", "*", "--cacert", &authority, flag]);
@@ -207,9 +207,10 @@ fn a_cut_response_never_counts_as_whole() {
         curl.stdout.as_mut().unwrap().read_exact(&mut [0; 1000]).unwrap();
         (format!("{} {flag}", route.name), curl)
     };
-    let ways = site.routes.iter().flat_map(|route| [(route, "--http2"), (route, "--compressed")]);
+    let ways =
+        deployment.routes.iter().flat_map(|route| [(route, "--http2"), (route, "--compressed")]);
     let readers: Vec<_> = ways.map(read).collect();
-    site.kill();
+    deployment.kill();
     for (name, curl) in readers {
         let output = curl.wait_with_output().unwrap();
         let is_whole = output.stdout.len() + 1000 == whole;
@@ -224,32 +225,32 @@ fn a_cut_response_never_counts_as_whole() {
 #[ignore = "needs outside clients"]
 fn every_client_outlives_a_restart() {
     let programs = needs::clients();
-    let mut site = Site::new();
+    let mut deployment = Deployment::new();
     let scratch = Scratch::new();
-    let authority = site.authority();
-    site.ask("PUT", "orders", &[JSON], "");
-    site.ask("POST", "orders", &[JSON], r#"[{"item": "first"}, {"item": "second"}]"#);
-    let mut visits = visits(&site, &scratch, &programs);
+    let authority = deployment.authority();
+    deployment.ask("PUT", "orders", &[JSON], "");
+    deployment.ask("POST", "orders", &[JSON], r#"[{"item": "first"}, {"item": "second"}]"#);
+    let mut visits = visits(&deployment, &scratch, &programs);
     visits.retain(|visit| visit.client.section.is_some());
     visits.iter().for_each(Visit::write_examples);
     let follow = |visit| Visit::start(visit, "follow", &programs, &authority);
     let followers: Vec<_> = visits.iter().map(follow).collect();
     followers.iter().for_each(|follower| follower.wait_for_lines(2));
-    site.ask("POST", "orders", &[JSON], r#"{"item": "third"}"#);
+    deployment.ask("POST", "orders", &[JSON], r#"{"item": "third"}"#);
     followers.iter().for_each(|follower| follower.wait_for_lines(3));
-    site.stop();
+    deployment.stop();
     // Appends begin while the server is away, each client's on another way.
-    let ways = site.routes.len();
+    let ways = deployment.routes.len();
     let appends = visits.iter().enumerate().filter(|(index, visit)| {
         index % ways == 2 * (index / ways) % ways && visit.client.language != Language::Browser
     });
     let appends: Vec<_> =
         appends.map(|(_, visit)| visit.start("append", &programs, &authority)).collect();
     std::thread::sleep(std::time::Duration::from_secs(1));
-    site.start();
+    deployment.start();
     appends.into_iter().for_each(|append| drop(append.end()));
-    site.ask("POST", "orders", &[JSON, "Stream-Closed: true"], r#"{"item": "last"}"#);
-    let items = site.ask("GET", "orders", &[], "").map(|content| {
+    deployment.ask("POST", "orders", &[JSON, "Stream-Closed: true"], r#"{"item": "last"}"#);
+    let items = deployment.ask("GET", "orders", &[], "").map(|content| {
         let orders: Vec<Value> = serde_json::from_slice(&content).unwrap();
         let item = |order: &Value| order["item"].as_str().unwrap().to_owned();
         orders.iter().map(item).collect::<Vec<_>>()
@@ -270,14 +271,14 @@ fn every_client_outlives_a_restart() {
 #[ignore = "needs outside clients"]
 fn the_page_of_the_manual_continues() {
     let programs = needs::clients();
-    let mut site = Site::new();
+    let mut deployment = Deployment::new();
     let scratch = Scratch::new();
-    let authority = site.authority();
+    let authority = deployment.authority();
     let text = page("use/browsers.md");
     let example = examples(&text, "Try it without tokens", "html").concat();
     let script = example.replace("<script>", "").replace("</script>", "");
-    site.ask("PUT", "chat/17", &[TEXT], "hello");
-    let mut visits = visits(&site, &scratch, &programs);
+    deployment.ask("PUT", "chat/17", &[TEXT], "hello");
+    let mut visits = visits(&deployment, &scratch, &programs);
     visits.retain(|visit| visit.client.language == Language::Browser);
     let follow = |visit| {
         Visit::write(visit, "chat", &script);
@@ -285,13 +286,13 @@ fn the_page_of_the_manual_continues() {
     };
     let followers: Vec<_> = visits.iter().map(follow).collect();
     followers.iter().for_each(|follower| follower.wait_for_lines(1));
-    site.stop();
-    site.start();
-    site.ask("POST", "chat/17", &[TEXT], "hello again");
+    deployment.stop();
+    deployment.start();
+    deployment.ask("POST", "chat/17", &[TEXT], "hello again");
     followers.iter().for_each(|follower| follower.wait_for_lines(2));
     // The page leaves it out.
-    site.ask("POST", "chat/17", &[TEXT], &"too long ".repeat(200_000));
-    site.ask("POST", "chat/17", &[TEXT, "Stream-Closed: true"], "bye");
+    deployment.ask("POST", "chat/17", &[TEXT], &"too long ".repeat(200_000));
+    deployment.ask("POST", "chat/17", &[TEXT, "Stream-Closed: true"], "bye");
     for follower in followers {
         let visit = follower.visit;
         assert_eq!(follower.end(), ["hello", "hello again", "bye"], "{visit}");

@@ -19,7 +19,7 @@ defaults
     timeout server 50000
 ";
 
-/// The last numbers of the addresses of the next site of this process.
+/// The last numbers of the addresses of the next deployment of this process.
 static NEXT: AtomicU8 = AtomicU8::new(10);
 const OPEN: u8 = 0;
 const GUARDED: u8 = 1;
@@ -28,7 +28,7 @@ const HAPROXY: u8 = 4;
 
 /// Two servers, one for programs of this machine and one with tokens and https, and proxies in
 /// front of them.
-pub(crate) struct Site {
+pub(crate) struct Deployment {
     scratch: Scratch,
     /// No other process or test uses these addresses.
     addresses: [String; 6],
@@ -58,8 +58,8 @@ impl Drop for Proxy {
     }
 }
 
-impl Site {
-    pub(crate) fn new() -> Site {
+impl Deployment {
+    pub(crate) fn new() -> Deployment {
         let scratch = Scratch::new();
         let process = std::process::id();
         let high = (process >> 8) % 250 + 1;
@@ -77,13 +77,13 @@ impl Site {
         let servers = Vec::new();
         let proxies = Vec::new();
         let routes = Vec::new();
-        let mut site = Site { scratch, addresses, token, servers, proxies, routes };
-        site.start();
-        site.add_route("direct", "http", OPEN);
-        let plain = format!("{}:7480", site.address(OPEN));
-        site.start_nginx(&plain);
-        site.start_haproxy(&plain);
-        site
+        let mut deployment = Deployment { scratch, addresses, token, servers, proxies, routes };
+        deployment.start();
+        deployment.add_route("direct", "http", OPEN);
+        let plain = format!("{}:7480", deployment.address(OPEN));
+        deployment.start_nginx(&plain);
+        deployment.start_haproxy(&plain);
+        deployment
     }
 
     fn address(&self, host: u8) -> &str {

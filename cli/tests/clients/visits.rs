@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use super::routes::{Route, Site};
+use super::routes::{Deployment, Route};
 use super::{examples, page};
 use crate::common::serving::{eventually, within};
 use crate::common::{Scratch, needs};
@@ -233,12 +233,13 @@ impl Drop for Running<'_> {
 }
 
 /// Every client on every way to a server.
-pub(crate) fn visits(site: &Site, scratch: &Scratch, programs: &Path) -> Vec<Visit> {
+pub(crate) fn visits(deployment: &Deployment, scratch: &Scratch, programs: &Path) -> Vec<Visit> {
     needs::program("jq", "jq");
     needs::program("node", "nodejs");
     needs::browser();
-    let pairs =
-        CLIENTS.iter().flat_map(|client| site.routes.iter().map(move |route| (client, route)));
+    let pairs = CLIENTS
+        .iter()
+        .flat_map(|client| deployment.routes.iter().map(move |route| (client, route)));
     let visits = pairs.map(|(client, route)| {
         let folder = scratch.path().join(format!("{} by {}", client.name, route.name));
         fs::create_dir(&folder).unwrap();

@@ -62,7 +62,7 @@ fn nodes_without_a_usable_checkpoint_fetch_one() {
     cluster.start(3);
     let expected = lines().repeat(ROUNDS);
     for number in [2, 3] {
-        eventually("the living records", || {
+        eventually("the live records", || {
             let status = cluster.status(number);
             let read = cluster.client("read --stream kept", &[number]).output().unwrap();
             let is_repaired = status["damaged_segments"].as_array().is_some_and(Vec::is_empty)

@@ -3,8 +3,8 @@
 //!
 //! The LSN at which the log ended when the first such checkpoint arrived is stored as its rollback
 //! limit. Up to there, the replica can still rebuild its state from its own checkpoints. A full
-//! replica gives up the rollback limit, if it can free space only by compacting with a checkpoint
-//! that is ahead.
+//! replica gives up the ability to roll back to it, if it can free space only by compacting with a
+//! checkpoint that is ahead.
 //!
 //! Invariants
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.
@@ -63,8 +63,8 @@ impl Horizon {
         self.install_locked(log, &mut maintenance, lsn)
     }
 
-    /// Like [`Horizon::install_checkpoint`], but leaves no rollback limit, so that the log can be
-    /// compacted by this checkpoint. `transfer` is complete and synced, but not yet renamed.
+    /// Like [`Horizon::install_checkpoint`], but keeps nothing to roll back to, so that the log can
+    /// be compacted by this checkpoint. `transfer` is complete and synced, but not yet renamed.
     pub(crate) fn install_without_rollback_limit(
         &self,
         log: &LogShared,

@@ -347,7 +347,7 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode<'_>) -> Result<RepairRep
         RepairMode::LowSpace { delete_first } => {
             if let Some(name) = files.wholly_unreadable_file(&report.unreadable) {
                 return Err(RepairError::Impossible(format!(
-                    "no block of {name} can be read, and the disk has no room to keep that file. \
+                    "no block of {name} can be read, and the disk has no space to keep that file. \
                      Check the disk, or free some space"
                 )));
             }

@@ -118,7 +118,7 @@ pub(crate) fn write_compacted<'a>(
     }
     let rewritten = finish_rewrite(file, rewriter, segment, progress)?;
 
-    let unreadable = || io::Error::other("the compacted file does not have the living records");
+    let unreadable = || io::Error::other("the compacted file does not have the live records");
     let packed = PackedFile::open(Arc::clone(&rewritten.file)).ok_or_else(unreadable)?;
     let mut new = Digests::new(live);
     for_each_batch(segment, Arc::new(packed), progress, |header, batch| new.add(header, batch))?;

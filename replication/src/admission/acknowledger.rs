@@ -10,7 +10,7 @@
 //!      `a_full_disk_stores_no_refused_records`.
 //!  ACKNOWLEDGER-2. For the same reason, a response that depends on earlier records in flight fails
 //!      if the log has refused records since the admission. Test:
-//!      `a_retry_gets_no_response_for_refused_records`.
+//!      `a_retry_is_not_acknowledged_for_refused_records`.
 //!  ACKNOWLEDGER-3. Each ack level's queue is sorted by epoch and LSN, so only its first append has
 //!      to be checked. Asserted in `Acknowledger::wait_for_level`.
 //!

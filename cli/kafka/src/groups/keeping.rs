@@ -254,7 +254,7 @@ impl Keeper<'_> {
                     self.pauses.insert(name, now + pause.min(RESPONSE_DELAY_MAX / 2));
                 }
                 Some(None) => self.groups.broker.warn(format!(
-                    "no room is left to store the members of the Kafka group {name:?}, so a \
+                    "no capacity is left to store the members of the Kafka group {name:?}, so a \
                      failover would rebalance it"
                 )),
                 None => slots.remove(&name),

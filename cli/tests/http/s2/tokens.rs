@@ -640,7 +640,7 @@ fn a_node_without_a_leader_accepts_no_token() {
         }
     }
 
-    // A node responds 403 from the token alone, so 503 shows that it no longer trusts the token.
+    // The token alone gives 403, so 503 shows that the node no longer trusts the token.
     let issued = Client::new(&cluster.nodes[&leader], &secret).issue(&request("last", &["read"]));
     assert_eq!(Client::new(&cluster.nodes[&follower], &issued).read("other"), 403);
     cluster.kill(3);

@@ -1,4 +1,4 @@
-"""The disasters, each with the cure that the manual gives. A cure uses only commands, and what they print."""
+"""The disasters, each with the remedy that the manual gives. A remedy uses only commands, and what they print."""
 
 import base64
 import contextlib
@@ -35,8 +35,8 @@ class Disaster:
     name = ""
     # Whether readers may get an error that makes them start over.
     invalidates_positions = False
-    # Whether the manual says to cure another disaster first.
-    is_cured_last = False
+    # Whether the manual says to remedy another disaster first.
+    is_remedied_last = False
 
     def __init__(self, setting: Setting) -> None:
         self.setting = setting
@@ -47,11 +47,11 @@ class Disaster:
     def cause(self) -> None:
         raise NotImplementedError
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         raise NotImplementedError
 
     def clean_up(self) -> None:
-        """Runs when the cluster has recovered, and does not count as a part of the cure."""
+        """Runs when the cluster has recovered, and does not count as a part of the remedy."""
 
     def refill(self, node: Node) -> None:
         node.wait_for_exit()
@@ -67,7 +67,7 @@ class LostNode(Disaster):
         self.node.wait_for_exit()
         time.sleep(2)
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         self.refill(self.node)
 
 
@@ -76,7 +76,7 @@ class NewHistory(Disaster):
 
     invalidates_positions = True
     # Whether the first `recover --confirm` is killed halfway.
-    is_cure_killed = False
+    is_remedy_killed = False
     # The disaster explains the loss of records that were acknowledged from then on.
     explained_from: float
 
@@ -119,11 +119,11 @@ class NewHistory(Disaster):
         outcome = "is killed" if process.returncode else "has ended before its kill"
         print(f"recover {outcome}, on a disk at {self.node.disk.used_share():.0%}")
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         """The steps of "Quorum is lost". No setting changes."""
         self.prepare_node()
         self.note_losses(self.recover())
-        if self.is_cure_killed:
+        if self.is_remedy_killed:
             self.kill_recovery()
         assert self.recover("--confirm")["done"], "recover has succeeded, but is not done"
         self.cluster.start(self.node)
@@ -169,7 +169,7 @@ class LostQuorum(NewHistory):
 
 class LostQuorumWithKilledCure(LostQuorum):
     name = "a lost quorum, and `recover` killed"
-    is_cure_killed = True
+    is_remedy_killed = True
 
 
 class LostCluster(NewHistory):
@@ -200,7 +200,7 @@ class LostCluster(NewHistory):
 
 class LostClusterWithKilledCure(LostCluster):
     name = "a lost cluster, and `recover` killed"
-    is_cure_killed = True
+    is_remedy_killed = True
 
     def choose_moment(self) -> Callable[[], bool]:
         """Mostly during the restore, and otherwise while its logs move into place."""
@@ -232,7 +232,7 @@ class DiscardedCluster(LostCluster):
 
 class TopicDisaster(Disaster):
     def restore_topic(self, *flags: str) -> tuple[int, str]:
-        """Uses the disk of a node, which has no room for a copy of its logs."""
+        """Uses the disk of a node, which has no space for a copy of its logs."""
         scratch = self.node.disk.path / "scratch"
         command = ["restore", "--from", self.cluster.backup, "--dir", scratch, "--topic", "orders.paid", "--confirm"]
         restored = attempt("cairnlog", *command, *flags)
@@ -249,7 +249,7 @@ class TopicDisaster(Disaster):
 
 
 class DeletedTopic(TopicDisaster):
-    """Its clients are stopped before the cure, as the manual says, and the topic returns under its name."""
+    """Its clients are stopped before the remedy, as the manual says, and the topic returns under its name."""
 
     name = "a deleted topic"
     invalidates_positions = True
@@ -268,7 +268,7 @@ class DeletedTopic(TopicDisaster):
         if self.setting.chance.random() < 0.5:
             change("topic", "create", "orders.paid")
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         code, message = self.restore_topic()
         if code != 0:
             code, message = self.restore_topic("--to-time", self.choose_time(code, message))
@@ -296,7 +296,7 @@ class RecreatedTopic(DeletedTopic):
             client.release()
         self.setting.wait_for_writers()
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         code, message = self.restore_beside()
         if code != 0:
             code, message = self.restore_beside("--to-time", self.choose_time(code, message))
@@ -313,7 +313,7 @@ class WrongTrim(TopicDisaster):
         self.moment = datetime.now(UTC).isoformat(timespec="milliseconds")
         change("topic", "trim", "orders.paid", "--before", offset)
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         self.cluster.wait_for_backup()
         code, message = self.restore_beside("--to-time", self.moment)
         assert code == 0, message
@@ -328,7 +328,7 @@ class FullDisk(Disaster):
     """A producer runs wild at night. The operator comes when the retention of another topic has run for a while."""
 
     name = "full disks"
-    is_cured_last = True
+    is_remedied_last = True
     # A trim at each scan would use up the reserve after 20 scans. On a busy machine, a scan takes 2 s.
     UNATTENDED_SECONDS = 70
 
@@ -345,7 +345,7 @@ class FullDisk(Disaster):
                 time.sleep(1)
         wait_while(lambda: not any(log["refuses_because"] for log in self.cluster.leaders().values()))
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         # The leader may count on the room of a lost disk until the replaced node has reached it.
         wait_while(self.cluster.nodes_without_leader)
         # A replaced node has to catch up.
@@ -384,7 +384,7 @@ class FullBackup(Disaster):
 
         wait_while(obstacle)
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         run("cairnlog", "backup", "prune", "--from", self.cluster.backup, "--keep-for", "1s", "--confirm")
 
     def clean_up(self) -> None:
@@ -405,7 +405,7 @@ class StalledBackup(Disaster):
         time.sleep(self.STALL_SECONDS)
         self.setting.auditor.release()
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         run("fsfreeze", "--unfreeze", self.cluster.backup_disk.path)
         if all(node.process and node.process.poll() is None for node in self.cluster.nodes) and not self.is_cluster_gone():
             # The first copy ends the stalled write. A wrong pause would come before the second.
@@ -430,7 +430,7 @@ class DamagedFile(Disaster):
             file.seek(8192)
             file.write(self.setting.chance.randbytes(path.stat().st_size // 2))
 
-    def cure(self) -> None:
+    def remedy(self) -> None:
         def obstacle() -> str:
             # A read finds the damage before the daily scrub does.
             for stream in [*(archive.stream for archive in self.setting.archives), *(stream.name for stream in STREAMS)]:

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
 """The disaster drill: three servers with the manual's production set-up, on disks that are two thirds full after packing.
 
-Writers and every kind of reader keep running. A seed selects disasters, also two at once, and each is cured with the
+Writers and every kind of reader keep running. A seed selects disasters, also two at once, and each is remedied with the
 commands of the manual, on the same disks. Afterwards each acknowledged record must be readable, unless a command has
 reported a loss that the disaster explains, and no reader may have skipped a record. The drill prints the lost records
-(RPO) and the time from the first step of the cure until all nodes are ready, accept appends and have a current backup (RTO).
-Each disaster also meets a committed, an aborted and an open transaction. After each cure, `status --check` must pass.
+(RPO) and the time from the first step of the remedy until all nodes are ready, accept appends and have a current backup (RTO).
+Each disaster also meets a committed, an aborted and an open transaction. After each remedy, `status --check` must pass.
 
 Needs root and confluent-kafka, and runs in private namespaces. A failure leaves the events and the disks in TMPDIR.
 """
@@ -46,8 +46,8 @@ def survive(setting: Setting, scenario: str) -> Outcome:
         disasters[-1].cause()
 
     began = time.monotonic()
-    for disaster in sorted(disasters, key=lambda disaster: disaster.is_cured_last):
-        disaster.cure()
+    for disaster in sorted(disasters, key=lambda disaster: disaster.is_remedied_last):
+        disaster.remedy()
     wait_while(cluster.why_not_ready)
     setting.wait_for_writers()
     cluster.wait_for_backup()

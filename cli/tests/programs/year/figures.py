@@ -101,7 +101,7 @@ class Meter:
 
 
 def disk_growth(early: Month, late: Month) -> dict[str, float]:
-    """The factors, apart from the further living records and compacted segments."""
+    """The factors, apart from the further live records and compacted segments."""
     factors = {}
     for number, (before, after) in enumerate(zip(early.nodes, late.nodes, strict=True), start=1):
         needed = late.living_bytes - early.living_bytes

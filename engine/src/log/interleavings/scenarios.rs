@@ -331,7 +331,7 @@ fn a_disk_without_space() {
 
 #[test]
 fn a_full_disk_reaches_all_callers() {
-    sample("a disk without room", a_disk_without_space);
+    sample("a disk without space", a_disk_without_space);
 }
 
 fn backlog() {

@@ -85,7 +85,7 @@ fn sequence_in(slot: &Slot) -> Option<u64> {
 
 impl fmt::Debug for KeyMap {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("KeyMap").field("room", &self.remaining).finish_non_exhaustive()
+        formatter.debug_struct("KeyMap").field("remaining", &self.remaining).finish_non_exhaustive()
     }
 }
 

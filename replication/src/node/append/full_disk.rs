@@ -7,9 +7,9 @@ use crate::admission::{Append, Content};
 use crate::node::{Log, failure};
 use crate::wire::request::{Failure, Outcome, Reason};
 
-const WAY_OUT: &str = "the disk is full, and the room that is reserved for this change is used up. \
-                       Delete or trim one of the largest streams or topics, which `cairnlog du` \
-                       lists, and run `cairnlog compact --confirm`. If that is refused too, \
+const WAY_OUT: &str = "the disk is full, and the space that is reserved for this change is used \
+                       up. Delete or trim one of the largest streams or topics, which `cairnlog \
+                       du` lists, and run `cairnlog compact --confirm`. If that is refused too, \
                        restart the leader, or free other space on the disk";
 
 impl Log {

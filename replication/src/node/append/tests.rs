@@ -122,7 +122,7 @@ async fn response_to(log: &Log, pending: PendingAppend) -> Response {
 
 /// ACKNOWLEDGER-2: the log may refuse the first attempt later, and assign its LSNs again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_gets_no_response_for_refused_records() {
+async fn a_retry_is_not_acknowledged_for_refused_records() {
     let disk = SimDisk::new(1);
     let server = start_on(&disk);
     leads(&server).await;

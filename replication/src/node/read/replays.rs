@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_turn_ends_only_for_a_waiting_replay() {
+    async fn a_permit_ends_only_for_a_waiting_replay() {
         let permits = ReplayPermits { free: Arc::new(Semaphore::new(1)), waiting: Arc::default() };
         let mut permit = permits.take().await;
         permit.began -= PERMIT_DURATION;

@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //!  SIM-DISASTERS-1. An intact directory can always continue alone, also in the middle of a
-//!      catch-up, unless a full disk has cost it its rollback limit. A rollback is refused or
+//!      catch-up, unless a full disk has cost it its earlier checkpoints. A rollback is refused or
 //!      succeeds, and never goes before the horizon.
 //!  SIM-DISASTERS-2. The log then has the streams of that moment, with all their records.
 //!  SIM-DISASTERS-3. A log with which a cluster continues, or that was restored, passes `verify`,
