@@ -68,6 +68,6 @@ class CompactedTopic:
                 values[dict(record["headers"])["cairnlog-key"]] = record.get("body", "")
                 offset = record["seq_num"] + 1
                 count += 1
-        living = {key: value for key, value in values.items() if value}
-        assert living == self.values, f"{TOPIC} differs in {sorted(living.items() ^ self.values.items())[:10]}"
+        live = {key: value for key, value in values.items() if value}
+        assert live == self.values, f"{TOPIC} differs in {sorted(live.items() ^ self.values.items())[:10]}"
         return count

@@ -56,7 +56,7 @@ def median_replay(replays: list[Replay]) -> Replay:
 @dataclass
 class Month:
     nodes: list[Usage]
-    living_bytes: int
+    live_bytes: int
     backup_bytes: int
     replay: Replay
 
@@ -66,7 +66,7 @@ class Month:
         cpu = " ".join(f"{node.cpu_seconds_per_append * 1000:.2f}" for node in self.nodes)
         return (
             f"disk {disk} MiB, memory {memory} MiB, CPU {cpu} ms per append, "
-            f"living {self.living_bytes / MIB:.0f} MiB, backup {self.backup_bytes / MIB:.0f} MiB, "
+            f"live {self.live_bytes / MIB:.0f} MiB, backup {self.backup_bytes / MIB:.0f} MiB, "
             f"replay {self.replay.records:.0f} records in {self.replay.cpu_seconds * 1000:.1f} ms "
             f"({self.replay.cpu_ratio:.2f} of the client's time)"
         )
@@ -104,7 +104,7 @@ def disk_growth(early: Month, late: Month) -> dict[str, float]:
     """The factors, apart from the further live records and compacted segments."""
     factors = {}
     for number, (before, after) in enumerate(zip(early.nodes, late.nodes, strict=True), start=1):
-        needed = late.living_bytes - early.living_bytes
+        needed = late.live_bytes - early.live_bytes
         needed += int((after.compacted_segments - before.compacted_segments) * COMPACTED_SEGMENT_BYTES)
         factors[f"disk {number}"] = (after.disk_bytes - needed) / before.disk_bytes
     if early.backup_bytes:

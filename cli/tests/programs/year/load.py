@@ -46,7 +46,7 @@ class Stream:
         start = zlib.crc32(label.encode()) % (len(TEXT) - self.record_bytes)
         return label + TEXT[start : start + self.record_bytes - len(label)]
 
-    def first_living(self, now: float) -> int:
+    def first_live(self, now: float) -> int:
         if now >= self.expires_at:
             return self.end
         return next((offset for offset, sent in self.sent_at.items() if now < sent + self.keep_seconds), self.end)
@@ -150,20 +150,20 @@ class Load:
         if self.groups.pop(f"deleted-{day - 2}", None):
             self.client.delete_group(f"deleted-{day - 2}")
 
-    def living_bytes(self) -> int:
+    def live_bytes(self) -> int:
         now = self.clock.now()
-        return sum((stream.end - stream.first_living(now)) * stream.record_bytes for stream in self.streams.values())
+        return sum((stream.end - stream.first_live(now)) * stream.record_bytes for stream in self.streams.values())
 
     def check_oldest(self, client: Client) -> None:
         """Each stream has its oldest record that is not due."""
         for stream in self.streams.values():
-            first = stream.first_living(self.clock.now())
+            first = stream.first_live(self.clock.now())
             stream.compare(client, first, min(first + 1, stream.end))
 
     def check_all(self, client: Client) -> None:
         """Each stream has all records that are not due."""
         for stream in self.streams.values():
-            stream.compare(client, stream.first_living(self.clock.now()), stream.end)
+            stream.compare(client, stream.first_live(self.clock.now()), stream.end)
         self.compacted.replay(client)
 
     def check_groups(self, client: Client) -> None:
@@ -175,7 +175,7 @@ class Load:
         past = self.clock.now() - LATE_SECONDS_MAX
         for stream in self.busy_partitions:
             oldest = stream.read(client, 0, 1)[0]["seq_num"]
-            assert oldest >= stream.first_living(past), f"{stream.name} still has record {oldest}"
+            assert oldest >= stream.first_live(past), f"{stream.name} still has record {oldest}"
         for stream in [stream for stream in self.streams.values() if stream.expires_at < past]:
             code, _ = client.http("GET", f"{stream.path}?seq_num=0&count=1")
             assert code in (404, 410), f"{stream.name} has not expired: {code}"

@@ -175,7 +175,7 @@ class Year:
                 meter.sample()
             replays += [measure_replay(node, self.load) for node in self.nodes]
         usages = [meter.usage() for meter in meters]
-        figures = Month(usages, self.load.living_bytes(), backup_bytes(), median_replay(replays))
+        figures = Month(usages, self.load.live_bytes(), backup_bytes(), median_replay(replays))
         print(f"month {month} ({time.monotonic() - STARTED:.0f} s): {figures}")
         for node in self.nodes:
             self.load.check_all(Client([node]))
