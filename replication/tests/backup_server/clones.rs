@@ -12,6 +12,7 @@ use crate::common::{start_again, until};
 
 clocked_tests!(
     a_clone_stays_out_and_a_moved_server_continues,
+    a_server_on_an_older_copy_reports_the_divergence,
     a_clone_begins_no_backup_of_a_new_log,
     the_age_counts_from_the_last_copy_while_a_lease_expires,
 );
@@ -75,6 +76,26 @@ async fn a_clone_stays_out_and_a_moved_server_continues() {
     let warnings = take_reasons(&events, EventKind::Warning);
     assert!(!warnings.iter().any(|warning| warning.contains("backup")), "{warnings:?}");
     moved.shutdown().await.unwrap();
+}
+
+async fn a_server_on_an_older_copy_reports_the_divergence() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = alone(folder.path());
+    let older_copy = folder.path().join("older");
+    start_again(&config).await.shutdown().await.unwrap();
+    copy_files(&config.directory, &older_copy);
+    let server = start_again(&config).await;
+    append_to(&server, folder.path(), 20).await;
+    server.shutdown().await.unwrap();
+
+    config.directory = older_copy;
+    let server = start_again(&config).await;
+    append_to(&server, folder.path(), 40).await;
+    until("the server names the cause", || {
+        server.status().backup.unwrap().error.is_some_and(|error| error.contains("have diverged"))
+    })
+    .await;
+    server.shutdown().await.unwrap();
 }
 
 async fn add_log_with_a_record(server: &Server, folder: &Path) {
