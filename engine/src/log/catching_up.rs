@@ -3,8 +3,8 @@
 //!
 //! The LSN at which the log ended when the first such checkpoint arrived is stored as its rollback
 //! limit. Up to there, the replica can still rebuild its state from its own checkpoints. A full
-//! replica gives up the ability to roll back to it, if it can free space only by compacting with a
-//! checkpoint that is ahead.
+//! replica gives up those checkpoints, if it can free space only by compacting with a checkpoint
+//! that is ahead.
 //!
 //! Invariants
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.

@@ -46,7 +46,7 @@ impl ReplicaStreams {
         };
         let first_lsn = replica.log().first_lsn();
         let needed_lsn = StreamTable::needed_lsn(&mut content.as_slice(), first_lsn, true)?;
-        // Compacting rules out a rollback, which is in vain if the live records do not fit.
+        // Compacting rules out a rollback, so it is done only if the live records then fit.
         let may_compact = live.is_compaction_on && live.bytes <= shared.reads.segments().bytes();
         shared.later_checkpoints.set(LaterCheckpoint {
             lsn,
