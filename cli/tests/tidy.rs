@@ -291,7 +291,8 @@ fn every_test_file_runs() {
 
 #[test]
 fn the_top_folder_stays_small() {
-    let known = ["Cargo.toml", "Cargo.lock", "LICENSE-APACHE", "LICENSE-MIT", "README.md"];
+    let known =
+        ["Cargo.toml", "Cargo.lock", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT", "README.md"];
     let folders = ["benches", "cli", "engine", "fuzz", "replication", "target"];
     for entry in fs::read_dir(root()).expect("the top folder") {
         let name = entry.expect("an entry of the tree").file_name().display().to_string();

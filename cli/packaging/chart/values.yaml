@@ -3,7 +3,7 @@
 image:
   # Required: an image built from cli/packaging/Containerfile, in a registry of yours.
   repository: ""
-  # Required. It may end with a digest: 0.1.5@sha256:...
+  # Required. It may end with a digest: 0.1.6@sha256:...
   tag: ""
   pullPolicy: IfNotPresent
   # Names of secrets.
