@@ -11,22 +11,19 @@ pub fn is_utf16(bytes: &[u8]) -> bool {
         || matches!(bytes, [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..])
 }
 
-/// The content of a file as text.
+/// The content of a file as text: UTF-8, or what its byte order mark says. The mark is removed.
 ///
 /// # Errors
-/// The content is not UTF-8.
-pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
-    let invalid = |cause: &str| {
-        io::Error::new(ErrorKind::InvalidData, format!("{cause}: save the file as UTF-8"))
-    };
-    if is_utf16(&bytes) {
-        return Err(invalid("the text is encoded as UTF-16"));
+/// The content is not valid in that encoding.
+pub fn decode_text(bytes: impl AsRef<[u8]>) -> io::Result<String> {
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes.as_ref());
+    if !is_malformed {
+        return Ok(text.into_owned());
     }
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.split(|byte| *byte == b'\n').count();
-        invalid(&format!("line {line} is not valid UTF-8"))
-    })
+    let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+    let line = valid.split('\n').count();
+    let message = format!("line {line} is not valid {}: save the file as UTF-8", encoding.name());
+    Err(io::Error::new(ErrorKind::InvalidData, message))
 }
 
 /// The number of the line of `text` that has a mistake, and a message.
