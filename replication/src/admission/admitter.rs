@@ -30,6 +30,7 @@ use super::level::AckTarget;
 use super::rejection::Rejection;
 use crate::driver::weak_acks::WeakAcks;
 use crate::producers::{Admitted, Deduplicator, ProducerTable, Run, Verdict};
+use crate::protocol::drain::Intake;
 use crate::wire::request::{Ack, Sequence};
 
 /// The log to which an append is admitted.
@@ -45,6 +46,8 @@ pub(crate) struct LeaderLog<'a> {
     /// that later appends of the client cannot overtake the refused ones.
     pub(crate) lane: &'a OrderedAppender,
     pub(crate) weak_acks: &'a WeakAcks,
+    /// The caller keeps the value from changing until the admission has ended.
+    pub(crate) intake: Intake,
 }
 
 /// The result of [`Admitter::admit`], and what the driver does with it.
@@ -68,6 +71,8 @@ pub(crate) enum Admission {
     WaitForWrites,
     /// The log has no capacity for more bytes in flight. Retry when capacity is free.
     WaitForCapacity,
+    /// The leader drains for a successor. Retry when the intake has changed.
+    WaitForHandover,
     /// The table of streams needs something from the disk, or a higher format level. Retry after
     /// [`ReplicaStreams::fulfill`].
     Unprepared(Prerequisite),
@@ -196,6 +201,14 @@ impl Admitter {
 
     /// Adds the records of an append to the log, unless they are duplicates or a condition fails.
     pub(crate) fn admit(&mut self, log: &LeaderLog<'_>, append: &Append<'_>) -> Admission {
+        let is_admitted = match log.intake {
+            Intake::Open => true,
+            Intake::QuorumOnly => append.ack >= Ack::Quorum && !log.is_degraded,
+            Intake::Paused | Intake::Closed => false,
+        };
+        if !is_admitted {
+            return Admission::WaitForHandover;
+        }
         let mut rejection = match self.try_admit(log, append) {
             Ok(admission) => {
                 if append.ack < Ack::Quorum

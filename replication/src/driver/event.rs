@@ -135,9 +135,15 @@ pub(crate) enum Event {
         /// The response.
         result: ActivationResult,
     },
-    /// An operator wants this node to lead. The response is the epoch, or the reason why the node
-    /// did not become leader.
-    Promote(oneshot::Sender<Result<Epoch, String>>),
+    /// An operator wants this node to lead.
+    Promote {
+        /// The nodes whose version does not drain on request.
+        older_nodes: Vec<NodeId>,
+        /// Receives the epoch, or the reason why the node did not become leader.
+        response: oneshot::Sender<Result<Epoch, String>>,
+    },
+    /// This leader should hand over to that follower.
+    OfferLeadership(NodeId),
     /// A client reports the lineages that it knows. The response lists those that this node knows.
     Lineages(Lineages, oneshot::Sender<Lineages>),
     /// The leader of an epoch has committed everything below this LSN. A client-facing component of

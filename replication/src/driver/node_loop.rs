@@ -57,6 +57,7 @@ use crate::protocol::action::{Action, Lookup, Operation};
 use crate::protocol::anti_entropy::AntiEntropy;
 use crate::protocol::bootstrap;
 use crate::protocol::divergence::Summary;
+use crate::protocol::drain::Intake;
 use crate::protocol::failover::Failover;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::manual_election::ManualElection;
@@ -246,7 +247,7 @@ impl NodeLoop {
         self.run_election();
         self.run_actions()?;
         self.publish(now_ms);
-        if !self.failover.handover.awaits_successor(now_ms, &self.node) {
+        if !self.failover.delays_stop(now_ms, &self.node) {
             // Dropping the sender lets a waiting shutdown proceed.
             self.shutdown_waiter = None;
         }
@@ -327,7 +328,10 @@ impl NodeLoop {
                 self.node.handle_read_failed(peer, number, &self.summary);
             }
 
-            Event::Promote(response) => self.campaign(response),
+            Event::Promote { older_nodes, response } => self.promote(&older_nodes, response),
+            Event::OfferLeadership(to) => {
+                self.failover.offer_leadership(self.now_ms, to, &self.node)
+            }
             Event::Lineages(reported, response) => self.exchange_lineages(&reported, response),
             Event::LeaderCommitted { leader, epoch, commit_lsn } => {
                 self.node.handle_committed(leader, epoch, commit_lsn);
@@ -373,7 +377,9 @@ impl NodeLoop {
             self.anti_entropy.handle_message(now_ms, peer, message);
             return Ok(());
         }
-        if message == Message::HandOver && !self.storage.replica().has_room() {
+        let is_offer =
+            message == Message::HandOver && !self.node.leads() && !self.failover.awaits_handover();
+        if is_offer && !self.storage.replica().has_room() {
             // Ignore the request to take over leadership: a node without free space cannot lead.
             return Ok(());
         }
@@ -553,8 +559,11 @@ impl NodeLoop {
 }
 
 impl Drop for NodeLoop {
-    /// Without the loop, the log starts its writes itself.
+    /// Without the loop, the log starts its writes itself, and nothing would end a pause.
     fn drop(&mut self) {
+        if *self.storage.intake.borrow() != Intake::Open {
+            self.storage.intake.send_replace(Intake::Closed);
+        }
         self.storage.replica().defer_writes(false);
     }
 }

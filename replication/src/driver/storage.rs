@@ -17,11 +17,13 @@ use cairnlog_engine::errors::{AppendError, ChangeError, ReadError};
 use cairnlog_engine::replica::{Identity, LogPosition, Missing, Promise, Replica, TransferWriter};
 use cairnlog_engine::{Lsn, LsnRange};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use self::reading::Reader;
 use super::weak_acks::WeakAcks;
 use crate::protocol::action::Outcome;
 use crate::protocol::divergence::{EPOCHS_MAX, Summary};
+use crate::protocol::drain::Intake;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
@@ -159,6 +161,9 @@ pub(crate) struct Storage {
     /// The peers whose flows a quorum waits for.
     awaited_peers: Mutex<Vec<NodeId>>,
     pub(crate) weak_acks: WeakAcks,
+    /// Which appends a leader admits. An admission borrows the value until it has ended. So after a
+    /// change, the log has every record that the previous value has allowed.
+    pub(crate) intake: watch::Sender<Intake>,
 }
 
 /// What the superblock contains.
@@ -193,6 +198,7 @@ impl Storage {
             backup_segment: AtomicU64::new(u64::MAX),
             awaited_peers: Mutex::default(),
             weak_acks: WeakAcks::default(),
+            intake: watch::Sender::new(Intake::Open),
         }
     }
 

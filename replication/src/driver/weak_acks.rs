@@ -18,7 +18,7 @@ impl WeakAcks {
         self.end_lsn.fetch_max(end_lsn.get(), Ordering::Relaxed);
     }
 
-    pub(super) fn end_lsn(&self) -> Option<Lsn> {
+    pub(crate) fn end_lsn(&self) -> Option<Lsn> {
         let lsn = self.end_lsn.load(Ordering::Relaxed);
         (lsn > 0).then(|| Lsn::new(lsn))
     }

@@ -207,6 +207,11 @@ impl Log {
         ended
     }
 
+    /// Drains, and hands over to `successor`, unless that node declines or does not catch up.
+    pub(crate) fn offer_leadership_to(&self, successor: NodeId) {
+        self.handle.send(Event::OfferLeadership(successor));
+    }
+
     /// Ends the event loop.
     pub(crate) fn stop(&self) {
         self.handle.send(Event::Stop);

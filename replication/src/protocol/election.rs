@@ -116,6 +116,21 @@ impl Candidate {
         self.sets.is_elected_by(&votes)
     }
 
+    /// At the end of a fetch: a late voter whose log continues the fetched one by a few records,
+    /// and the end of that log.
+    fn voter_with_last_records(&self) -> Option<(NodeId, LogPosition)> {
+        let Step::Fetching { voter: source, .. } = self.step else { return None };
+        let fetched = self.votes.get(&source)?;
+        let longer = self.votes.iter().filter(|(_, vote)| {
+            vote.epochs.last() == fetched.epochs.last()
+                && vote.end.epoch == fetched.end.epoch
+                && vote.end.lsn > fetched.end.lsn
+                && !is_far_behind(&fetched.end, &vote.end)
+        });
+        let (voter, vote) = longer.max_by_key(|(_, vote)| vote.end.lsn)?;
+        Some((*voter, vote.end))
+    }
+
     fn may_begin(&self, now_ms: u64) -> bool {
         self.step == Step::Waiting && now_ms >= self.leases_end_ms()
     }
@@ -292,6 +307,9 @@ impl Node {
             candidate.votes.insert(from, summary);
             candidate.record_progress();
             self.fetch_or_begin(own_summary);
+        } else if matches!(candidate.step, Step::Fetching { .. }) {
+            // `Candidate::voter_with_last_records` looks at this vote after the fetch.
+            candidate.votes.entry(from).or_insert(summary);
         }
     }
 
@@ -330,15 +348,21 @@ impl Node {
     pub(super) fn handle_fetch_progress(&mut self, durable: LogPosition, log_end: LogPosition) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.record_progress();
-        if matches!(candidate.step, Step::Fetching { end, .. } if end == durable) {
-            if log_end != durable {
-                // The voter sent more records than it had reported in its vote.
-                self.abort_campaign(Reason::NotFetched);
-                return;
-            }
-            self.inbound = None;
-            self.begin_after_leases();
+        if !matches!(candidate.step, Step::Fetching { end, .. } if end == durable) {
+            return;
         }
+        if log_end != durable {
+            // The voter sent more records than it had reported in its vote.
+            self.abort_campaign(Reason::NotFetched);
+            return;
+        }
+        self.inbound = None;
+        let Some((voter, end)) = candidate.voter_with_last_records() else {
+            return self.begin_after_leases();
+        };
+        candidate.step = Step::Fetching { voter, end };
+        let promised = candidate.promise;
+        self.send(voter, Message::Fetch { promised, from: SegmentOffset::of(&durable) });
     }
 
     /// Starts the epoch at once if no earlier leader can hold a lease. Otherwise

@@ -7,7 +7,7 @@
 //!
 //! `election` collects the votes, `coordination` stores the register, `handover` replaces a leader
 //! whose disk is full or slow, `resignation` one that is ahead of full followers, and `timeouts`
-//! decides how long each step may take.
+//! decides how long each step may take. `transfer` runs each planned change of leader.
 //!
 //! Invariants
 //!
@@ -38,7 +38,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Promise;
 
+use self::transfer::Promotion;
 use super::divergence::is_far_behind;
+use super::drain::Drain;
 use super::handover::Handover;
 use super::manual_election::ManualElection;
 use super::members::Sets;
@@ -50,6 +52,7 @@ use super::timeouts::Timeouts;
 use super::view::{PeerView, RoleKind};
 
 mod leading;
+mod transfer;
 
 pub use super::grant::{ActivationResult, EpochGrant, EpochRequest};
 
@@ -94,6 +97,8 @@ pub(crate) enum ElectionTask {
     StepDown,
     /// Marks this epoch as active in the register. Result: [`Failover::handle_activated`].
     Activate(Epoch),
+    /// Reports that the leader has not handed over to this promoted node.
+    AbandonPromotion,
 }
 
 /// Whether a request for an epoch defers to other nodes.
@@ -141,6 +146,10 @@ pub(crate) struct Failover {
     pub(crate) manual: Option<ManualElection>,
     pub(crate) handover: Handover,
     pub(crate) resignation: Resignation,
+    pub(crate) drain: Drain,
+    promotion: Option<Promotion>,
+    /// This leader makes no offer of the leadership before this time.
+    next_offer_ms: u64,
     /// Whether this node waits one heartbeat interval longer before it campaigns, so that another
     /// node probably wins. Set on the node that hosts the register: if that node also led the log,
     /// both would fail together. A preferred node does not wait, and gives the register away later.
@@ -262,6 +271,7 @@ impl Failover {
     /// Advances the state machine, and queues the resulting tasks. Call it after the node has
     /// changed, and when [`Failover::poll_timeout`] is due. `random` returns a random number.
     pub(crate) fn check_node(&mut self, now_ms: u64, random: impl FnOnce() -> u64, node: &Node) {
+        self.drain.expire(now_ms, node);
         if !self.tasks.is_empty() {
             // The pending tasks will change the role of the node.
             return;
@@ -269,6 +279,8 @@ impl Failover {
         if let Some(manual) = &mut self.manual {
             if manual.should_campaign(node, now_ms) {
                 self.campaign(now_ms, node);
+            } else {
+                self.advance_promotion(now_ms, node);
             }
             return;
         }
@@ -276,6 +288,7 @@ impl Failover {
         self.update_timeouts(now_ms, node);
         self.observe_promise(now_ms, node);
         self.observe_leader(now_ms, node);
+        self.advance_promotion(now_ms, node);
         if self.resignation.check(now_ms, self.is_ahead_of_capacity, node) {
             self.step = Step::Idle;
             self.tasks.push_back(ElectionTask::StepDown);
@@ -478,15 +491,6 @@ impl Failover {
         }
     }
 
-    /// Prepares an orderly shutdown: if this node leads, it transfers leadership to another
-    /// replica.
-    pub(crate) fn prepare_stop(&mut self, now_ms: u64, node: &Node) {
-        if self.manual.is_none() {
-            let lead_time_ms = self.timeouts.handover_ms();
-            self.handover.prepare_stop(now_ms, lead_time_ms, node);
-        }
-    }
-
     /// Handles a message for which [`Message::is_for_failover`] is true.
     pub(crate) fn handle_message(
         &mut self,
@@ -495,10 +499,9 @@ impl Failover {
         message: &Message,
         node: &Node,
     ) {
-        if self.manual.is_some() {
-            return;
-        }
         match *message {
+            Message::HandOver => self.handle_handover(now_ms, from, node),
+            _ if self.manual.is_some() => {}
             Message::PreVote { number } => {
                 // The last heartbeat of a dead leader may have reached this replica but not the
                 // requester. This replica would then time out one interval later, so it also agrees
@@ -522,9 +525,6 @@ impl Failover {
                     }
                     self.count_prevotes(now_ms, node);
                 }
-            }
-            Message::HandOver if node.leader() == Some(from) && self.handover.accepts(now_ms) => {
-                self.campaign(now_ms, node);
             }
             _ => {}
         }

@@ -2,14 +2,14 @@
 //! `failover`.
 //!
 //! Heartbeats need no disk, so followers never time out on a leader whose disk is full or slow. The
-//! leader sends a handover request to another replica, and remains the leader until that replica
-//! takes over.
+//! leader chooses a successor here, and sends it a handover request after a `drain`. It remains the
+//! leader until that replica takes over.
 //!
 //! Invariants
 //!
 //! - HANDOVER-1. The leader chooses only replicas that have all records which are committed, or
 //!   durable on its own disk. If it is about to stop, the successor may lack a few uncommitted
-//!   records, which it fetches from this leader. Test: `a_full_leader_asks_a_complete_replica`.
+//!   records, which it gets in the drain. Test: `a_full_leader_asks_a_complete_replica`.
 //! - HANDOVER-2. Leadership does not circulate when all disks are full or slow. A node declines
 //!   handovers for 30 s after its own disk was full, or after it sent a handover request. Test:
 //!   `a_full_replica_declines`.
@@ -179,6 +179,8 @@ pub(crate) struct Handover {
     /// Whether too many followers are full for a successor to commit records without this node.
     pub(crate) are_followers_full: bool,
     pub(crate) priorities: Priorities,
+    /// Whether the disk was full or slow, or the node impaired, at the last check.
+    pub(super) has_fault: bool,
     refusing: Option<RefusalPeriod>,
     /// This node accepts no handover before this time.
     declines_until_ms: u64,
@@ -238,6 +240,13 @@ impl Handover {
         self.requests = 0;
     }
 
+    /// Gives the successors their full time from now on, because the followers still lack records.
+    pub(super) fn restart_stop_wait(&mut self, now_ms: u64) {
+        if let Some(stop) = &mut self.stop {
+            stop.until_ms = now_ms + STOP_REQUESTS * stop.request_interval_ms;
+        }
+    }
+
     /// Whether this node should wait for a successor before it stops.
     pub(crate) fn awaits_successor(&self, now_ms: u64, node: &Node) -> bool {
         let Some(stop) = self.stop else { return false };
@@ -259,7 +268,8 @@ impl Handover {
         let is_slow = self.measure_slowness(now_ms, node);
         let is_full = self.is_full(now_ms, node) && !self.are_followers_full;
         let stop = if self.awaits_successor(now_ms, node) { self.stop } else { None };
-        let should_hand_over = is_slow || is_full || stop.is_some() || self.is_impaired();
+        self.has_fault = is_slow || is_full || self.is_impaired();
+        let should_hand_over = self.has_fault || stop.is_some();
         if !should_hand_over || now_ms < self.next_request_ms {
             return None;
         }
@@ -268,7 +278,7 @@ impl Handover {
         successors.retain(|peer| {
             let Some(acked) = peer.acked else { return false };
             let is_caught_up = match stop {
-                // The successor fetches the few remaining records from this leader.
+                // The successor gets the few remaining records in the drain.
                 Some(_) => acked.lsn >= node.commit_lsn && !is_far_behind(&acked, &node.durable),
                 None => acked.lsn >= node.durable.lsn.max(node.commit_lsn),
             };

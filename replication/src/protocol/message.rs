@@ -295,8 +295,8 @@ layout! {
             /// The lineages that the sender knows.
             lineages: Lineages,
         },
-        /// TimeoutNow: the receiver should take over, because the sender is about to stop, or its
-        /// disk is full or too slow.
+        /// TimeoutNow: the leader has drained, and the receiver should take over. From a follower
+        /// to its leader, it requests that instead. A leader before 0.1.6 ignores the request.
         /// [`Failover`](super::failover::Failover) handles it.
         29 => HandOver,
         /// A request between the nodes that host the register. `coordination::quorum` handles it

@@ -16,6 +16,7 @@ mod common_tests;
 mod data_loss;
 pub(crate) mod delays;
 pub mod divergence;
+pub(crate) mod drain;
 mod election;
 pub(crate) mod epoch_list;
 pub mod failover;

@@ -7,7 +7,8 @@
 //! Invariants
 //!
 //! - RESIGNATION-1. A leader resigns only if every record that it may have acknowledged since its
-//!   start is committed. Test: `acknowledged_records_keep_a_leader`.
+//!   start is committed. It pauses the appends below `quorum` before its last check of that. Test:
+//!   `acknowledged_records_keep_a_leader`.
 //! - RESIGNATION-2. It abstains only while the connected voters can elect a leader without it, and
 //!   for at most [`ABSTENTION_MS`]. Test: `a_leader_ahead_of_a_full_quorum_resigns`.
 //!
@@ -32,6 +33,8 @@ pub(crate) struct Resignation {
     pub(crate) weak_ack_end_lsn: Option<Lsn>,
     /// Since when the conditions for a resignation hold.
     stuck_since_ms: Option<u64>,
+    /// Whether the leader steps down at the next check, if the conditions still hold.
+    is_imminent: bool,
     abstains_until_ms: u64,
 }
 
@@ -43,6 +46,7 @@ impl Resignation {
             self.abstains_until_ms = 0;
         }
 
+        let was_imminent = std::mem::take(&mut self.is_imminent);
         let is_stuck = is_ahead_of_capacity
             && self.weak_ack_end_lsn.is_none_or(|lsn| lsn <= node.commit_lsn())
             && has_successors();
@@ -54,9 +58,18 @@ impl Resignation {
         if now_ms < *self.stuck_since_ms.get_or_insert(now_ms) + patience_ms {
             return false;
         }
+        if !was_imminent {
+            self.is_imminent = true;
+            return false;
+        }
         self.stuck_since_ms = None;
         self.abstains_until_ms = now_ms + ABSTENTION_MS;
         true
+    }
+
+    /// Whether the appends below `quorum` must pause (RESIGNATION-1).
+    pub(super) fn is_imminent(&self) -> bool {
+        self.is_imminent
     }
 
     /// Whether the node ignores requests for its vote.
@@ -103,7 +116,8 @@ mod tests {
     fn resigns(resignation: &mut Resignation, node: &Node) -> bool {
         assert!(!resignation.check(0, true, node));
         assert!(!resignation.check(PATIENCE_MS - 1, true, node));
-        resignation.check(PATIENCE_MS, true, node)
+        assert!(!resignation.check(PATIENCE_MS, true, node), "the appends pause first");
+        resignation.is_imminent() && resignation.check(PATIENCE_MS, true, node)
     }
 
     #[test]
@@ -136,6 +150,7 @@ mod tests {
         let node = new_leader_of_three();
         let mut resignation = Resignation::default();
         assert!(!resigns(&mut resignation, &node));
+        assert!(!resignation.check(NEW_LEADER_PATIENCE_MS, true, &node));
         assert!(resignation.check(NEW_LEADER_PATIENCE_MS, true, &node));
     }
 

@@ -107,8 +107,8 @@ impl Server {
         })
     }
 
-    /// Waits until each log that this node leads has tried to hand over. Clients are served
-    /// meanwhile.
+    /// Waits until each log that this node leads has tried to hand over. Reads continue
+    /// meanwhile, and appends wait.
     async fn hand_over_leadership(&self) {
         let mut handovers = Vec::new();
         for slot in self.node_slots() {

@@ -21,7 +21,6 @@ use cairnlog_engine::answers::Epoch;
 
 use crate::driver::node_status::{FollowerStatus, IN_SYNC_MS, NodeStatus};
 use crate::node::LocalNode;
-use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::priorities::Priorities;
 
@@ -98,7 +97,7 @@ impl LocalNode {
             wait_min: context.config.spreads_after,
         });
         if let Some(next) = next_leader {
-            context.peers.send(next, Message::HandOver);
+            log.offer_leadership_to(next);
         }
     }
 }

@@ -10,6 +10,7 @@ use cairnlog_engine::{Config, Lsn};
 use super::{Admission, Admitter, Append, Content, LeaderLog, Rejection};
 use crate::driver::weak_acks::WeakAcks;
 use crate::producers::{Limits, ProducerTable};
+use crate::protocol::drain::Intake;
 use crate::wire::request::{Ack, Sequence};
 
 #[test]
@@ -39,6 +40,7 @@ fn a_degraded_leader_reports_no_gap() {
         streams: None,
         lane: &lane,
         weak_acks,
+        intake: Intake::Open,
     };
     let admission = admitter.admit(&log, &append);
     assert!(

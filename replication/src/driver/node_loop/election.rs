@@ -7,10 +7,17 @@ use cairnlog_engine::answers::Epoch;
 use tokio::sync::oneshot;
 
 use super::NodeLoop;
+use crate::protocol::drain::{Intake, LogEnd};
 use crate::protocol::failover::ElectionTask;
 use crate::protocol::grant::EpochGrant;
 use crate::protocol::message::Message;
+use crate::protocol::node_id::NodeId;
 use crate::protocol::view::RoleKind;
+
+/// Why a promotion beside a running leader has failed.
+const NOT_DRAINED: &str = "this node has not caught up with the leader in time, so the leader \
+                           continues, and no record is lost. Try again when `cairnlog status` \
+                           shows less lag, or choose another node";
 
 impl NodeLoop {
     /// Runs the failover state machine against the current state of the node, and carries out the
@@ -23,6 +30,7 @@ impl NodeLoop {
         let is_stopping = self.failover.handover.awaits_successor(now_ms, &self.node);
         self.failover.check_node(now_ms, &mut self.outputs.random, &self.node);
         self.watcher.handle_backoff(self.failover.backoff_ms());
+        self.apply_intake();
 
         let register_timeout = Duration::from_millis(self.failover.register_ms_max());
         while let Some(task) = self.failover.poll_task() {
@@ -31,9 +39,9 @@ impl NodeLoop {
                     if message == Message::HandOver {
                         self.node.suspend_pacing_for_handover(now_ms);
                     }
-                    // Only a handover because of a fault is reported. A handover before
-                    // a graceful shutdown is routine.
-                    if message == Message::HandOver && !is_stopping {
+                    // Only a handover because of a fault is reported. A planned one is routine.
+                    let is_for_fault = self.failover.drain.is_for_fault() && !is_stopping;
+                    if message == Message::HandOver && is_for_fault {
                         self.watcher.handle_handover(to, now_ms);
                     }
                     self.send(to, message);
@@ -55,12 +63,32 @@ impl NodeLoop {
                 }
                 ElectionTask::Campaign(epoch, sets) => self.node.campaign_for(now_ms, epoch, sets),
                 ElectionTask::StepDown => self.node.stop_leading(),
+                ElectionTask::AbandonPromotion => {
+                    self.finish_promotion(Err(NOT_DRAINED.to_owned()))
+                }
             }
         }
 
         // Without a register, the leader itself starts the epoch that admits a member's new disk.
         if self.outputs.register.is_none() {
             self.node.campaign_to_admit_directory(now_ms);
+        }
+    }
+
+    /// Restricts the appends as a planned change of leader requires, and then reports where the log
+    /// ends.
+    fn apply_intake(&mut self) {
+        let intake = self.failover.intake(self.now_ms, &self.node);
+        if *self.storage.intake.borrow() != intake {
+            self.storage.intake.send_replace(intake);
+            self.node.suspend_pacing(self.now_ms);
+        }
+        if intake != Intake::Open {
+            let log = LogEnd {
+                end_lsn: self.storage.replica().log().end_lsn(),
+                weak_ack_end_lsn: self.storage.weak_acks.end_lsn(),
+            };
+            self.failover.handle_log_end(self.now_ms, log, &self.node);
         }
     }
 
@@ -77,8 +105,12 @@ impl NodeLoop {
         }
     }
 
-    /// Starts a campaign at an operator's request. `response` receives the outcome.
-    pub(super) fn campaign(&mut self, response: oneshot::Sender<Result<Epoch, String>>) {
+    /// Makes this node the leader at an operator's request. `response` receives the outcome.
+    pub(super) fn promote(
+        &mut self,
+        older_nodes: &[NodeId],
+        response: oneshot::Sender<Result<Epoch, String>>,
+    ) {
         self.promotion_response = Some(response);
         let has_other_leader =
             self.node.leader().is_some_and(|node| self.links.contains_key(&node));
@@ -86,14 +118,16 @@ impl NodeLoop {
             let reason = "this node cannot serve clients: `cairnlog status` has the reason";
             return self.finish_promotion(Err(reason.to_owned()));
         }
-        self.failover.campaign(self.now_ms, &self.node);
+        self.failover.promote(self.now_ms, older_nodes, &self.node);
         // Start a manual campaign now, so that the role below shows whether it has started.
         if self.failover.manual.is_some() && self.node.role() == RoleKind::Follower {
             self.run_election();
         }
-        // Respond now unless a campaign or a request to the register is in progress. In those cases
-        // the response is sent when the attempt ends.
-        if self.node.role() != RoleKind::Candidate && !self.failover.is_acquiring_epoch() {
+        // If an attempt is in progress, the response is sent when it ends.
+        let is_in_progress = self.node.role() == RoleKind::Candidate
+            || self.failover.is_acquiring_epoch()
+            || self.failover.awaits_handover();
+        if !is_in_progress {
             let led = self.node.led_epoch();
             self.finish_promotion(led.ok_or_else(|| self.explain_ineligibility()));
         }

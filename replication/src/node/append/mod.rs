@@ -37,7 +37,7 @@ use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::{Config, Epoch, OrderedAppender};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use self::backlogs::Backlogs;
 use self::latencies::Latencies;
@@ -50,12 +50,16 @@ use crate::admission::{
     LeaderLog, PendingAppend, ReachedLevel, Rejection,
 };
 use crate::producers::ProducerTable;
+use crate::protocol::drain::Intake;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The pause between two attempts of an append that waits for followers to report more capacity.
 const CAPACITY_PAUSE: Duration = Duration::from_millis(5);
+
+/// The longest pause between two attempts of an append that waits for a handover.
+const INTAKE_RECHECK: Duration = Duration::from_millis(100);
 
 /// The state that all appends to one log share.
 pub(super) struct Appends {
@@ -318,7 +322,11 @@ impl Log {
                         return Err(self.appends.timeout_failure());
                     }
                 }
-                // Boxed, so that this rarely used future does not enlarge that of every append.
+                // Boxed, so that these rarely used futures do not enlarge that of every append.
+                Admission::WaitForHandover => {
+                    Box::pin(self.wait_for_handover(epoch)).await?;
+                    deadline = Instant::now() + WAIT_MAX;
+                }
                 Admission::Unprepared(prerequisite) => Box::pin(self.fulfill(prerequisite)).await?,
                 Admission::WaitForCapacity if self.replica().is_quorum_room_used_up() => {
                     let awaits_followers = matches!(append.ack, Ack::Quorum | Ack::All);
@@ -340,6 +348,25 @@ impl Log {
                 }
             }
         }
+    }
+
+    /// Pauses an append until the leader admits all appends again, or has handed over. The drain
+    /// has its own time limits.
+    async fn wait_for_handover(&self, epoch: Epoch) -> Result<(), Failure> {
+        let mut intake = self.storage.intake.subscribe();
+        let current = *intake.borrow_and_update();
+        match current {
+            Intake::Closed if self.led() == Some(epoch) => {
+                let text = "this node is shutting down: send the append to the next leader";
+                return Err(failure(Outcome::Retryable, Reason::ShuttingDown, text));
+            }
+            Intake::Open | Intake::Closed => {}
+            // The append may have met a stricter intake a moment ago.
+            Intake::QuorumOnly | Intake::Paused => {
+                drop(timeout(INTAKE_RECHECK, intake.changed()).await);
+            }
+        }
+        Ok(())
     }
 
     /// Pauses an append for which no quorum has reported capacity. Fails if their disks are full.
@@ -372,7 +399,9 @@ impl Log {
         let replica = self.replica();
         let streams = self.streams.get();
         let weak_acks = &self.storage.weak_acks;
-        let log = LeaderLog { epoch, is_degraded, replica, streams, lane, weak_acks };
+        let intake = self.storage.intake.borrow();
+        let log =
+            LeaderLog { epoch, is_degraded, replica, streams, lane, weak_acks, intake: *intake };
         Ok(admitter.admit(&log, append))
     }
 

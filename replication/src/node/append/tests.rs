@@ -97,7 +97,7 @@ async fn numbered_appends_wait_for_pending_refusals() {
     let other = write(&server, OTHER_PRODUCER).await.map(drop);
     let other = other.expect_err("no LSN is assigned before the refusal is known");
     assert_eq!((other.outcome, other.reason), (Outcome::Retryable, Reason::Storage));
-    let retry = tokio::time::timeout(Duration::from_millis(100), write(&server, producer));
+    let retry = timeout(Duration::from_millis(100), write(&server, producer));
     assert!(retry.await.is_err(), "the result of the first attempt is not known yet");
 
     refused.report(&server);

@@ -17,7 +17,6 @@ use crate::driver::node_status::NodeStatus;
 use crate::node::config::{Coordination, ServerConfig};
 use crate::node::{Log, failure};
 use crate::protocol::members::{MEMBERS_MIN, MembershipChange};
-use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::status::report::Role;
 use crate::wire::frame::MEMBERS_MAX;
@@ -152,7 +151,7 @@ impl Log {
             .filter(|(_, follower)| follower.connected && follower.in_service);
         let turn = usize::try_from(time_left.as_secs() / HANDOVER_TURN_SECONDS).unwrap_or(0);
         if let Some((successor, _)) = candidates.cycle().nth(turn) {
-            self.context.peers.send(*successor, Message::HandOver);
+            self.offer_leadership_to(*successor);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The request `promote`, with which an operator makes this node the leader.
 //!
 //! The protocol decides whether the node leads: it needs a vote quorum, so that no committed record
-//! is lost. This file forwards the request to the event loop, and warns about the records that may
-//! be lost.
+//! is lost, and a running leader drains first. This file forwards the request to the event loop.
+//! A dry run tells which records may be lost.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::driver::event::Event;
+use crate::node::peers::Ability;
 use crate::node::{Log, failure};
 use crate::protocol::members::vote_quorum;
 use crate::status::report::{Role, Status};
@@ -24,8 +25,9 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 impl Log {
     /// Serves the request `promote`.
     pub(crate) async fn campaign(&self) -> Result<Value, Failure> {
-        let (sender, receiver) = oneshot::channel();
-        self.handle.send(Event::Promote(sender));
+        let (response, receiver) = oneshot::channel();
+        let older_nodes = self.context.peers.known_to_lack(Ability::Drains);
+        self.handle.send(Event::Promote { older_nodes, response });
         let Ok(Ok(election)) = timeout(ELECTION_TIMEOUT, receiver).await else {
             // The election has timed out, the event loop has ended, or a later request has replaced
             // this one.
@@ -56,22 +58,34 @@ impl Log {
         let reachable = connected_members.count() + 1;
         // `members` is empty until the cluster is formed. This node then counts as the only one.
         let needed = vote_quorum(protocol.members.len().max(1));
+        let older_nodes = self.context.peers.known_to_lack(Ability::Drains);
+        let leader_drains = protocol.leader.is_some_and(|leader| !older_nodes.contains(&leader))
+            && self.context.has_recent_heartbeat(&protocol);
+        let warning = match status.leader {
+            Some(leader) if leader == status.node_id => {
+                "this node is already the leader".to_owned()
+            }
+            Some(leader) if leader_drains => format!(
+                "appends pause until this node has all records of the leader (node {leader}). No \
+                 record is lost"
+            ),
+            _ => loss_warning(&status),
+        };
         let report = json!({
             "would_lead": status.role != Role::Learner && reachable >= needed,
             "replicas_reachable": reachable,
             "replicas_needed": needed,
             "durable_lsn": status.durable_lsn,
             "commit_lsn": status.commit_lsn,
-            "warning": loss_warning(&status),
+            "warning": warning,
         });
         Response::Json(report.to_string())
     }
 }
 
-/// The warning about the records that a promotion of this node may truncate.
+/// The warning about the records that a promotion may truncate, if no leader drains first.
 fn loss_warning(status: &Status) -> String {
     match status.leader {
-        Some(leader) if leader == status.node_id => "this node is already the leader".to_owned(),
         Some(leader) => format!(
             "possible data loss: promoting this node truncates the records from LSN {} on that \
              only the leader (node {leader}) has, including those with ack level `local` or \

@@ -41,16 +41,20 @@ pub(crate) enum Ability {
     ChecksHistory,
     /// It accepts the offsets of uncommitted appends.
     ChecksEpochs,
+    /// As the leader, it drains when a follower requests the leadership.
+    Drains,
 }
 
 impl Ability {
-    const ALL: [Ability; 3] = [Ability::BackupPages, Ability::ChecksHistory, Ability::ChecksEpochs];
+    const ALL: [Ability; 4] =
+        [Ability::BackupPages, Ability::ChecksHistory, Ability::ChecksEpochs, Ability::Drains];
 
     fn key(self) -> &'static str {
         match self {
             Ability::BackupPages => "backup_pages",
             Ability::ChecksHistory => "checks_history",
             Ability::ChecksEpochs => "checks_epochs",
+            Ability::Drains => "drains",
         }
     }
 

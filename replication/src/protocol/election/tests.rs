@@ -139,6 +139,20 @@ fn the_last_records_of_the_old_leader_are_kept() {
     assert_eq!(actions_but_notes(&mut first), [Action::Run(Operation::Begin(own_promise()))]);
 }
 
+/// An old leader that does not drain votes after the others, because it first syncs its log.
+#[test]
+fn a_vote_during_a_fetch_is_not_ignored() {
+    let (mut first, mine) = candidate();
+    receive_vote(&mut first, 2, 1024, &mine);
+    assert_eq!(receive_vote(&mut first, 3, 2048, &mine), fetches(3));
+    assert_eq!(receive_vote(&mut first, 5, 4096, &mine), []);
+    first.handle_fetch_progress(place(2048), place(2048));
+    let message = Message::Fetch { promised: own_promise(), from: (1, 2048).into() };
+    assert_eq!(actions(&mut first), [Action::Send { to: node(5), message }]);
+    first.handle_fetch_progress(place(4096), place(4096));
+    assert_eq!(actions(&mut first), [Action::Run(Operation::Begin(own_promise()))]);
+}
+
 /// Only a vote quorum of an earlier set knows what that set has committed.
 #[test]
 fn every_set_must_vote() {

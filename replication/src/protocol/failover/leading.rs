@@ -10,7 +10,6 @@ use super::{
     ACTIVATION_RETRY_MS, CampaignMode, ElectionTask, Failover, MEMBER_CHANGE_PAUSE_MS, Step,
 };
 use crate::protocol::grant::ActivationResult;
-use crate::protocol::message::Message;
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
 
@@ -37,9 +36,7 @@ impl Failover {
 
     /// Starts the leader's tasks that are due: handover, epoch activation and membership change.
     pub(super) fn check_leader(&mut self, now_ms: u64, node: &Node) {
-        if let Some(successor) = self.handover.successor(now_ms, node) {
-            self.tasks.push_back(ElectionTask::Send(successor, Message::HandOver));
-        }
+        self.check_handover(now_ms, node);
         if let Some(epoch) = self.epoch_to_activate(node)
             && now_ms >= self.next_activation_ms
         {

@@ -24,6 +24,7 @@ use crate::admission::{
 };
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::weak_acks::WeakAcks;
+use crate::protocol::drain::Intake;
 use crate::protocol::node_id::NodeId;
 
 /// A lane that has waited this long is closed without a response.
@@ -50,6 +51,7 @@ pub(super) struct NodeView<'a> {
     /// Whether the event loop has found that full followers leave no quorum.
     pub(super) is_quorum_full: bool,
     pub(super) weak_acks: &'a WeakAcks,
+    pub(super) intake: Intake,
 }
 
 /// What the node has to do after [`Appends::admit`].
@@ -238,6 +240,7 @@ impl Appends {
             streams: node.streams,
             lane,
             weak_acks: node.weak_acks,
+            intake: node.intake,
         };
         match self.admitter.admit(&log, &append) {
             Admission::Rejected(rejection, confirmation) => {
@@ -262,7 +265,7 @@ impl Appends {
                 needs.tables = true;
                 None
             }
-            Admission::WaitForWrites => None,
+            Admission::WaitForWrites | Admission::WaitForHandover => None,
             Admission::Unprepared(prerequisite) => {
                 let streams = node.streams.expect("the table of streams has demanded this");
                 match streams.fulfill(prerequisite) {

@@ -330,8 +330,8 @@ impl World {
 
     /// An operator promotes a node, and does not wait for the result.
     pub(super) fn promote(&mut self, id: NodeId) -> Result<(), Broken> {
-        let (result_sender, _) = oneshot::channel();
-        self.send_to_loop(id, NodeEvent::Promote(result_sender))
+        let (response, _) = oneshot::channel();
+        self.send_to_loop(id, NodeEvent::Promote { older_nodes: Vec::new(), response })
     }
 
     /// Kills the process of a node. Its writes survive.

@@ -55,6 +55,7 @@ impl World {
         let is_quorum_full = !process.node_loop.status.lock().full_nodes.is_empty();
         let progress = &progress;
         let weak_acks = &process.storage.weak_acks;
+        let intake = *process.storage.intake.borrow();
         let node = NodeView {
             now_ms,
             replica,
@@ -63,6 +64,7 @@ impl World {
             is_disk_fixed,
             is_quorum_full,
             weak_acks,
+            intake,
         };
         let needs = process.appends.admit(&node);
         if let Some(error) = &needs.refusal {
