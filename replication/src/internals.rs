@@ -34,8 +34,8 @@ pub use crate::status::kafka_groups::KafkaGroups;
 #[doc(inline)]
 pub use crate::status::parsed::{
     Nullable, ParsedArchive, ParsedBackup, ParsedBackupGap, ParsedBackupPeriod, ParsedCertificate,
-    ParsedCompaction, ParsedConsumer, ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus,
-    ParsedStreams, ParsedSurvival, ParsedTokenFile, ParsedTransaction,
+    ParsedCompaction, ParsedConsumer, ParsedFollower, ParsedJob, ParsedListeners, ParsedStandby,
+    ParsedStatus, ParsedStreams, ParsedSurvival, ParsedTokenFile, ParsedTransaction,
 };
 #[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};

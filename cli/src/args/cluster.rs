@@ -97,8 +97,8 @@ pub(crate) struct PromoteArgs {
 
 /// Transfer leadership to another node, for example before a restart.
 ///
-/// Clients retry the appends that are in flight, and no record that was acknowledged at `quorum` is
-/// lost. The exit code is 1 if no node can take over.
+/// Appends wait until the next leader has all records, so none is lost at any ack level. The exit
+/// code is 1 if no node can take over, or if it does not catch up within 3 s.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::HANDOVER, mut_args(require_servers))]
 pub(crate) struct HandoverArgs {
@@ -121,8 +121,8 @@ pub(crate) struct HandoverArgs {
 /// `member add` waits while the node catches up, and prints its lag. The exit code is 2 if the lag
 /// stops shrinking, or at --timeout. The change may then still take effect.
 ///
-/// `member list` shows the voters, and the learners that are connected. Its default --server is
-/// 127.0.0.1:7400. For their lag and problems, use `cairnlog status`.
+/// `member list` shows the voters, the standbys, and other connected learners. Its default --server
+/// is 127.0.0.1:7400. For their lag and problems, use `cairnlog status`.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::MEMBER, mut_args(servers_of_member))]
 pub(crate) struct MemberArgs {
@@ -144,8 +144,8 @@ pub(crate) enum MemberChange {
     /// Make the node a voter. Alias: promote
     #[value(alias = "promote")]
     Add,
-    /// Remove the node from the voters. You can then stop it, or keep it as a learner. Alias:
-    /// demote
+    /// Remove the node from the voters, or forget a standby. You can then stop it, or restart it as
+    /// a standby. Alias: demote
     #[value(alias = "demote")]
     Remove,
     /// Show the voters and learners, and change nothing.

@@ -82,11 +82,11 @@ pub(crate) struct DuArgs {
 /// older versions can no longer open or back up the log. Without --confirm, it changes nothing.
 ///
 /// It prints one line for each node and backup. The exit code is 0 only if every member, every
-/// configured or connected standby, and every backup that a node remembers have erased, if no
-/// other partition of STREAM's Kafka topic remains, and if no branch keeps STREAM or, without a
-/// name, any deleted stream. Otherwise the last line is the command to run next. A node that is
-/// down erases by itself when it returns. With --dir, the log must not be in use, and a server must
-/// be the only member of its cluster.
+/// standby, and every backup that a node remembers have erased, if no other partition of STREAM's
+/// Kafka topic remains, and if no branch keeps STREAM or, without a name, any deleted stream.
+/// Otherwise the last line is the command to run next. A node that is down erases by itself when it
+/// returns. With --dir, the log must not be in use, and a server must be the only member of its
+/// cluster.
 ///
 /// With --key, STREAM stays, and first loses all records with that key, also tombstones. So do the
 /// other partitions of its Kafka topic. Nothing changes if no record has the key, if such a record
@@ -97,8 +97,7 @@ pub(crate) struct DuArgs {
 ///   - deleted blocks of the device, and snapshots of the file system
 ///   - backups that no node remembers, and old objects in a bucket with versions or locks
 ///   - digest files
-///   - removed members, even if they are still in `peer`: wipe their disks
-///   - a standby that is not configured, until it connects
+///   - removed members and standbys: wipe their disks
 ///   - directories that `serve --adopt` has renamed
 ///   - with --dead-for, the names of deleted streams in newer checkpoints
 ///

@@ -18,6 +18,7 @@ mod printer;
 mod salvage;
 mod source;
 mod stable;
+mod standby;
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -15,6 +15,7 @@ mod reading_elsewhere;
 mod recover;
 mod same_disk;
 mod settings;
+mod standby;
 mod uncommitted;
 
 use std::os::unix::fs::FileExt as _;

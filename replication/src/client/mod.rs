@@ -53,6 +53,7 @@ mod record;
 mod retry;
 pub(crate) mod seen_epochs;
 pub(crate) mod slow_connect;
+mod standby;
 mod stream_reader;
 pub(crate) mod streams;
 mod suspension;

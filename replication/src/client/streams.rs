@@ -384,13 +384,7 @@ impl Client {
         for log in logs {
             streams.extend(self.list_streams_in_log(log, prefix, after, max).await?);
         }
-
-        // If two logs have a stream with the same name, keep the one in the newer log: sort it
-        // first, so that `dedup_by` drops the other.
-        streams.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
-        streams.dedup_by(|next, first| next.name == first.name);
-        streams.truncate(max);
-        Ok(streams)
+        Ok(first_by_name(streams, max))
     }
 
     /// Requests the beginning of a list from the leader of this client's log.
@@ -443,6 +437,16 @@ impl Client {
         let request = Request::json(request.clone());
         self.cluster.request_from_leader(&request, idempotence, decode_json).await
     }
+}
+
+/// The first `max` of the streams of several logs.
+pub(super) fn first_by_name(mut streams: Vec<StreamInfo>, max: usize) -> Vec<StreamInfo> {
+    // If two logs have a stream with the same name, keep the one in the newer log: sort it
+    // first, so that `dedup_by` drops the other.
+    streams.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
+    streams.dedup_by(|next, first| next.name == first.name);
+    streams.truncate(max);
+    streams
 }
 
 fn reject_expected_lsn(options: AppendOptions) -> Result<(), ClientError> {

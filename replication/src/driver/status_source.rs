@@ -276,6 +276,7 @@ impl StatusSource {
 
         let mut learners_behind_bytes = BTreeMap::new();
         let mut learners_catch_up_ms = BTreeMap::new();
+        let mut learners_behind_ms = BTreeMap::new();
         for peer in &peers {
             if let Some(acked) = peer.acked
                 && self.led.is_some()
@@ -283,6 +284,8 @@ impl StatusSource {
             {
                 learners_behind_bytes.insert(peer.node.get(), self.bytes_between(&acked, &end));
                 learners_catch_up_ms.insert(peer.node.get(), self.catch_up_ms(peer.node));
+                let behind_ms = self.lags.get(&peer.node).map_or(0, Lag::waited_ms);
+                learners_behind_ms.insert(peer.node.get(), behind_ms);
             }
         }
 
@@ -298,6 +301,7 @@ impl StatusSource {
             followers,
             learners_behind_bytes,
             learners_catch_up_ms,
+            learners_behind_ms,
             degraded: self.is_degraded() || lacks_voters(node),
             has_committed: node.has_committed(),
             is_alone: node.is_alone(),

@@ -332,6 +332,9 @@ async fn serve_json(
         JsonRequest::ListPage { prefix, after, max } => {
             run(sender, log.list_page(prefix, after, max)).await
         }
+        JsonRequest::ListAtStandby { prefix, after, max } => {
+            run(sender, log.list_at_standby(prefix, after, max)).await
+        }
         JsonRequest::LogConsumers => run(sender, log.log_consumers()).await,
         JsonRequest::Expires => run(sender, log.streams_expire()).await,
 

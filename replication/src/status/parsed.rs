@@ -108,6 +108,7 @@ lenient! {
         pub compaction_refused_because: Option<String>,
         pub jobs: Vec<ParsedJob>,
         pub followers: Vec<ParsedFollower>,
+        pub standbys: Vec<ParsedStandby>,
         pub learners_behind_bytes: BTreeMap<u64, u64>,
         pub learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
         pub certificates: Option<Vec<ParsedCertificate>>,
@@ -240,6 +241,14 @@ lenient! {
         pub last_error: Option<String>,
         pub failing: Option<bool>,
         pub overdue: Option<bool>,
+    }
+
+    /// An entry of `standbys`.
+    pub struct ParsedStandby {
+        pub node_id: Option<u64>,
+        pub connected: Option<bool>,
+        pub behind_bytes: Option<u64>,
+        pub behind_ms: Option<u64>,
     }
 
     /// An entry of `followers`.

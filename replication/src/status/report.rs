@@ -22,6 +22,16 @@ use crate::transport::{CertificateStatus, PeerLink};
 /// The version of this program.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// A standby, as the leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct StandbyStatus {
+    pub(crate) node_id: u64,
+    pub(crate) connected: bool,
+    /// The lag is `None` while the standby does not replicate.
+    pub(crate) behind_bytes: Option<u64>,
+    pub(crate) behind_ms: Option<u64>,
+}
+
 /// A sealed segment that differs between replicas, although each is intact. An operator has to find
 /// out why.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -259,6 +269,8 @@ pub struct Status {
     /// On a leader: the lag of each connected node that is not a member, by its ID.
     pub learners_behind_bytes: BTreeMap<u64, u64>,
     pub(crate) learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
+    /// On a leader: the standbys that the cluster remembers.
+    pub(crate) standbys: Vec<StandbyStatus>,
     /// The certificates of this node, and of the nodes that are connected to it. Empty without
     /// certificates.
     pub certificates: Vec<CertificateStatus>,
@@ -409,6 +421,9 @@ impl Status {
         if !self.learners_behind_bytes.is_empty() {
             status["learners_behind_bytes"] = json!(self.learners_behind_bytes);
             status["learners_catch_up_ms"] = json!(self.learners_catch_up_ms);
+        }
+        if !self.standbys.is_empty() {
+            status["standbys"] = json!(self.standbys);
         }
         if !self.advertised.is_empty() {
             status["advertised"] = json!(self.advertised);

@@ -128,7 +128,7 @@ pub struct BackupErasure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LogErasure {
-    /// Every member, and every standby that is configured or connected, but no witness.
+    /// Every member, and every standby that the leader knows, but no witness.
     pub nodes: Vec<NodeErasure>,
     /// The backup to which the leader copies the log, if it has one.
     pub backup: Option<BackupErasure>,

@@ -146,6 +146,9 @@ pub(crate) enum JsonRequest {
     /// The `EpochList` of the log on this node. With `needs_leader`, a follower redirects the
     /// client.
     Epochs { needs_leader: bool },
+
+    /// Like `ListPage`, to a standby that has lost its leader. The response is a `StandbyPage`.
+    ListAtStandby { prefix: String, after: Option<String>, max: usize },
 }
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.

@@ -3,13 +3,24 @@
 //! With its notes and consumers, the description of one stream can exceed 1 MiB. So a limit on the
 //! number of streams does not keep a list within a frame.
 
+use cairnlog_engine::internals::StreamPage;
+use cairnlog_engine::streams::LogList;
+use serde::{Deserialize, Serialize};
+
 /// The first protocol version that supports `JsonRequest::ListPage`.
 pub(crate) const LIST_PAGES_VERSION: u8 = 11;
 
+/// The response to `JsonRequest::ListAtStandby`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StandbyPage {
+    pub(crate) page: StreamPage,
+    /// The list of logs, as this log on the standby has it.
+    pub(crate) logs: LogList,
+}
+
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::internals::StreamPage;
-
+    use super::*;
     use crate::golden_tests::assert_kept;
     use crate::wire::json::JsonRequest;
 

@@ -161,6 +161,8 @@ kinds! {
     DiskLow: "disk_low", Attention, Node, DISK_USAGE, DISK;
     /// A follower is disconnected, lags, or needs a snapshot.
     Follower: "follower", AtRisk, Node, DETAILS, NODE_DOWN;
+    /// A standby is disconnected, or lags.
+    Standby: "standby", Attention, Cluster, "cairnlog member list", "reference/cluster.md#a-standby";
     /// A failure that the log was set up to survive would stop appends, or pause them for long.
     Fragile: "fragile", AtRisk, Log, DETAILS, "reference/status.md#surviving-a-failure";
     /// The voters are in several zones, but the loss of one would stop appends.

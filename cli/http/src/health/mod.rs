@@ -19,8 +19,8 @@ mod verdict;
 use serde_json::Value;
 
 pub(crate) use cairnlog_replication::internals::{
-    Nullable, ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStatus,
-    ParsedTransaction, PeerLink,
+    Nullable, ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStandby,
+    ParsedStatus, ParsedTransaction, PeerLink,
 };
 pub use cluster::{ClusterHealth, KnownAddress, Progress, SilentServer};
 pub use figures::{Growth, highest, sum};

@@ -19,6 +19,7 @@ const FREE_PERCENT_MIN_COMPACTED: u64 = 5;
 
 /// A backup is old if it is further behind than this, plus the pause between two copies.
 const BACKUP_AGE_MS_MAX: u64 = 5 * 60_000;
+const STANDBY_LAG_MS_MAX: u64 = 60_000;
 const TRANSACTION_AGE_MS_MAX: u64 = 15 * 60_000;
 const CLEANING_WAIT_MS_MAX: u64 = 2 * 86_400_000;
 
@@ -72,6 +73,7 @@ impl NodeHealth {
             checker.check_dates();
             checker.check_free_space(node);
             checker.check_followers();
+            checker.check_standbys();
             checker.check_survival();
             checker.check_zones();
             if replica.log == 1 {
@@ -340,6 +342,23 @@ impl Checker<'_> {
         }
     }
 
+    fn check_standbys(&mut self) {
+        for standby in &self.replica.status.standbys {
+            let node = or_null(standby.node_id);
+            let problem = match standby.behind_ms {
+                _ if standby.connected == Some(false) => {
+                    format!("is not connected: start it, or run `cairnlog member remove {node}`")
+                }
+                None => "accepts no records: its own status has the reason".to_owned(),
+                Some(lag_ms) if lag_ms > STANDBY_LAG_MS_MAX => {
+                    format!("is {} behind the leader", format_estimate(lag_ms))
+                }
+                Some(_) => continue,
+            };
+            self.add(Kind::Standby, &format!("the standby node {node} {problem}"));
+        }
+    }
+
     fn check_survival(&mut self) {
         let Some(survival) = &self.replica.status.survival else { return };
         let Some(warning) = survival.warning.as_deref() else { return };
@@ -433,6 +452,7 @@ mod tests {
             "backup": {"error": "no bucket", "damage": "x is missing", "state": "broken",
                 "age_ms": 300_001, "gaps": [{"first_lsn": 3, "end_lsn": 8}]},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
+            "standbys": [{"node_id": 4, "connected": true, "behind_ms": 60_001}],
             "survival": {"warning": "node 3 has a full disk", "critical_zones": ["east"]},
             "clients_refused_because": "too many", "dates_ahead_because": "a jump",
             "falls_behind_because": "parity",

@@ -50,6 +50,7 @@ fn members_of(nodes: &[Reached]) -> Option<Vec<Member>> {
     let voters = best.members.as_ref()?;
     let mut node_ids: BTreeSet<u64> = voters.iter().copied().collect();
     node_ids.extend(best.learners_behind_bytes.keys());
+    node_ids.extend(best.standbys.iter().filter_map(|standby| standby.node_id));
     node_ids.extend(nodes.iter().filter_map(|node| node.status.node_id));
 
     let addresses = health.addresses();

@@ -11,6 +11,7 @@ use cairnlog_replication::{Client, ClientError, StreamError, StreamInfo, StreamR
 use tokio::runtime::Runtime;
 
 use super::format::OutputRecord;
+use super::standby::Describer;
 use crate::commands::new_history::FollowedDirectory;
 use crate::commands::open;
 use crate::commands::streams::{PAGE_STREAMS, Streams, for_each_page, is_absent, read_failure};
@@ -18,7 +19,7 @@ use crate::exit::Failure;
 
 pub(super) enum Source<'a> {
     Directory { reader: Box<RefCell<StreamReader>>, followed: FollowedDirectory<'a> },
-    Servers { runtime: &'a Runtime, client: &'a Client },
+    Servers { runtime: &'a Runtime, client: &'a Client, describer: Describer },
 }
 
 /// The records that one step reads.
@@ -55,7 +56,9 @@ impl<'a> Source<'a> {
                 followed: FollowedDirectory::at(path),
                 reader: Box::new(RefCell::new(open::stream_reader_for(path, is_stable)?)),
             },
-            Streams::Servers { runtime, client } => Source::Servers { runtime, client },
+            Streams::Servers { runtime, client } => {
+                Source::Servers { runtime, client, describer: Describer::default() }
+            }
         })
     }
 
@@ -78,7 +81,7 @@ impl<'a> Source<'a> {
     ) -> bool {
         match self {
             Source::Directory { .. } => true,
-            Source::Servers { runtime, client } => {
+            Source::Servers { runtime, client, .. } => {
                 runtime.block_on(client.wait_for_commit(prefix, seen, wait))
             }
         }
@@ -90,8 +93,8 @@ impl<'a> Source<'a> {
             Source::Directory { reader, .. } => {
                 reader.borrow().info(stream).map_err(ClientError::Stream)
             }
-            Source::Servers { runtime, client } => {
-                runtime.block_on(client.readable_stream_info(stream))
+            Source::Servers { runtime, client, describer } => {
+                runtime.block_on(describer.info(client, stream))
             }
         };
         match info {
@@ -111,8 +114,8 @@ impl<'a> Source<'a> {
             Source::Directory { reader, .. } => {
                 Ok(reader.borrow().list(prefix, after, PAGE_STREAMS)?)
             }
-            Source::Servers { runtime, client } => {
-                Ok(runtime.block_on(client.list_streams(prefix, after, PAGE_STREAMS))?)
+            Source::Servers { runtime, client, describer } => {
+                Ok(runtime.block_on(describer.list_page(client, prefix, after))?)
             }
         };
         for_each_page(fetch_page, handle)
@@ -129,7 +132,7 @@ impl<'a> Source<'a> {
             Source::Directory { reader, .. } => {
                 Ok(read_directory(&mut reader.borrow_mut(), stream, step, visit)?)
             }
-            Source::Servers { runtime, client } => {
+            Source::Servers { runtime, client, .. } => {
                 let mut options = StreamReadOptions::default().with_count(step.records_max);
                 options.to = step.end;
                 options.stable = step.is_stable;

@@ -166,6 +166,7 @@ impl<'a> Question<'a> {
             }
             is_known |= voters.contains(&node_id);
             is_known |= leader.learners_behind_bytes.contains_key(&node_id);
+            is_known |= leader.standbys.iter().any(|standby| standby.node_id == Some(node_id));
         }
         if is_known {
             return Ok(());

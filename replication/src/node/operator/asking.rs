@@ -17,11 +17,12 @@ use crate::wire::request::{Failure, Outcome, Reason};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Log {
-    /// This node, the members, and the configured or connected standbys (ERASURE-1).
+    /// This node, the members, and all standbys that it knows (ERASURE-1).
     pub(super) fn nodes_with_records(&self) -> BTreeSet<NodeId> {
         let config = &self.context.config;
         let status = self.protocol_status();
         let mut nodes = BTreeSet::from([config.node]);
+        nodes.extend(self.standbys(&status));
         nodes.extend(status.members);
         nodes.extend(self.current_peers().into_keys());
         nodes.extend(status.connected);
@@ -42,11 +43,14 @@ impl Log {
         }
         if !self.context.is_connected(node) {
             let reason = if self.protocol_status().members.contains(&node) {
-                "not connected"
+                "not connected".to_owned()
             } else {
-                "not connected, and not a member: start it, or take it out of the setting `peer`"
+                format!(
+                    "not connected, and not a member: start it, or run `cairnlog member remove \
+                     {node}` and take it out of the setting `peer`"
+                )
             };
-            return Err(reason.to_owned());
+            return Err(reason);
         }
         let address = self.context.address_of(node).ok_or("its address is unknown")?;
         let response = own.other_nodes().request(own, &address, request);

@@ -5,7 +5,7 @@
 //! records too: [`Copies`] decides whether the node deletes them.
 //!
 //! Invariants
-//!  ERASURE-1. The leader reports on every member and configured or connected standby, and only
+//!  ERASURE-1. The leader reports on every member and on every standby that it knows, and only
 //!      that node's own response counts as "erased". Test: `a_node_that_is_down_erases_later` in
 //!      cli/tests/erasure/mod.rs.
 //!  ERASURE-2. A node deletes copies only for an erasure that it knows to be committed. Test:

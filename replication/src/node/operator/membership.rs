@@ -1,4 +1,4 @@
-//! Adds or removes a voting member at the request of an operator.
+//! Adds or removes a voting member, or forgets a standby, at the request of an operator.
 //!
 //! The protocol decides when and how the members change. This file refuses impossible changes at
 //! once, and passes the others to the event loop repeatedly, until they are complete.
@@ -123,6 +123,7 @@ impl Log {
                 // A removed node still votes in the register, and may be needed there.
                 return Ok(None);
             }
+            self.context.peers.change_roster(|roster| roster.forget_standby(change.node));
             // The change is already in effect. Send it anyway, to cancel any earlier change that is
             // still pending.
             self.handle.send(Event::ChangeMembers(change));

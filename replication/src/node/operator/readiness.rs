@@ -204,25 +204,23 @@ impl Log {
         if status.leader.is_none() || !self.context.has_recent_heartbeat(status) {
             return Some(self.explain_no_leader(status));
         }
-        if status.role == Role::Follower {
-            // Rolling restarts and node replacements proceed once a node is ready, so report
-            // readiness only after the set of voters is stable.
-            if self.context.are_voters_changing() {
-                return Some(
-                    "a membership change is in progress: the set of voting nodes is still being \
-                     updated"
-                        .to_owned(),
-                );
-            }
-            if let Some(lsn) = status.lacks_lsn {
-                return Some(format!("the node is catching up on the records before LSN {lsn}"));
-            }
+        // Rolling restarts and node replacements proceed once a node is ready, so report
+        // readiness only after the set of voters is stable.
+        if status.role == Role::Follower && self.context.are_voters_changing() {
+            return Some(
+                "a membership change is in progress: the set of voting nodes is still being \
+                 updated"
+                    .to_owned(),
+            );
         }
         // Until this learner is a member, the cluster cannot lose another node.
         if status.role == Role::Learner && self.has_yet_to_join(status) {
             return Some(
                 "the node is a learner, and must catch up before it becomes a voter".to_owned(),
             );
+        }
+        if let Some(lsn) = status.lacks_lsn {
+            return Some(format!("the node is catching up on the records before LSN {lsn}"));
         }
         // The node is ready unless it is still repairing corrupt records.
         let lsn = status.missing_lsn?;

@@ -10,7 +10,7 @@ use super::readiness::RegisteredLeader;
 use crate::driver::node_status::NodeStatus;
 use crate::node::{LocalNode, Log, NodeContext};
 use crate::protocol::node_id::NodeId;
-use crate::status::report::{FollowerStatus, MismatchStatus, Role, Status, VERSION};
+use crate::status::report::{FollowerStatus, MismatchStatus, Role, StandbyStatus, Status, VERSION};
 use crate::transport::CertificateStatus;
 
 /// The event loop runs at least ten times a second. After this time without a run, it is stuck.
@@ -168,6 +168,7 @@ impl Log {
             followers: self.follower_statuses(protocol),
             learners_behind_bytes: protocol.learners_behind_bytes.clone(),
             learners_catch_up_ms: protocol.learners_catch_up_ms.clone(),
+            standbys: self.standby_statuses(protocol),
             certificates,
             archive: Some(self.engine().archive()),
             backup: self.backup_status(),
@@ -189,6 +190,19 @@ impl Log {
         let statuses = protocol.followers.iter().map(|(node, follower)| FollowerStatus {
             address: self.context.address_of(*node).unwrap_or_default(),
             ..follower.clone()
+        });
+        statuses.collect()
+    }
+
+    fn standby_statuses(&self, protocol: &NodeStatus) -> Vec<StandbyStatus> {
+        if protocol.role != Role::Leader {
+            return Vec::new();
+        }
+        let statuses = self.standbys(protocol).into_iter().map(|node| StandbyStatus {
+            node_id: node.get(),
+            connected: protocol.connected.contains(&node),
+            behind_bytes: protocol.learners_behind_bytes.get(&node.get()).copied(),
+            behind_ms: protocol.learners_behind_ms.get(&node.get()).copied(),
         });
         statuses.collect()
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Ability;
-use crate::driver::node_status::list_of;
+use crate::driver::node_status::{NodeStatus, list_of};
 use crate::node::{Log, failure};
 use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Failure, Outcome, Reason};
@@ -39,6 +39,13 @@ impl Log {
             peers.entry(member).or_insert_with(|| Vec::from_iter(self.context.address_of(member)));
         }
         peers
+    }
+
+    /// The standbys that the cluster remembers, connected or not.
+    pub(in crate::node) fn standbys(&self, status: &NodeStatus) -> Vec<NodeId> {
+        let is_voter =
+            |node: &NodeId| status.members.contains(node) || status.awaited.contains(node);
+        self.context.peers.roster.borrow().standbys().filter(|node| !is_voter(node)).collect()
     }
 
     /// Whether these members would all choose themselves as the nodes of a new log. A version

@@ -1,8 +1,9 @@
 //! The *roster*: what a cluster remembers about its nodes, so that it can decide without a node
 //! that is down. No I/O: `storing` keeps the roster in a file.
 //!
-//! The roster consists of sets that only grow. The nodes exchange them as facts, and merge them by
-//! union. So a node learns what happened while it was down, and recovers a lost file.
+//! The roster consists of sets that only grow, and of the `standbys`. The nodes exchange them as
+//! facts, and merge them. So a node learns what happened while it was down, and recovers a lost
+//! file.
 //!
 //! Invariants
 //!  ROSTER-1. The roster vouches for the version of a node only if the node joined without a log,
@@ -12,10 +13,12 @@
 //!
 //! Bounds: [`NODES_MAX`] nodes in each set. The cluster waits for a node that does not fit.
 
+mod standbys;
 pub(in crate::node) mod storing;
 
 use std::collections::BTreeSet;
 
+use self::standbys::Standbys;
 use super::facts::Facts;
 use crate::layout::{UpTo, layout};
 use crate::protocol::node_id::NodeId;
@@ -47,12 +50,22 @@ layout! {
         before_skips: BTreeSet<NodeId> as UpTo<NODES_MAX>,
         /// The nodes that may have connected with a version before [`TRANSACTIONS_VERSION`].
         before_transactions: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+        standbys: Standbys,
     }
 }
 
 impl Roster {
     pub(in crate::node) fn note_members(&mut self, members: &[NodeId]) {
         add(&mut self.ever_members, members.iter().copied());
+    }
+
+    pub(in crate::node) fn standbys(&self) -> impl Iterator<Item = NodeId> {
+        self.standbys.current()
+    }
+
+    /// Notes that a node was removed, or has become a member.
+    pub(in crate::node) fn forget_standby(&mut self, node: NodeId) {
+        self.standbys.remove(node);
     }
 
     /// Notes that a node has connected without a log.
@@ -109,6 +122,7 @@ impl Roster {
         add(&mut self.outdated, other.outdated);
         add(&mut self.before_skips, other.before_skips);
         add(&mut self.before_transactions, other.before_transactions);
+        self.standbys.merge(other.standbys);
     }
 
     pub(super) fn facts(&self) -> Facts {
@@ -124,12 +138,13 @@ impl Roster {
             let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
             facts.extend(ids.chunks(NODES_PER_FACT).map(|ids| (key.to_owned(), ids.join(","))));
         }
+        facts.extend(self.standbys.facts());
         facts
     }
 
     /// The roster among the facts of a peer. It is empty if the peer's version keeps none.
     pub(super) fn of(facts: &Facts) -> Roster {
-        let mut roster = Roster::default();
+        let mut roster = Roster { standbys: Standbys::of(facts), ..Roster::default() };
         for (key, ids) in facts {
             let set = match key.as_str() {
                 EVER_MEMBERS => &mut roster.ever_members,

@@ -10,6 +10,7 @@
 //! | `view` | describes streams, from committed records only |
 //! | `degraded` | leaves out the records that a leader has acknowledged without a quorum |
 //! | `listing` | lists streams in responses of limited size |
+//! | `standby` | lists streams on a standby that has lost its leader |
 //! | `prefix` | searches the log for the records of all streams of a prefix |
 //! | `watched_prefixes` | decides which readers of prefixes a commit concerns |
 //! | `watch` | wakes the readers of a stream or a prefix |
@@ -21,6 +22,7 @@ mod history;
 mod listing;
 mod prefix;
 pub(crate) mod replays;
+mod standby;
 mod view;
 pub(crate) mod visibility;
 pub(crate) mod watch;

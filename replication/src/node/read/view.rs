@@ -300,6 +300,9 @@ impl Log {
     /// The error for a read that a stream refuses on this node. The leader returns the refusal when
     /// its cause is committed. Other nodes direct the reader to the leader.
     pub(crate) async fn committed_refusal(self: &Arc<Self>, refusal: StreamError) -> RequestError {
+        if let Some(redirect) = self.redirect_at_standby(&refusal) {
+            return RequestError::Refused(redirect);
+        }
         if let Err(failure) = self.wait_for_committed_changes().await {
             return RequestError::Failed(failure);
         }

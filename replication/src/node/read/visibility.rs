@@ -99,6 +99,9 @@ impl Log {
     /// before `to` that its leader has reported as committed. A new leader must know what earlier
     /// leaders have committed. A node without a leader serves the records that it has.
     pub(crate) async fn catch_up(&self, to: Option<Lsn>) -> Result<(), Failure> {
+        if !self.leads() && self.is_standby_without_leader() {
+            return Ok(());
+        }
         let mut progress = self.ack_progress();
         let has_leader = progress
             .wait_for(|progress| progress.led.is_some() || progress.leader_commit_lsn.is_some());

@@ -10,7 +10,7 @@ use super::{Nullable, ParsedStatus};
 use crate::status::kafka_groups::KafkaGroups;
 use crate::status::report::{
     BackupGap, BackupPeriod, BackupStatus, FollowerStatus, LoadedTokens, LogStatus, MismatchStatus,
-    Restorability, Role, Status,
+    Restorability, Role, StandbyStatus, Status,
 };
 use crate::status::settings::{OtherValue, SettingDifference};
 use crate::status::survival::Survival;
@@ -62,6 +62,12 @@ fn full_status() -> Status {
     Status {
         learners_behind_bytes: [(4, 4096)].into(),
         learners_catch_up_ms: [(4, Some(9000))].into(),
+        standbys: vec![StandbyStatus {
+            node_id: 4,
+            connected: true,
+            behind_bytes: Some(4096),
+            behind_ms: Some(20),
+        }],
         build_commit: Some(text()),
         zone: Some(text()),
         setting_differences: vec![SettingDifference {

@@ -5,7 +5,8 @@
 
 use self::Source::{Flag, Millis, Number, SignedMillis};
 use crate::health::{
-    ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStatus, ParsedTransaction,
+    ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStandby, ParsedStatus,
+    ParsedTransaction,
 };
 
 /// A metric whose value comes from `T`, which is a status or a part of one.
@@ -323,6 +324,25 @@ pub(super) const JOB_METRICS: &[Metric<ParsedJob>] = &[
         name: "job_overdue",
         source: Flag(|job| job.overdue),
         help: "Whether the background job is due, but makes no progress.",
+    },
+];
+
+/// Metrics that are read from each entry of `standbys`.
+pub(super) const STANDBY_METRICS: &[Metric<ParsedStandby>] = &[
+    Metric {
+        name: "standby_connected",
+        source: Flag(|standby| standby.connected),
+        help: "Whether the standby is connected.",
+    },
+    Metric {
+        name: "standby_behind_bytes",
+        source: Number(|standby| standby.behind_bytes),
+        help: "Bytes of the log that the standby does not have yet.",
+    },
+    Metric {
+        name: "standby_behind_seconds",
+        source: Millis(|standby| standby.behind_ms),
+        help: "Time for which the standby has lacked a record while it was connected.",
     },
 ];
 

@@ -17,7 +17,7 @@ use cairnlog_replication::frontend::NodeMonitor;
 
 use self::fields::{
     CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,
-    TRANSACTION_METRICS,
+    STANDBY_METRICS, TRANSACTION_METRICS,
 };
 use super::exposition::{Exposition, Label};
 use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
@@ -147,6 +147,11 @@ impl<'a> SampleWriter<'a> {
         for follower in &status.followers {
             let node_id = or_null(follower.node_id).to_string();
             self.add_fields(FOLLOWER_METRICS, follower, &[Label::new("node", &node_id)]);
+        }
+
+        for standby in &status.standbys {
+            let node_id = or_null(standby.node_id).to_string();
+            self.add_fields(STANDBY_METRICS, standby, &[Label::new("node", &node_id)]);
         }
 
         for consumer in status.streams.iter().flat_map(|streams| &streams.slowest_consumers) {

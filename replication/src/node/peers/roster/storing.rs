@@ -4,6 +4,9 @@
 //!  ROSTER-2. After another program has opened the log, the file vouches for no version: the whole
 //!      cluster may have been downgraded meanwhile. Test: `an_outdated_roster_vouches_for_nobody`
 //!      in cli/tests/cluster/absent.rs.
+//!  ROSTER-3. A node enters itself as a standby, at most once in each process, and not if the
+//!      process has been a member. So `member remove` holds while that process runs on. Test:
+//!      `a_standby_is_watched_until_it_is_removed` in cli/tests/cluster/standby.rs.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,14 +19,18 @@ use tokio::time::sleep;
 use super::{NODES_MAX, Roster};
 use crate::backup::has_log;
 use crate::driver::checked_file::CheckedFile;
+use crate::driver::node_status::NodeStatus;
 use crate::layout::{UpTo, layout};
 use crate::node::Log;
 use crate::protocol::node_id::NodeId;
+use crate::status::report::Role;
 
 const FILE: CheckedFile = CheckedFile { name: "roster", magic: *b"CLro" };
 /// The event loop publishes new members up to 10 ms after their leader.
 const MEMBERS_DELAY: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// A node that does not know yet whether it is a standby checks that at this interval.
+const STANDBY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 layout! {
     struct Stored {
@@ -70,12 +77,19 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) {
 
 async fn keep_stored(log: Weak<Log>) {
     let mut stored = None;
+    let mut knows_own_role = false;
     while let Some(log) = log.upgrade() {
         // Each change of the members begins an epoch.
         let mut leaders = log.leaders();
         leaders.mark_unchanged();
-        let members = log.protocol_status().members;
-        log.context.peers.change_roster(|roster| roster.note_members(&members));
+        let status = log.protocol_status();
+        log.context.peers.change_roster(|roster| {
+            roster.note_members(&status.members);
+            if status.role == Role::Leader {
+                status.joined_members().for_each(|member| roster.forget_standby(member));
+            }
+        });
+        knows_own_role = knows_own_role || enter_if_standby(&log, &status);
 
         let mut changes = log.context.peers.roster.subscribe();
         let roster = changes.borrow_and_update().clone();
@@ -91,8 +105,23 @@ async fn keep_stored(log: Weak<Log>) {
             _ = changes.changed() => {}
             Ok(()) = leaders.changed() => sleep(MEMBERS_DELAY).await,
             () = sleep(RETRY_PAUSE), if stored.is_none() => {}
+            () = sleep(STANDBY_CHECK_INTERVAL), if !knows_own_role => {}
         }
     }
+}
+
+/// Enters this node in the roster if it is a standby (ROSTER-3). Returns whether that is decided.
+fn enter_if_standby(log: &Log, status: &NodeStatus) -> bool {
+    let own = log.context.config.node;
+    if status.members.contains(&own) {
+        return true;
+    }
+    // A node that hears a leader has the roster of that leader, with any earlier removal.
+    let is_standby = status.is_formed && status.leader.is_some();
+    if is_standby {
+        log.context.peers.change_roster(|roster| roster.standbys.add(own));
+    }
+    is_standby
 }
 
 fn load(directory: &Path) -> Option<Stored> {
