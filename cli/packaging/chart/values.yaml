@@ -11,7 +11,7 @@ image:
 
 # Required: the name of a secret with the keys ca.pem, and node-N-cert.pem and node-N-key.pem for each node.
 tlsSecret: ""
-# Whether that secret also has the key names.toml, which lists the permitted certificates. Set it with a company's CA.
+# Whether that secret also has the key names.toml, which lists the permitted certificates. A company's CA and `settings.client_ca` need it.
 tlsSecretHasNames: false
 # The name of a secret with the keys tls.crt and tls.key, as cert-manager writes it. HTTPS and Kafka then use this
 # certificate instead of those of the nodes. It needs the host names of the service and of all pods.

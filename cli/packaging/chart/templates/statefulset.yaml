@@ -5,6 +5,9 @@
 {{- $repository := required "image.repository is not set: build cli/packaging/Containerfile, and push the image to a registry of yours" .Values.image.repository -}}
 {{- $tag := required "image.tag is not set: specify the tag of your image" .Values.image.tag -}}
 {{- $tlsSecret := required "tlsSecret is not set: specify the secret with the certificates of the nodes (see cli/docs/advanced/kubernetes.md)" .Values.tlsSecret -}}
+{{- if and .Values.settings.client_ca (not .Values.tlsSecretHasNames) -}}
+{{- fail "settings.client_ca needs a list of permitted names: add the key names.toml to the secret, and set tlsSecretHasNames=true" -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
