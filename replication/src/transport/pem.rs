@@ -8,14 +8,17 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use der::asn1::AnyRef;
+use der::{Decode as _, SliceReader};
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
 use rustls::sign::CertifiedKey;
 
 use super::error::{TransportError, file_error};
-use crate::text_file::is_utf16;
+use super::subject::common_name;
+use crate::text_file::decode_text;
 
 pub(super) const CA_FILE: &str = "ca.pem";
 pub(super) const CERTIFICATE_FILE: &str = "cert.pem";
@@ -91,7 +94,7 @@ pub(super) fn ca_file(folder: &Path) -> PathBuf {
 }
 
 /// `certificates` are those of `file`.
-pub(super) fn trust(
+pub(super) fn root_store(
     file: &Path,
     certificates: &[CertificateDer<'static>],
 ) -> Result<Arc<RootCertStore>, TransportError> {
@@ -100,6 +103,30 @@ pub(super) fn trust(
         roots.add(certificate.clone()).map_err(|error| file_error(file, error))?;
     }
     Ok(Arc::new(roots))
+}
+
+/// A warning for each CA of `file` whose signatures cannot be verified. The file may still have
+/// other CAs that work.
+pub(super) fn unsupported_authorities(file: &Path, roots: &RootCertStore) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for root in roots.roots.iter().filter(|root| !has_supported_key(root)) {
+        let name = common_name(&root.subject).unwrap_or_default();
+        warnings.push(format!(
+            "{}: all certificates of the CA {name:?} are refused, because its key has an \
+             unsupported type, such as P-521, RSA-PSS or Ed448: use RSA, ECDSA with P-256 or \
+             P-384, or Ed25519",
+            file.display()
+        ));
+    }
+    warnings
+}
+
+fn has_supported_key(root: &TrustAnchor<'_>) -> bool {
+    let first_field = SliceReader::new(&root.subject_public_key_info)
+        .and_then(|mut fields| AnyRef::decode(&mut fields));
+    let Ok(key_type) = first_field else { return false };
+    let mut algorithms = provider().signature_verification_algorithms.all.iter();
+    algorithms.any(|algorithm| *algorithm.public_key_alg_id() == *key_type.value())
 }
 
 /// A link counts even without its target, so that the error names it.
@@ -122,38 +149,49 @@ pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, TransportError> {
     }
 }
 
-/// The parser would silently skip a block that does not begin its line: after a byte-order mark, or
-/// after a file without a last line end to which another was appended.
-fn read_pem(file: &Path) -> Result<String, TransportError> {
+/// The content of a file, for the parser. A file that is not text keeps its bytes: the parser skips
+/// the comments between the blocks, which may have any encoding.
+fn read_pem(file: &Path) -> Result<Vec<u8>, TransportError> {
     let bytes = read_file(file)?;
-    if is_utf16(&bytes) {
-        return Err(file_error(file, "the text is encoded as UTF-16: save the file as UTF-8"));
+    let bytes = decode_text(&bytes).map_or(bytes, String::into_bytes);
+
+    // The parser would silently skip a block that does not begin its line. That happens in joined
+    // files, if the first has no last line end, or if the second has a byte order mark.
+    let mut pem = Vec::with_capacity(bytes.len());
+    for (index, byte) in bytes.iter().enumerate() {
+        let follows_a_file = pem.ends_with(b"-----") || pem.ends_with("\u{feff}".as_bytes());
+        if follows_a_file && bytes[index..].starts_with(b"-----BEGIN") {
+            pem.push(b'\n');
+        }
+        pem.push(*byte);
     }
-    let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
-    Ok(text.replace("----------BEGIN", "-----\n-----BEGIN"))
+    Ok(pem)
 }
 
 /// At least one certificate.
 pub(super) fn read_certificates(
     file: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TransportError> {
-    let text = read_pem(file)?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let content = read_pem(file)?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
     let certificates = certificates.map_err(|error| file_error(file, describe(&error)))?;
     if certificates.is_empty() {
-        return Err(file_error(file, "the file contains no PEM certificate"));
+        let reason = "the file contains no PEM certificate: save it in that format, as UTF-8";
+        return Err(file_error(file, reason));
     }
     Ok(certificates)
 }
 
 fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, TransportError> {
-    let text = read_pem(file)?;
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-        // Both PKCS #8 and openssl's older form have this word.
-        let reason = if text.contains("ENCRYPTED") {
+    // Both PKCS #8 and openssl's older form have this word.
+    const ENCRYPTED: &[u8] = b"ENCRYPTED";
+
+    let content = read_pem(file)?;
+    PrivateKeyDer::from_pem_slice(&content).map_err(|error| {
+        let reason = if content.windows(ENCRYPTED.len()).any(|word| word == ENCRYPTED) {
             "the key is encrypted: remove its password with `openssl pkey`"
         } else if matches!(error, pem::Error::NoItemsFound) {
-            "the file contains no PEM private key"
+            "the file contains no PEM private key: save it in that format, as UTF-8"
         } else {
             describe(&error)
         };
@@ -208,6 +246,26 @@ mod tests {
     }
 
     #[test]
+    fn other_encodings_are_read_and_a_binary_file_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join(CA_FILE);
+        let (own, _) = generate();
+        let text = format!("\u{feff}{own}");
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(&file, utf16).unwrap();
+        let certificates = read_certificates(&file).unwrap();
+        let roots = root_store(&file, &certificates).unwrap();
+        assert!(unsupported_authorities(&file, &roots).is_empty());
+
+        fs::write(&file, [&b"subject=CN = M\xfcller\n"[..], own.as_bytes()].concat()).unwrap();
+        assert_eq!(read_certificates(&file).unwrap(), certificates);
+
+        fs::write(&file, &certificates[0]).unwrap();
+        let error = read_certificates(&file).unwrap_err().to_string();
+        assert!(error.contains("ca.pem: the file contains no PEM certificate"), "{error}");
+    }
+
+    #[test]
     fn mistakes_are_named() {
         let ((own, key), (other, _)) = (generate(), generate());
         let encrypted = key.replace("PRIVATE", "ENCRYPTED PRIVATE");
@@ -219,7 +277,6 @@ mod tests {
             (&own, &own, "key.pem: the file contains no PEM private key"),
             (&own, &encrypted, "key.pem: the key is encrypted"),
             (&reversed, &key, "does not belong to the first certificate in cert.pem"),
-            ("-\0-\0", &key, "UTF-16"),
         ] {
             let error = read(&[("cert.pem", chain), ("key.pem", key)]).unwrap_err();
             assert!(error.contains(cause), "{error}");
