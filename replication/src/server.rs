@@ -83,7 +83,8 @@ impl Process {
             status.advertised.clone_from(&self.node.context.config.advertised);
             let security = self.node.context.endpoint.security();
             status.names_digest = security.names_digest();
-            status.any_certificate_because = security.any_certificate_warning();
+            status.refused_files = renewal::refused_files(self);
+            status.missing_host_because = renewal::missing_host(&self.node.context);
             let serves_kafka = status.advertised.contains_key(SharedSettings::KAFKA);
             status.kafka_groups = serves_kafka.then(|| self.kafka_groups.lock().clone());
             status.token_file.clone_from(&self.token_file.lock());

@@ -361,6 +361,10 @@ impl Handler for HttpServer {
         self.config.tls.https()
     }
 
+    fn record_host(&self, server_name: Option<&str>, own_address: IpAddr) {
+        self.config.tls.record_host(server_name, own_address);
+    }
+
     fn report_failed_handshake(&self, peer: IpAddr, failure: &HandshakeFailure) {
         if let Some(traffic) = self.streams.get().and_then(NodeStreams::traffic) {
             traffic.failed_handshakes.record(ListenerKind::Http, peer, failure);

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
 use cairnlog_replication::frontend::{
-    AccessPolicy, ClientAccount, ConnectionMeter, IncomingRequest, MemoryBudget, RequestKind,
-    Reservation, StartedRequests,
+    AccessPolicy, ClientAccount, ClientCertificate, ConnectionMeter, IncomingRequest, MemoryBudget,
+    RequestKind, Reservation, StartedRequests,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -66,7 +66,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// survives a reload that finds the file half written.
 const REVOKED_RELOADS_MAX: u32 = 3;
 const REVOKED: &str = "its token was revoked or has expired";
-const EXPIRED: &str = "its certificate has expired";
 const STALLED: &str = "it stalled inside a request, and held memory that other clients needed";
 
 /// A request in the queue of a connection, with its share of the window.
@@ -98,7 +97,7 @@ pub(super) async fn serve(
     let (input, mut output) = tokio::io::split(socket);
     let mut input = BufReader::new(input);
     let (must_close, closing) = watch::channel(false);
-    let time_left = login.time_left();
+    let certificate = login.certificate();
     let session = Session::new(client, login, meter, groups, must_close);
     let (queue, replies) = mpsc::channel(REQUESTS_AHEAD_MAX);
 
@@ -106,7 +105,7 @@ pub(super) async fn serve(
         let mut responding = pin!(respond(&broker, peer, replies, &mut output));
         tokio::select! {
             _ = &mut responding => {}
-            _ = read_requests(session, &mut input, queue, closing, time_left) => {
+            _ = read_requests(session, &mut input, queue, closing, certificate) => {
                 let _ = timeout(FINISH_TIMEOUT, responding).await;
             }
         }
@@ -119,27 +118,24 @@ pub(super) async fn serve(
     let _ = timeout(LINGER_TIMEOUT, linger).await;
 }
 
-/// Returns when the connection must take no further request. The client's certificate expires after
-/// `time_left`.
+/// Returns when the connection must take no further request.
 async fn read_requests(
     mut session: Session,
     input: &mut (impl AsyncRead + Unpin),
     queue: mpsc::Sender<Queued>,
     mut closing: watch::Receiver<bool>,
-    time_left: Option<Duration>,
+    certificate: Option<ClientCertificate>,
 ) -> io::Result<()> {
     let broker = Arc::clone(&session.client.broker);
     let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
-    let mut expiry = pin!(sleep(time_left.unwrap_or_default()));
+    let mut certificate_end = pin!(until_ended(certificate));
     loop {
         let unwanted = session.usage.unwanted(&session.client, &session.groups);
         let (frame, share) = tokio::select! {
             biased;
             _ = closing.wait_for(|must_close| *must_close) => return Ok(()),
             () = broker.stopped() => return Ok(()),
-            () = &mut expiry, if time_left.is_some() => {
-                return Err(disconnect(&session.client, EXPIRED));
-            }
+            reason = &mut certificate_end => return Err(disconnect(&session.client, reason)),
             frame = read_frame(&session.client, input, &window, unwanted) => frame?,
             () = stays_revoked(&session.client) => return Err(disconnect(&session.client, REVOKED)),
         };
@@ -158,6 +154,15 @@ async fn read_requests(
         let started = account.start(session.kind, 1, bytes, arrived);
         let fetches = (session.kind == RequestKind::Read).then(|| Arc::clone(&session.fetches));
         slot.send(Queued { reply, share, account, started, fetches });
+    }
+}
+
+/// Waits until the access of a certificate ends, and returns the reason. Boxed, so that other
+/// connections hold no memory for it.
+async fn until_ended(certificate: Option<ClientCertificate>) -> String {
+    match certificate {
+        Some(certificate) => Box::pin(certificate.until_ended()).await,
+        None => std::future::pending().await,
     }
 }
 

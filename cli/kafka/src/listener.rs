@@ -4,7 +4,7 @@
 //! Bounds: [`CONNECTIONS_MAX`] connections, and a quarter of the process's open files.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -223,14 +223,12 @@ impl Running {
         }
         // Boxed, so that a plain connection holds no memory for TLS.
         Box::pin(async {
-            let socket = match self.accept_tls(socket).await {
-                Ok(socket) => socket,
+            let (socket, certificate) = match self.accept_tls(socket, own.ip()).await {
+                Ok(accepted) => accepted,
                 Err(failure) => {
                     return traffic.failed_handshakes.record(ListenerKind::Kafka, peer, &failure);
                 }
             };
-            let (_, session) = socket.get_ref();
-            let certificate = session.peer_certificates().and_then(ClientCertificate::of);
             let login = Login::new(Caller::encrypted(peer, own.ip()), certificate);
             connection::serve(socket, client, login, meter, groups).await;
         })
@@ -241,11 +239,16 @@ impl Running {
     async fn accept_tls(
         &self,
         socket: TcpStream,
-    ) -> Result<TlsStream<TcpStream>, HandshakeFailure> {
+        own_address: IpAddr,
+    ) -> Result<(TlsStream<TcpStream>, Option<ClientCertificate>), HandshakeFailure> {
         let tls = self.tls.kafka().ok_or_else(HandshakeFailure::without_server_certificate)?;
         let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await;
         let accepted = accepted.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        accepted.map_err(|error| HandshakeFailure::of_tcp(&error))
+        let socket = accepted.map_err(|error| HandshakeFailure::of_tcp(&error))?;
+        let (_, session) = socket.get_ref();
+        self.tls.record_host(session.server_name(), own_address);
+        let certificate = self.tls.client_certificate(session.peer_certificates())?;
+        Ok((socket, certificate))
     }
 }
 

@@ -5,8 +5,6 @@
 //! A refused client keeps its connection, and gets authorization errors. It would retry a closed
 //! connection for ever, without telling its user why.
 
-use std::time::Duration;
-
 use cairnlog_replication::frontend::{AccessError, Caller, ClientCertificate};
 
 use super::broker::Client;
@@ -58,9 +56,9 @@ impl Login {
         }
     }
 
-    /// The time until the client's certificate expires, if it has one.
-    pub(super) fn time_left(&self) -> Option<Duration> {
-        self.certificate.as_ref().map(ClientCertificate::time_left)
+    /// The certificate that the client has presented, unless a login with SASL has begun.
+    pub(super) fn certificate(&self) -> Option<ClientCertificate> {
+        self.certificate.clone()
     }
 
     /// Called when a login with SASL begins.

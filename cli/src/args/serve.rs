@@ -103,8 +103,8 @@ pub(crate) struct ServeArgs {
     pub(crate) kafka_transaction_timeout_max: u64,
     /// Directory with the TLS certificate of this node. `cairnlog cert create` writes it as
     /// `node-N`. Without it, the server uses a temporary certificate, and accepts only clients on
-    /// this machine. Every certificate of its CA has full access, unless its file `names.toml`
-    /// lists the permitted ones.
+    /// this machine. With a CA that `cert create` has not made, its file `names.toml` must list the
+    /// permitted certificates.
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
     /// Directory with a server certificate for HTTPS and Kafka, with its chain and its key:

@@ -7,6 +7,7 @@
 use cairnlog_http::token_warnings;
 use cairnlog_replication::certificates_in;
 use cairnlog_replication::frontend::{ListenerTls, Tokens};
+use cairnlog_replication::transport::draft_of_names;
 use toml::Value;
 
 use super::serve::configuration;
@@ -21,6 +22,7 @@ pub(crate) fn run(args: &ConfigArgs) -> Result<(), Failure> {
 
 /// Checks the settings, and the token file and the certificates that they name.
 fn check(args: &ServeArgs) -> Result<(), Failure> {
+    print_draft_of_names(args)?;
     let config = configuration::from_args(args)?;
     if let Some(path) = &args.token_file {
         let file = Tokens::read(path).map_err(|error| error.to_string())?;
@@ -32,17 +34,32 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
         output::print_message(format_args!("warning: {text}"));
     }
     if let Some(tls) = &config.listener_tls {
-        check_public_certificate(args, tls)?;
+        check_listeners(args, tls)?;
     }
     check_certificates(args)
 }
 
-/// Like [`check_certificates`], for that of `--public-tls-dir`.
-fn check_public_certificate(args: &ServeArgs, tls: &ListenerTls) -> Result<(), Failure> {
-    let Some(certificate) = tls.public_certificate() else { return Ok(()) };
-    let mut warnings = Vec::from_iter(certificate.warning());
-    if !certificate.is_valid() {
-        return Err(warnings.concat().into());
+/// Prints a `names.toml` to standard output, if the server would not start without one.
+fn print_draft_of_names(args: &ServeArgs) -> Result<(), Failure> {
+    let Some(folder) = &args.tls_dir else { return Ok(()) };
+    // The check of all settings reports a wrong `peer`.
+    let peers = Vec::from_iter(args.members().unwrap_or_default().into_keys());
+    match draft_of_names(folder, args.node_id, &peers) {
+        Some(draft) => output::print(&draft),
+        None => Ok(()),
+    }
+}
+
+/// Like [`check_certificates`], for the certificates of HTTPS and Kafka.
+fn check_listeners(args: &ServeArgs, tls: &ListenerTls) -> Result<(), Failure> {
+    let mut warnings = tls.client_ca_warnings();
+    if let Some(certificate) = tls.public_certificate()
+        && let Some(warning) = certificate.warning()
+    {
+        if !certificate.is_valid() {
+            return Err(warning.into());
+        }
+        warnings.push(warning);
     }
     for address in args.kafka.iter().filter_map(|listener| listener.advertised.as_ref()) {
         warnings.extend(tls.warning_for_kafka(address));

@@ -138,11 +138,16 @@ impl Company {
     }
 }
 
+/// The `names.toml` of a server with the certificate `node-1.cairnlog`.
+pub(crate) fn single_node_names(admins: &str) -> String {
+    format!("admins = [{admins}]\n[nodes]\n1 = 'node-1.cairnlog'\n")
+}
+
 pub(crate) fn chain_in(folder: &Path) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_file_iter(folder.join("cert.pem")).unwrap().map(Result::unwrap).collect()
 }
 
-fn copy_files(from: &Path, to: &Path) {
+pub(crate) fn copy_files(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
     }

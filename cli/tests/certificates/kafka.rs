@@ -121,6 +121,21 @@ fn sasl_replaces_the_permissions_of_a_certificate() {
     assert_eq!(kafka.create("orders.eu", 1, &[]), REFUSED.code());
 }
 
+/// TRUST-1.
+#[test]
+fn a_connection_ends_with_its_ca() {
+    let shop = Shop::start();
+    let mut billing = shop.connect_as("a", &["billing.example.com"]);
+    let mut with_token = shop.connect(None);
+    with_token.log_in(&shop.secret).unwrap();
+    assert_eq!(billing.create("orders.a", 1, &[]), 0);
+
+    fs::copy(Company::new("Other").ca_file(), shop.company.ca_file()).unwrap();
+    wait_until_closed(&mut billing);
+    shop.node.wait_for_log(&["disconnected the Kafka client", "is no longer trusted"]);
+    assert_eq!(with_token.create("stock.a", 1, &[]), 0);
+}
+
 #[test]
 fn a_connection_ends_with_its_entry_or_its_certificate() {
     let shop = Shop::start();

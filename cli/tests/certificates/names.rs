@@ -5,10 +5,9 @@ use std::path::Path;
 
 use cairnlog_replication::transport::{Endpoint, Limits, Security};
 use cairnlog_replication::{NodeId, TransportError};
-use serde_json::Value;
 
-use super::company::{Company, NAMES};
-use super::wait_for_failed_handshake;
+use super::company::{Company, NAMES, single_node_names};
+use super::{has_problem, wait_for_failed_handshake, wait_for_problem};
 use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve, text};
@@ -33,17 +32,6 @@ fn connect(folder: &Path, address: &str, peer: Option<usize>) -> Result<(), Stri
         });
     runtime.block_on(endpoint.close());
     result
-}
-
-fn has_problem(node: &Node, kind: &str) -> bool {
-    let status: Value = serde_json::from_str(&node.status()).unwrap();
-    status["problems"].as_array().unwrap().iter().any(|problem| problem["kind"] == kind)
-}
-
-fn wait_for_problem(node: &Node, kind: &str, is_wanted: bool) {
-    eventually(kind, || {
-        if has_problem(node, kind) == is_wanted { Ok(()) } else { Err(node.status()) }
-    });
 }
 
 #[test]
@@ -78,7 +66,7 @@ fn only_listed_certificates_have_access_at_leader_and_follower() {
         connect(&backup, &node.quic, None).unwrap();
         let refusal = connect(&backup, &node.quic, Some(number)).unwrap_err();
         assert!(refusal.contains("not that of a node"), "{refusal}");
-        assert!(!has_problem(node, "any_certificate") && !has_problem(node, "names_differ"));
+        assert!(!has_problem(node, "names_differ"));
     }
 }
 
@@ -146,13 +134,13 @@ fn changes_name_the_certificate() {
     wait_for_event(&["cluster_change", "action=add_logs log=2"]);
 }
 
-/// AUTHORIZER-1.
+/// TRUST-1.
 #[test]
 fn a_removed_name_ends_its_open_read() {
     let company = Company::new("Example");
     let scratch = Scratch::new();
     let own = company.issue("node-1", &["node-1.cairnlog"]);
-    fs::write(own.join("names.toml"), "admins = ['cn:ops', 'cn:backup']").unwrap();
+    fs::write(own.join("names.toml"), single_node_names("'cn:ops', 'cn:backup'")).unwrap();
     let node = serve(&scratch, &["--tls-dir", own.to_str().unwrap()]);
     let (ops, backup) = (company.issue("ops", &[]), company.issue("backup", &[]));
     let append = |line: &[u8]| {
@@ -163,7 +151,7 @@ fn a_removed_name_ends_its_open_read() {
     append(b"public\n");
     assert_eq!([kept.read_line(), removed.read_line()], ["public\n"; 2]);
 
-    fs::write(own.join("names.toml"), "admins = ['cn:ops']").unwrap();
+    fs::write(own.join("names.toml"), single_node_names("'cn:ops'")).unwrap();
     let event = wait_for_failed_handshake(&node, "quic", "name_not_permitted");
     assert!(event.contains("cn:backup"), "{event}");
     append(b"secret\n");
@@ -179,17 +167,21 @@ fn a_foreign_ca_needs_names_and_a_broken_list_locks_nobody_out() {
     let own = company.issue("node-1", &["node-1.cairnlog"]);
     let names = own.join("names.toml");
     let check = || bare("config check --dir x --tls-dir").arg(&own).output().unwrap();
-    assert!(complaint(&check()).contains("warning: every certificate of the CAs"));
-    let node = serve(&scratch, &["--tls-dir", own.to_str().unwrap()]);
-    node.wait_for_log(&["warning", "every certificate of the CAs"]);
-    let (ops, printer) = (company.issue("ops", &[]), company.issue("printer", &[]));
-    let status = node.client("status").arg("--tls-dir").arg(&ops).output().unwrap();
-    assert!(String::from_utf8_lossy(&status.stdout).contains("in names.toml"), "{status:?}");
-    assert!(has_problem(&node, "any_certificate"));
+    let refused =
+        bare("serve --dir").arg(scratch.log()).arg("--tls-dir").arg(&own).output().unwrap();
+    assert_code(&refused, 2);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("names.toml: the file is missing"));
+    assert_code(&check(), 2);
+    assert!(String::from_utf8_lossy(&check().stdout).contains("\nadmins = []\n"));
 
     fs::write(&names, "admins = ['cn:ops']").unwrap();
-    wait_for_problem(&node, "any_certificate", false);
-    assert!(complaint(&check()).contains("add `[nodes]`"));
+    let without_nodes = check();
+    assert_code(&without_nodes, 2);
+    assert!(String::from_utf8_lossy(&without_nodes.stderr).contains("has no `[nodes]`"));
+    fs::write(&names, without_nodes.stdout).unwrap();
+    assert_eq!(check().stdout, b"");
+    let node = serve(&scratch, &["--tls-dir", own.to_str().unwrap()]);
+    let (ops, printer) = (company.issue("ops", &[]), company.issue("printer", &[]));
 
     fs::write(&names, "admins = ['cn:o").unwrap();
     assert_code(&check(), 2);
@@ -203,11 +195,12 @@ fn a_foreign_ca_needs_names_and_a_broken_list_locks_nobody_out() {
 
 #[test]
 #[ignore = "needs the last release"]
-fn an_older_node_or_another_list_is_a_problem() {
+fn an_older_node_without_a_list_or_another_list_is_a_problem() {
     let company = Company::new("Example");
     let mut cluster = Cluster::prepared(Loopback, &[]);
     company.equip(&cluster);
     cluster.programs.insert(3, released());
+    fs::remove_file(cluster.certificates("node-3").join("names.toml")).unwrap();
     cluster.start_all();
     cluster.nodes.values().for_each(Node::wait_until_ready);
     for leader in [3, 1] {
@@ -220,6 +213,7 @@ fn an_older_node_or_another_list_is_a_problem() {
 
     cluster.kill(3);
     cluster.programs.clear();
+    fs::write(cluster.certificates("node-3").join("names.toml"), NAMES).unwrap();
     cluster.start(3);
     cluster.nodes[&3].wait_until_ready();
     wait_for_problem(&cluster.nodes[&1], "names_differ", false);

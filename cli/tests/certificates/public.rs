@@ -107,6 +107,19 @@ fn a_wrong_public_certificate_is_refused() {
     }
 }
 
+/// Such as an old cross-signed root.
+#[test]
+fn an_expired_certificate_above_the_issuer_does_not_count() {
+    let company = Company::new("Example");
+    let public = company.issue_for_localhost("public", ServerAuth);
+    let expired = Company::new("Other").intermediate_until(SystemTime::now() - DAY);
+    let chain = fs::read_to_string(public.join("cert.pem")).unwrap();
+    fs::write(public.join("cert.pem"), chain + &expired).unwrap();
+    let checked = bare("config check --dir x --public-tls-dir").arg(&public).output().unwrap();
+    assert_code(&checked, 0);
+    assert_eq!(checked.stderr, b"");
+}
+
 #[test]
 #[cfg(feature = "kafka")]
 fn the_settings_of_the_listeners_are_checked() {
@@ -121,13 +134,16 @@ fn the_settings_of_the_listeners_are_checked() {
     assert_code(&elsewhere, 0);
     assert!(complaint(&elsewhere).contains("is not valid for kafka.example.com"));
 
-    company.issue("node", &["node-1.cairnlog"]);
+    stdout_of(bare("cert create --nodes 1 --out").arg(public.with_file_name("tls")));
     company.issue_until("old", &["localhost"], &[], SystemTime::now() - DAY);
     for (flags, cause) in [
         ("--public-tls-dir old", "expired"),
         ("--public-tls-dir public --client-ca root.pem", "requires --token-file"),
         ("--public-tls-dir public --client-ca public/key.pem --token-file t", "no PEM certificate"),
-        ("--tls-dir node --client-ca root.pem --token-file t", "names.toml: `client_ca` requires"),
+        (
+            "--tls-dir tls/node-1 --client-ca root.pem --token-file t",
+            "names.toml: `client_ca` requires",
+        ),
     ] {
         let output = check(flags);
         assert_code(&output, 2);

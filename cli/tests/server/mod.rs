@@ -426,8 +426,8 @@ fn certificates_warn_before_they_end() {
         assert_code(&output, 2);
         assert!(complaint(&output).contains(because), "{output:?}");
     }
-    let node = make("node-1", "node-1.cairnlog", [-9, 20]);
-    let client = make("client", "client.cairnlog", [-9, 10]);
+    let node = make("node-1", "node-1.cairnlog", [-345, 20]);
+    let client = make("client", "client.cairnlog", [-355, 10]);
     let output = check(&node);
     assert_code(&output, 0);
     assert!(complaint(&output).contains("cert.pem expires in 20 days"), "{output:?}");

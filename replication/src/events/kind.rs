@@ -266,7 +266,7 @@ kinds! {
     /// `public`, or `node-N` for a connected node; `days`.
     63 => CertificateEnds: Warn, "certificate_ends",
         "a certificate expires soon: replace its files";
-    /// A certificate has expired, or is not valid yet. New connections that use the certificate
+    /// A certificate has expired, or is not valid yet. Connections that use the certificate
     /// fail, unless it is the CA's. Repeated once a day. `certificate`, `reason`.
     64 => CertificateInvalid: Error, "certificate_invalid",
         "a certificate has expired or is not valid yet: replace its files";

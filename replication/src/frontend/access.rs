@@ -189,7 +189,7 @@ impl AccessPolicy {
         &self,
         certificate: &ClientCertificate,
     ) -> Result<Permissions, String> {
-        let subject = &certificate.subject;
+        let subject = certificate.subject();
         let mut entries = self.tokens.iter().flat_map(|tokens| tokens.entries_for(subject));
         match (entries.next(), entries.next()) {
             (Some(entry), None) => Ok(Permissions::of_token(entry)),

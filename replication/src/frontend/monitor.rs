@@ -143,7 +143,8 @@ impl NodeMonitor {
             }
             self.emit(Event::new(EventKind::TokensReloaded).number("tokens", tokens));
         }
-        *reported = Some(LoadedTokens { fingerprint, tokens, since: Instant::now() });
+        let is_refused = Arc::clone(&file.is_refused);
+        *reported = Some(LoadedTokens { fingerprint, tokens, since: Instant::now(), is_refused });
     }
 
     /// Registers the handler for `Client::administer`, unless there is one. It gets the body, the

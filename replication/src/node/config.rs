@@ -14,7 +14,9 @@ use crate::coordination::ConfigStore;
 use crate::events::queue::EventSender;
 use crate::protocol::node_id::NodeId;
 use crate::setters::setters;
-use crate::transport::{CongestionControl, Limits, ListenerTls, Security, TransportError};
+use crate::transport::{
+    CongestionControl, Limits, ListenerTls, Security, ServerNeeds, TransportError,
+};
 
 /// The smallest `window_bytes`.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
@@ -45,9 +47,10 @@ pub struct ServerConfig {
     /// Folder with `ca.pem`, `cert.pem` and `key.pem`. The server loads renewed files while it
     /// runs. Without a folder it accepts connections from this machine only.
     ///
-    /// Every certificate of the CA has full access, unless the folder also has a `names.toml` that
-    /// lists the permitted ones: `admins = ["ops.example.com"]`, and below `[nodes]` lines such as
-    /// `1 = "log-1.example.com"`.
+    /// A `names.toml` in the folder lists the permitted certificates:
+    /// `admins = ["ops.example.com"]`, and below `[nodes]` lines such as `1 = "log-1.example.com"`.
+    /// A server does not start without it, unless `cairnlog cert create` or
+    /// [`make_development_certificates`](crate::make_development_certificates) has made its CAs.
     pub tls_folder: Option<PathBuf>,
     /// Connections are closed after this time, or up to a quarter earlier, so that peers and
     /// clients must present valid certificates again. Default: one day.
@@ -305,15 +308,31 @@ impl ServerConfig {
             return Ok(Security::throw_away()?);
         };
         let security = Security::from_folder(folder)?;
+        security.check_for_server(folder, &self.needs_at_start())?;
         check_certificate(self, folder, &security)?;
         Ok(security)
     }
 
-    /// The warnings that a server logs about the certificates that it permits.
+    /// What the settings alone demand of the certificates.
+    pub(crate) fn needs_at_start(&self) -> ServerNeeds {
+        ServerNeeds { has_peers: self.peers.len() > 1, ..ServerNeeds::default() }
+    }
+
+    /// The warnings about the certificates that a server permits.
     #[doc(hidden)]
     #[must_use]
     pub fn name_warnings(&self) -> Vec<String> {
-        self.security().map(|security| security.name_warnings()).unwrap_or_default()
+        let (Some(folder), Ok(security)) = (&self.tls_folder, self.security()) else {
+            return Vec::new();
+        };
+        let mut warnings = security.warnings(folder);
+        // `peers` may still have a removed node.
+        for node in self.peers.keys().filter(|node| !security.lists(**node)) {
+            warnings.push(format!(
+                "`[nodes]` in names.toml lacks node {node}, which is in `peer`: it cannot connect"
+            ));
+        }
+        warnings
     }
 
     /// Checks `peers` and `witness`.

@@ -4,6 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::streams::LogList;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::config::ServerConfig;
@@ -54,6 +55,8 @@ pub(crate) struct NodeContext {
     pub(crate) ending: watch::Sender<bool>,
     /// Empty except in log 1.
     pub(crate) states: States,
+    /// Why the server does not use some files of certificates or names. Empty except in log 1.
+    pub(crate) refused_files: Mutex<Vec<String>>,
     quorum_store: OnceLock<Arc<QuorumStore>>,
     siblings: Siblings,
     cleaning_permits: Arc<Semaphore>,
@@ -78,6 +81,7 @@ impl NodeContext {
             logs: watch::Sender::new(CommittedLogs::of_single_log()),
             ending: watch::Sender::new(false),
             states: States::default(),
+            refused_files: Mutex::default(),
             quorum_store: OnceLock::new(),
             siblings,
             cleaning_permits: Arc::new(Semaphore::new(1)),

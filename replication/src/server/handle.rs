@@ -150,7 +150,7 @@ impl Server {
 
         tokio::spawn(logs::manage_logs(Arc::downgrade(&process), process.logs.known.clone()));
         tokio::spawn(session::accept(Arc::clone(&process)));
-        renewal::spawn(&process.node.context);
+        renewal::spawn(&process);
         Ok(Server { process, local_addr, failed: Arc::new(failed.into()), task })
     }
 

@@ -1,8 +1,7 @@
 //! Loads renewed certificates and permitted names while the server runs, and warns of their faults.
 //!
-//! A background task rereads the files periodically. A new certificate does not affect existing
-//! connections, but those have a limited lifetime, after which callers must present a valid
-//! certificate again.
+//! A background task rereads the files periodically. `transport` decides which of them to use, and
+//! ends the connections that they no longer permit.
 //!
 //! Bounds: new files are loaded within [`CHECK_INTERVAL`]. While the files are inconsistent, for
 //! example in the middle of a renewal, the server keeps using the old ones.
@@ -10,37 +9,45 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 
+use super::Process;
 use crate::events::{Event, EventKind};
 use crate::node::NodeContext;
 use crate::status::settings::SharedSettings;
-use crate::transport::{CertificateStatus, TransportError};
+use crate::transport::{CertificateStatus, ServerNeeds, TransportError};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two warnings about the same certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
+/// The cause may quote the file, and the status needs no token.
+const TOKEN_FILE_REFUSED: &str = "the token file is invalid or cannot be read, so the previous \
+                                  tokens stay in use, also those that it revokes";
+
 /// Spawns the renewal task, if the server has certificates.
-pub(super) fn spawn(context: &Arc<NodeContext>) {
+pub(super) fn spawn(process: &Arc<Process>) {
+    let context = &process.node.context;
     if context.config.tls_folder.is_some() || context.config.listener_tls.is_some() {
-        share_names(context);
-        tokio::spawn(check_until_shutdown(Arc::clone(context)));
+        share_files(context);
+        tokio::spawn(check_until_shutdown(Arc::clone(process)));
     }
 }
 
-async fn check_until_shutdown(context: Arc<NodeContext>) {
+async fn check_until_shutdown(process: Arc<Process>) {
+    let context = &process.node.context;
     let mut ending = context.ending.subscribe();
     let mut node_files = ReloadReports::default();
     let mut listener_files = ReloadReports::default();
     let mut warnings = Warnings::default();
-    let mut name_warnings = Vec::new();
+    let mut file_warnings = Vec::new();
     loop {
         let mut events = warnings.take_due(&context.certificates(), Instant::now());
-        let previous = std::mem::replace(&mut name_warnings, warnings_about_names(&context));
-        for text in name_warnings.iter().filter(|text| !previous.contains(text)) {
+        let previous = std::mem::replace(&mut file_warnings, warnings_about_files(context));
+        for text in file_warnings.iter().filter(|text| !previous.contains(text)) {
             events.push(Event::new(EventKind::Warning).text("reason", text));
         }
         events.into_iter().for_each(|event| context.event_sink.emit(event));
@@ -50,34 +57,86 @@ async fn check_until_shutdown(context: Arc<NodeContext>) {
 
         let mut events = Vec::new();
         if let Some(folder) = context.config.tls_folder.clone() {
-            let (has_changed, failure) = context.endpoint.reload(folder).await;
+            let needs = needs_of(&process);
+            let (has_changed, failure) = context.endpoint.reload(folder, Some(needs)).await;
             events.extend(node_files.events_for(has_changed, failure));
-            share_names(&context);
+            share_files(context);
         }
         if let Some(listeners) = context.config.listener_tls.clone() {
             let node = context.endpoint.security();
+            let hosts = listeners.needed_hosts(kafka_addresses(context));
             // Joining fails only if the runtime shuts down.
-            let reloaded = spawn_blocking(move || listeners.reload(&node)).await;
+            let reloaded = spawn_blocking(move || listeners.reload(&node, &hosts)).await;
             let (has_changed, failure) = reloaded.unwrap_or_default();
             events.extend(listener_files.events_for(has_changed, failure));
         }
+        let reasons = node_files.reported.iter().chain(&listener_files.reported);
+        *context.refused_files.lock() = reasons.cloned().collect();
         events.into_iter().for_each(|event| context.event_sink.emit(event));
     }
 }
 
-/// Lets the other nodes compare their permitted names with those of this node.
-fn share_names(context: &NodeContext) {
-    if let Some(digest) = context.endpoint.security().names_digest() {
+/// What the running server needs of the files in its `tls_dir`.
+fn needs_of(process: &Process) -> ServerNeeds {
+    let context = &process.node.context;
+    let mut needs = context.config.needs_at_start();
+    needs.connected = context.peers.present_grants();
+    if let Some(log) = process.node.log() {
+        needs.voters.extend(log.protocol_status().members);
+        needs.voters.extend(context.config.witness);
+    } else {
+        // A node without a log, such as a witness, does not know the members.
+        needs.voters.extend(context.peers.connected_nodes());
+    }
+    for log in process.logs.nodes().iter().filter_map(|node| node.log()) {
+        needs.voters.extend(log.protocol_status().members);
+    }
+    if let Some(listeners) = &context.config.listener_tls
+        && listeners.uses_node_certificate()
+    {
+        needs.hosts = listeners.needed_hosts(kafka_addresses(context));
+    }
+    needs
+}
+
+/// Tells the other nodes which certificate and which permitted names this node uses.
+fn share_files(context: &NodeContext) {
+    let security = context.endpoint.security();
+    if let Some(digest) = security.names_digest() {
         context.peers.share_settings(vec![(SharedSettings::NAMES, digest)]);
+    }
+    if !security.is_throw_away() {
+        context.peers.share_certificate(&security.chain_digest());
     }
 }
 
-fn warnings_about_names(context: &NodeContext) -> Vec<String> {
-    let mut warnings = context.endpoint.security().name_warnings();
+fn kafka_addresses(context: &NodeContext) -> &[String] {
+    context.config.advertised.get(SharedSettings::KAFKA).map_or(&[], Vec::as_slice)
+}
+
+/// The faults in the files that the server reloads.
+pub(super) fn refused_files(process: &Process) -> Vec<String> {
+    let mut reasons = process.node.context.refused_files.lock().clone();
+    if let Some(tokens) = &*process.token_file.lock()
+        && tokens.is_refused.load(Ordering::Relaxed)
+    {
+        reasons.push(TOKEN_FILE_REFUSED.to_owned());
+    }
+    reasons
+}
+
+/// Set if Kafka's clients refuse the certificate in use at an advertised host.
+pub(super) fn missing_host(context: &NodeContext) -> Option<String> {
+    context.config.listener_tls.as_ref()?.missing_host(kafka_addresses(context))
+}
+
+fn warnings_about_files(context: &NodeContext) -> Vec<String> {
+    let mut warnings = Vec::from_iter(missing_host(context));
+    if let Some(folder) = &context.config.tls_folder {
+        warnings.extend(context.endpoint.security().warnings(folder));
+    }
     if let Some(listeners) = &context.config.listener_tls {
-        for address in context.config.advertised.get(SharedSettings::KAFKA).into_iter().flatten() {
-            warnings.extend(listeners.warning_for_kafka(address));
-        }
+        warnings.extend(listeners.client_ca_warnings());
     }
     warnings
 }
@@ -88,6 +147,8 @@ struct ReloadReports {
     /// Why the last reload has failed.
     failure: Option<String>,
     is_failure_reported: bool,
+    /// The reason in the last event, until a reload succeeds.
+    reported: Option<String>,
 }
 
 impl ReloadReports {
@@ -99,14 +160,19 @@ impl ReloadReports {
             events.push(Event::new(EventKind::CertificatesRenewed));
         }
         let failure = failure.map(|error| error.to_string());
+        if failure.is_none() {
+            self.reported = None;
+        }
         // Some reasons contain a time.
         let without_digits = failure.as_ref().map(|text| text.replace(char::is_numeric, ""));
         if without_digits != self.failure {
-            *self = ReloadReports { failure: without_digits, is_failure_reported: false };
+            self.failure = without_digits;
+            self.is_failure_reported = false;
         } else if let Some(reason) = failure
             && !self.is_failure_reported
         {
             self.is_failure_reported = true;
+            self.reported = Some(reason.clone());
             events.push(Event::new(EventKind::CertificatesUnusable).text("reason", reason));
         }
         events

@@ -113,7 +113,8 @@ lenient! {
         pub learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
         pub certificates: Option<Vec<ParsedCertificate>>,
         pub names_digest: Option<String>,
-        pub any_certificate_because: Option<String>,
+        pub refused_files: Vec<String>,
+        pub missing_host_because: Option<String>,
         pub advertised: ParsedListeners,
         pub kafka_groups: Option<KafkaGroups>,
         pub token_file: Option<ParsedTokenFile>,
@@ -267,6 +268,7 @@ lenient! {
     /// An entry of `certificates`.
     pub struct ParsedCertificate {
         pub certificate: Option<String>,
+        pub starts_ms: Option<u64>,
         pub ends_ms: Option<u64>,
         pub warning: Option<String>,
     }

@@ -3,6 +3,8 @@
 //! The JSON fields are a public interface: operators depend on them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use cairnlog_engine::answers::{Archive, JobStatus};
@@ -155,6 +157,8 @@ pub(crate) struct LoadedTokens {
     pub(crate) fingerprint: String,
     pub(crate) tokens: u64,
     pub(crate) since: Instant,
+    /// Whether the last reload has failed.
+    pub(crate) is_refused: Arc<AtomicBool>,
 }
 
 /// The status of a node.
@@ -290,8 +294,10 @@ pub struct Status {
     pub advertised: BTreeMap<String, Vec<String>>,
     /// Identifies the content of `names.toml`.
     pub(crate) names_digest: Option<String>,
-    /// Set if every certificate of a foreign CA is an administrator.
-    pub(crate) any_certificate_because: Option<String>,
+    /// The faults in the files of certificates, names and tokens, which a restart would load.
+    pub(crate) refused_files: Vec<String>,
+    /// Set if the certificate in use lacks a host to which Kafka's clients are directed.
+    pub(crate) missing_host_because: Option<String>,
     pub(crate) token_file: Option<LoadedTokens>,
     pub(crate) kafka_groups: Option<KafkaGroups>,
     pub(crate) setting_differences: Vec<SettingDifference>,
@@ -410,8 +416,11 @@ impl Status {
         if let Some(digest) = &self.names_digest {
             status["names_digest"] = json!(digest);
         }
-        if let Some(reason) = &self.any_certificate_because {
-            status["any_certificate_because"] = json!(reason);
+        if !self.refused_files.is_empty() {
+            status["refused_files"] = json!(self.refused_files);
+        }
+        if let Some(reason) = &self.missing_host_because {
+            status["missing_host_because"] = json!(reason);
         }
         if let Some(file) = &self.token_file {
             let age_ms = u64::try_from(file.since.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -457,6 +466,7 @@ const EXPIRY_PAUSED: &str = "the log was restored, rolled back or recovered. Run
 fn certificate_to_json(status: &CertificateStatus) -> Value {
     json!({
         "certificate": status.certificate,
+        "starts_ms": status.starts_ms,
         "ends_ms": status.ends_ms,
         "warning": status.warning(),
     })

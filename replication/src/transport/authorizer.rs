@@ -1,21 +1,18 @@
-//! Applies the permitted names to the connections of an endpoint, in both directions.
+//! Applies the rules of `trust` to the connections of an endpoint, in both directions.
 //!
-//! Invariants
-//!  AUTHORIZER-1. A connection is closed when a new list no longer permits its certificate. One
-//!      lock covers the check and the registration, so no connection misses a list. Test:
-//!      `a_removed_name_ends_its_open_read` in cli/tests/certificates/names.rs.
+//! Bounds: one task for each open connection.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
-use quinn::Connection;
+use quinn::{Connection, Side};
 use rustls::pki_types::CertificateDer;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use webpki::KeyUsage;
 
 use super::error::{NOT_PERMITTED, TransportError};
-use super::permitted::{Holder, PermittedNames};
-use super::subject::Subject;
-use crate::protocol::node_id::NodeId;
+use super::permitted::Holder;
+use super::trust::{Grant, Trust};
 
 /// Which certificates the other side of a connection may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,78 +24,71 @@ pub(super) enum Required {
 /// A connection whose certificate is permitted. It is watched until this is dropped.
 #[derive(Debug)]
 pub(super) struct Authorized {
-    connection: Connection,
-    subject: Subject,
     pub(super) holder: Holder,
+    pub(super) grant: Arc<Grant>,
+    /// The task that closes the connection when the grant ends.
+    watcher: AbortHandle,
+}
+
+impl Drop for Authorized {
+    fn drop(&mut self) {
+        self.watcher.abort();
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct Authorizer {
-    state: Mutex<State>,
-}
-
-#[derive(Debug)]
-struct State {
-    names: Arc<PermittedNames>,
-    connections: Vec<Weak<Authorized>>,
+    trust: watch::Sender<Trust>,
 }
 
 impl Authorizer {
-    pub(super) fn new(names: Arc<PermittedNames>) -> Authorizer {
-        Authorizer { state: Mutex::new(State { names, connections: Vec::new() }) }
+    pub(super) fn new(trust: Trust) -> Authorizer {
+        Authorizer { trust: watch::Sender::new(trust) }
     }
 
-    /// Closes the connection unless its certificate, which TLS has verified, is permitted.
+    /// Closes the connection unless its certificate is permitted, and otherwise when its access
+    /// ends.
     pub(super) fn authorize(
         &self,
         connection: &Connection,
         required: Required,
     ) -> Result<Arc<Authorized>, TransportError> {
-        let subject = certificate_of(connection).as_ref().map(Subject::of).unwrap_or_default();
-        let mut state = self.state.lock();
-        let holder = match state.names.holder_of(&subject) {
-            Ok(holder) if required == Required::Node && holder.node.is_none() => {
-                Err(state.names.why_no_node(&subject))
-            }
-            other => other,
-        };
-        let holder = holder.map_err(|reason| {
+        let grant = self.grant(connection, required).map_err(|reason| {
             connection.close(NOT_PERMITTED, reason.as_bytes());
             TransportError::Untrusted(reason)
         })?;
-
-        let authorized = Arc::new(Authorized { connection: connection.clone(), subject, holder });
-        // Forget the ended connections before the list grows.
-        if state.connections.len() == state.connections.capacity() {
-            state.connections.retain(|connection| connection.strong_count() > 0);
-        }
-        state.connections.push(Arc::downgrade(&authorized));
-        Ok(authorized)
+        let grant = Arc::new(grant);
+        let closing = close_at_end(connection.clone(), Arc::clone(&grant), self.trust.clone());
+        let watcher = tokio::spawn(closing).abort_handle();
+        Ok(Arc::new(Authorized { holder: grant.holder.clone(), grant, watcher }))
     }
 
-    /// The nodes at the other ends of the open connections.
-    pub(super) fn connected_nodes(&self) -> BTreeSet<NodeId> {
-        let state = self.state.lock();
-        state.connections.iter().filter_map(|open| open.upgrade()?.holder.node).collect()
+    fn grant(&self, connection: &Connection, required: Required) -> Result<Grant, String> {
+        let usage = match connection.side() {
+            Side::Client => KeyUsage::server_auth(),
+            Side::Server => KeyUsage::client_auth(),
+        };
+        let trust = self.trust.borrow().clone();
+        let grant = trust.grant(&chain_of(connection), usage)?;
+        if required == Required::Node && grant.holder.node.is_none() {
+            return Err(trust.names.why_no_node(&grant.subject));
+        }
+        Ok(grant)
     }
 
-    /// AUTHORIZER-1.
-    pub(super) fn replace_names(&self, names: Arc<PermittedNames>) {
-        let mut state = self.state.lock();
-        for open in state.connections.iter().filter_map(Weak::upgrade) {
-            let reason = match names.holder_of(&open.subject) {
-                Ok(holder) if holder.node == open.holder.node => continue,
-                Ok(_) => "the certificate has another role now: connect again".to_owned(),
-                Err(reason) => reason,
-            };
-            open.connection.close(NOT_PERMITTED, reason.as_bytes());
-        }
-        state.names = names;
+    /// Also applies to the open connections.
+    pub(super) fn replace_trust(&self, trust: Trust) {
+        self.trust.send_replace(trust);
     }
 }
 
-/// The other side's certificate.
-pub(super) fn certificate_of(connection: &Connection) -> Option<CertificateDer<'static>> {
-    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.into_iter().next()
+async fn close_at_end(connection: Connection, grant: Arc<Grant>, trust: watch::Sender<Trust>) {
+    let reason = grant.until_ended(&trust).await;
+    connection.close(NOT_PERMITTED, reason.as_bytes());
+}
+
+/// The other side's certificate, and its intermediate CAs. Empty if it has presented none.
+pub(super) fn chain_of(connection: &Connection) -> Vec<CertificateDer<'static>> {
+    let chain = connection.peer_identity().and_then(|identity| identity.downcast().ok());
+    chain.map(|chain| *chain).unwrap_or_default()
 }

@@ -39,6 +39,7 @@ use super::handshake::FailureHandler;
 use super::limits::{Limits, PACKET_BYTES_MAX};
 use super::names::{NameError, Names};
 use super::peer::PeerConnection;
+use super::reload::{Reloaded, ServerNeeds};
 use super::security::Security;
 use super::settings::{
     FURTHER_CONNECTIONS_MAX, NODE_CONNECTIONS_MAX, OutgoingSettings, RandomIds, incoming_settings,
@@ -180,9 +181,8 @@ impl Endpoint {
 
         let outgoing = outgoing_settings(security, limits, control, 1, Caller::Client)?;
         let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
-        let authorizer = Arc::new(Authorizer::new(Arc::clone(&security.names)));
         let inner = Arc::new(Inner {
-            authorizer: (!security.is_throw_away()).then_some(authorizer),
+            authorizer: security.trust().map(Authorizer::new).map(Arc::new),
             failure_handler: OnceLock::new(),
             local_addr: quinn.local_addr().map_err(bind_error)?,
             warnings,
@@ -238,25 +238,27 @@ impl Endpoint {
     }
 
     /// Reloads the files of a folder; see [`Security::from_folder`]. New connections use them, and
-    /// open ones end if their names are no longer permitted. Returns whether anything has changed.
+    /// open ones end if their CA or their name is gone. Returns whether anything has changed.
     ///
     /// # Errors
     /// As for [`Security::from_folder`]; also if a file would lock this endpoint out. The previous
     /// file then stays in use.
     pub async fn renew(&self, folder: PathBuf) -> Result<bool, TransportError> {
-        match self.reload(folder).await {
+        match self.reload(folder, self.is_server().then(ServerNeeds::default)).await {
             (_, Some(error)) => Err(error),
             (has_changed, None) => Ok(has_changed),
         }
     }
 
     /// Like [`Endpoint::renew`], but also tells of a change if another file is not used.
-    pub(crate) async fn reload(&self, folder: PathBuf) -> (bool, Option<TransportError>) {
+    pub(crate) async fn reload(
+        &self,
+        folder: PathBuf,
+        needs: Option<ServerNeeds>,
+    ) -> (bool, Option<TransportError>) {
         let current = self.security();
-        let authorizer = self.inner.authorizer.as_deref();
-        let connected = authorizer.map(Authorizer::connected_nodes).unwrap_or_default();
-        match tokio::task::spawn_blocking(move || current.reload(&folder, &connected)).await {
-            Ok((security, failure)) => match self.replace_security(&security) {
+        match tokio::task::spawn_blocking(move || current.reload(&folder, needs.as_ref())).await {
+            Ok(Reloaded { security, failure }) => match self.replace_security(&security) {
                 Ok(has_changed) => (has_changed, failure),
                 Err(error) => (false, Some(error)),
             },
@@ -271,9 +273,11 @@ impl Endpoint {
             return Ok(false);
         }
         *outgoing = outgoing_settings(security, limits, *control, 1, Caller::Client)?;
-        // The names come first, because they must apply to a new CA from its start.
-        if let Some(authorizer) = authorizer {
-            authorizer.replace_names(Arc::clone(&security.names));
+        // The authorizer comes first, because it would refuse the callers of a new CA.
+        if let Some(authorizer) = authorizer
+            && let Some(trust) = security.trust()
+        {
+            authorizer.replace_trust(trust);
         }
         if self.is_server() {
             quinn.set_server_config(Some(incoming_settings(security, limits, *control)?));

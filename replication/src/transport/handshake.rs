@@ -9,6 +9,12 @@ use rustls::AlertDescription;
 
 use super::error::alert_of;
 
+const UNSUPPORTED_VERSION: &str = "the client's certificate does not have X.509 version 3: issue \
+                                   it with an extension, such as extendedKeyUsage=clientAuth";
+const UNSUPPORTED_ALGORITHM: &str = "the client's certificate or its CA uses an unsupported \
+                                     algorithm, such as P-521, an RSA-PSS key, SHA-1, or ECDSA \
+                                     with SHA-512";
+
 /// The category of a failed handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HandshakeFault {
@@ -114,7 +120,7 @@ impl HandshakeFailure {
             ConnectionError::ConnectionClosed(_) => HandshakeFault::of_received_alert(alert),
             _ => HandshakeFault::of_own_alert(alert).unwrap_or(HandshakeFault::Protocol),
         };
-        Some(HandshakeFailure { fault, detail: error.to_string() })
+        Some(HandshakeFailure::explained(fault, error.to_string()))
     }
 
     /// For the error of a handshake over TCP, which may contain one of rustls.
@@ -130,7 +136,21 @@ impl HandshakeFailure {
             }
             Some(_) => HandshakeFault::Protocol,
         };
-        HandshakeFailure { fault, detail: error.to_string() }
+        HandshakeFailure::explained(fault, error.to_string())
+    }
+
+    /// Replaces the text of rustls if the certificate has an unsupported form. quinn keeps only the
+    /// text of an error.
+    fn explained(fault: HandshakeFault, detail: String) -> HandshakeFailure {
+        let is_about_client = !matches!(fault, HandshakeFault::ServerNotTrusted);
+        let explanation = if is_about_client && detail.contains("UnsupportedCertVersion") {
+            UNSUPPORTED_VERSION
+        } else if is_about_client && detail.contains("UnsupportedSignatureAlgorithm") {
+            UNSUPPORTED_ALGORITHM
+        } else {
+            return HandshakeFailure { fault, detail };
+        };
+        HandshakeFailure { fault: HandshakeFault::BadCertificate, detail: explanation.to_owned() }
     }
 
     /// For a client that uses TLS with a server that has no certificate.

@@ -12,24 +12,28 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use der::Decode as _;
 use der::asn1::ObjectIdentifier;
 use parking_lot::Mutex;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
-use webpki::EndEntityCert;
+use tokio::sync::watch;
+use webpki::{EndEntityCert, KeyUsage};
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
 use super::error::{TransportError, crypto_error, file_error};
-use super::pem::{KeyPair, provider, read_certificates, trust};
+use super::handshake::{HandshakeFailure, HandshakeFault};
+use super::hosts::{UsedHosts, advertised_host, check_hosts, is_valid_for};
+use super::pem::{KeyPair, provider, read_certificates, root_store, unsupported_authorities};
 use super::permitted::NAMES_FILE;
 use super::security::Security;
 use super::subject::Subject;
-use super::validity::{CertificateStatus, PUBLIC, check_dates, now_ms};
+use super::trust::{Grant, Trust};
+use super::validity::{CertificateStatus, PUBLIC, check_dates, issuers_in};
 
 const SERVER_AUTHENTICATION: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 
@@ -39,6 +43,11 @@ pub struct ListenerTls {
     public_folder: Option<PathBuf>,
     client_ca_file: Option<PathBuf>,
     current: Mutex<Option<Settings>>,
+    /// The CAs of `client_ca_file`, for the open connections. It permits all names, because the
+    /// token file decides about those.
+    client_trust: Option<watch::Sender<Trust>>,
+    used_hosts: UsedHosts,
+    has_kafka_clients: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -87,6 +96,9 @@ impl ListenerTls {
         Ok(ListenerTls {
             public_folder: public_folder.map(Path::to_owned),
             client_ca_file: client_ca_file.map(Path::to_owned),
+            client_trust: client_roots.clone().map(trust_in).map(watch::Sender::new),
+            used_hosts: UsedHosts::default(),
+            has_kafka_clients: AtomicBool::new(false),
             current: Mutex::new(pair.map(|pair| Settings::new(pair, client_roots)).transpose()?),
         })
     }
@@ -96,8 +108,9 @@ impl ListenerTls {
         self.current.lock().as_ref().map(|settings| Arc::clone(&settings.https))
     }
 
-    /// The settings for Kafka's clients. `None` if the server has no certificate.
+    /// The settings for a Kafka client that uses TLS. `None` if the server has no certificate.
     pub fn kafka(&self) -> Option<Arc<ServerConfig>> {
+        self.has_kafka_clients.store(true, Ordering::Relaxed);
         self.current.lock().as_ref().map(|settings| Arc::clone(&settings.kafka))
     }
 
@@ -111,18 +124,32 @@ impl ListenerTls {
         self.current.lock().as_ref().map(|settings| settings.pair.clone())
     }
 
-    /// A warning if Kafka's clients are sent to `address` (`host:port`), and would refuse the
-    /// public certificate there.
-    pub fn warning_for_kafka(&self, address: &str) -> Option<String> {
-        let pair = self.public_pair()?;
-        let host = address.rsplit_once(':')?.0.trim_matches(['[', ']']);
-        // A client is then sent to the address at which it has connected.
-        if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
-            return None;
+    /// Whether the listeners present the certificate of the node.
+    pub(crate) fn uses_node_certificate(&self) -> bool {
+        self.public_folder.is_none()
+    }
+
+    /// Remembers the host of a completed handshake, so that a renewal keeps it. A client sends no
+    /// `server_name` if it has connected by the `address`.
+    pub fn record_host(&self, server_name: Option<&str>, address: IpAddr) {
+        let host = server_name.map_or_else(|| address.to_canonical().to_string(), str::to_owned);
+        if let Some(settings) = &*self.current.lock() {
+            self.used_hosts.insert(&host, &settings.pair);
         }
-        let name = ServerName::try_from(host).ok()?;
-        let certificate = EndEntityCert::try_from(pair.chain.first()?).ok()?;
-        certificate.verify_is_valid_for_subject_name(&name).is_err().then(|| {
+    }
+
+    /// The hosts that a renewal must keep. `advertised` are the addresses for Kafka's clients.
+    pub(crate) fn needed_hosts(&self, advertised: &[String]) -> Vec<String> {
+        let hosts = advertised.iter().filter_map(|address| advertised_host(address));
+        hosts.map(str::to_owned).chain(self.used_hosts.to_vec()).collect()
+    }
+
+    /// A warning if Kafka's clients are sent to `address` (`host:port`), and would refuse the
+    /// certificate there.
+    pub fn warning_for_kafka(&self, address: &str) -> Option<String> {
+        let host = advertised_host(address)?;
+        let pair = self.current.lock().as_ref()?.pair.clone();
+        (!is_valid_for(&pair, host)).then(|| {
             format!(
                 "{} is not valid for {host}, to which Kafka clients are directed: add that name, \
                  or advertise another with --kafka LISTEN=ADVERTISED",
@@ -131,16 +158,59 @@ impl ListenerTls {
         })
     }
 
+    /// The first [warning](ListenerTls::warning_for_kafka) about the `advertised` addresses. The
+    /// certificate of a node may serve only QUIC, so it counts only after a Kafka client with TLS.
+    pub(crate) fn missing_host(&self, advertised: &[String]) -> Option<String> {
+        if self.uses_node_certificate() && !self.has_kafka_clients.load(Ordering::Relaxed) {
+            return None;
+        }
+        advertised.iter().find_map(|address| self.warning_for_kafka(address))
+    }
+
+    /// The warnings about CAs in `client_ca` whose certificates are all refused.
+    pub fn client_ca_warnings(&self) -> Vec<String> {
+        match (&self.client_ca_file, &self.client_trust) {
+            (Some(file), Some(trust)) => unsupported_authorities(file, &trust.borrow().roots),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The certificate of a Kafka client, from the `chain` of its handshake. `None` if it has
+    /// presented none.
+    ///
+    /// # Errors
+    /// Its CA or its validity has ended since the handshake began.
+    pub fn client_certificate(
+        &self,
+        chain: Option<&[CertificateDer<'_>]>,
+    ) -> Result<Option<ClientCertificate>, HandshakeFailure> {
+        let (Some(chain), Some(trust)) = (chain, &self.client_trust) else { return Ok(None) };
+        let present = trust.borrow().clone();
+        match present.grant(chain, KeyUsage::client_auth()) {
+            Ok(grant) => {
+                Ok(Some(ClientCertificate { grant: Arc::new(grant), trust: trust.clone() }))
+            }
+            Err(detail) => Err(HandshakeFailure { fault: HandshakeFault::BadCertificate, detail }),
+        }
+    }
+
     /// Reads the files again, and blocks on the disk. `node` is what the node uses at present.
     /// Returns whether a file of the listeners has changed, and why one is not used.
-    pub(crate) fn reload(&self, node: &Security) -> (bool, Option<TransportError>) {
+    /// `hosts` come from [`ListenerTls::needed_hosts`].
+    pub(crate) fn reload(
+        &self,
+        node: &Security,
+        hosts: &[String],
+    ) -> (bool, Option<TransportError>) {
         let Some(current) = self.current.lock().clone() else { return (false, None) };
         let mut failure = None;
         let pair = match &self.public_folder {
-            Some(folder) => next_public_pair(folder, &current.pair).unwrap_or_else(|error| {
-                failure = Some(error);
-                current.pair.clone()
-            }),
+            Some(folder) => {
+                next_public_pair(folder, &current.pair, hosts).unwrap_or_else(|error| {
+                    failure = Some(error);
+                    current.pair.clone()
+                })
+            }
             None => node.pair.clone(),
         };
         let read = self.client_ca_file.as_deref().map(read_roots).transpose();
@@ -153,10 +223,16 @@ impl ListenerTls {
         let has_new_roots = client_roots.as_ref().map(|store| &store.roots)
             != current.client_roots.as_ref().map(|store| &store.roots);
         if has_new_pair || has_new_roots {
-            match Settings::new(pair, client_roots) {
-                Ok(settings) => *self.current.lock() = Some(settings),
+            let settings = match Settings::new(pair, client_roots.clone()) {
+                Ok(settings) => settings,
                 Err(error) => return (false, Some(error)),
+            };
+            if let Some(trust) = &self.client_trust
+                && let Some(roots) = client_roots
+            {
+                trust.send_replace(trust_in(roots));
             }
+            *self.current.lock() = Some(settings);
         }
         (has_new_roots || (has_new_pair && self.public_folder.is_some()), failure)
     }
@@ -165,30 +241,18 @@ impl ListenerTls {
 /// The certificate that a client has presented, and that TLS has verified.
 #[derive(Clone, Debug)]
 pub struct ClientCertificate {
-    pub(crate) subject: Subject,
-    ends_ms: u64,
+    grant: Arc<Grant>,
+    trust: watch::Sender<Trust>,
 }
 
 impl ClientCertificate {
-    /// `None` if the chain is empty.
-    #[must_use]
-    pub fn of(chain: &[CertificateDer<'_>]) -> Option<ClientCertificate> {
-        let (own, issuers) = chain.split_first()?;
-        // Dates that cannot be read count as past.
-        let mut ends_ms = CertificateStatus::of("", own).map_or(0, |own| own.ends_ms);
-        // An issuer that has expired already is not part of the verified path.
-        for issuer in issuers.iter().filter_map(|issuer| CertificateStatus::of("", issuer)) {
-            if issuer.is_valid() {
-                ends_ms = ends_ms.min(issuer.ends_ms);
-            }
-        }
-        Some(ClientCertificate { subject: Subject::of(own), ends_ms })
+    pub(crate) fn subject(&self) -> &Subject {
+        &self.grant.subject
     }
 
-    /// The time until the certificate or one of its issuers expires.
-    #[must_use]
-    pub fn time_left(&self) -> Duration {
-        Duration::from_millis(self.ends_ms.saturating_sub(now_ms()))
+    /// Waits until the certificate expires, or its CA leaves `client_ca`. Returns the reason.
+    pub async fn until_ended(&self) -> String {
+        self.grant.until_ended(&self.trust).await
     }
 }
 
@@ -236,7 +300,11 @@ fn tcp_config(
 }
 
 fn read_roots(file: &Path) -> Result<Arc<RootCertStore>, TransportError> {
-    trust(file, &read_certificates(file)?)
+    root_store(file, &read_certificates(file)?)
+}
+
+fn trust_in(roots: Arc<RootCertStore>) -> Trust {
+    Trust { roots, names: Arc::default() }
 }
 
 fn read_public_pair(folder: &Path) -> Result<KeyPair, TransportError> {
@@ -249,7 +317,11 @@ fn read_public_pair(folder: &Path) -> Result<KeyPair, TransportError> {
 }
 
 /// LISTENERS-1.
-fn next_public_pair(folder: &Path, current: &KeyPair) -> Result<KeyPair, TransportError> {
+fn next_public_pair(
+    folder: &Path,
+    current: &KeyPair,
+    hosts: &[String],
+) -> Result<KeyPair, TransportError> {
     let next = read_public_pair(folder)?;
     if next.is_same_as(current) {
         return Ok(next);
@@ -262,6 +334,7 @@ fn next_public_pair(folder: &Path, current: &KeyPair) -> Result<KeyPair, Transpo
                       CA has expired. If a root CA has signed it, add the root to the file";
         return Err(file_error(&next.file, reason));
     }
+    check_hosts(current, &next, hosts)?;
     Ok(next)
 }
 
@@ -270,16 +343,6 @@ fn allows_servers(certificate: &CertificateDer<'_>) -> Option<bool> {
     let parsed = x509_cert::Certificate::from_der(certificate).ok()?;
     let (_, usage) = parsed.tbs_certificate().get_extension::<ExtendedKeyUsage>().ok()??;
     Some(usage.0.contains(&SERVER_AUTHENTICATION))
-}
-
-/// The certificates in a chain that have the name of the first one's issuer. The root that clients
-/// trust is unknown here, so the chain cannot be verified.
-fn issuers_in<'a, 'c>(chain: &'a [CertificateDer<'c>]) -> Vec<&'a CertificateDer<'c>> {
-    let Some(Ok(own)) = chain.first().map(EndEntityCert::try_from) else { return Vec::new() };
-    let is_issuer = |certificate: &&CertificateDer<'_>| {
-        EndEntityCert::try_from(*certificate).is_ok_and(|one| one.subject() == own.issuer())
-    };
-    chain.iter().filter(is_issuer).collect()
 }
 
 fn has_intermediate(chain: &[CertificateDer<'_>]) -> bool {

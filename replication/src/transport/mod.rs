@@ -5,6 +5,7 @@
 //! - [`ClientConnection`] connects a client and a node; each [`Lane`] on it is a bidirectional QUIC
 //!   stream that carries frames.
 //! - [`Security`] holds the certificates, and [`make_development_certificates`] writes them.
+//! - `trust` ends a connection with the access of its certificate, and `reload` checks new files.
 //! - `listeners` has the TLS settings of a server's TCP listeners.
 //! - [`certificates_in`] reports when certificates expire.
 //! - [`Limits`] bounds memory and time.
@@ -25,6 +26,7 @@ mod error;
 mod frames;
 mod greeting;
 mod handshake;
+mod hosts;
 mod limits;
 #[cfg(feature = "server")]
 mod listeners;
@@ -38,6 +40,7 @@ mod security;
 mod settings;
 mod slots;
 mod subject;
+mod trust;
 mod udp;
 mod validity;
 mod writer;
@@ -70,8 +73,11 @@ pub(crate) use peer::{
     TRANSACTIONS_VERSION,
 };
 pub use peer::{PeerConnection, PeerLink};
+pub(crate) use reload::ServerNeeds;
+pub use reload::draft_of_names;
 pub(crate) use security::LOG_MAX;
 pub use security::Security;
 pub(crate) use slots::{Caller, OPERATOR_SLOTS};
 pub(crate) use subject::{CertificateName, Subject};
+pub(crate) use trust::Grant;
 pub use validity::{CertificateStatus, certificates_in};

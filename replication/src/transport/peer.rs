@@ -24,9 +24,11 @@ use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStre
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
-use super::authorizer::{Authorized, certificate_of};
+use super::authorizer::{Authorized, chain_of};
 use super::error::TransportError;
 use super::frames::{FrameReader, STEP_BYTES, Step, await_optional};
+use super::security::digest_of_chain;
+use super::trust::Grant;
 use super::validity::CertificateStatus;
 use super::writer::{ONLY_FLOW, Writer};
 use super::{greeting, log_data};
@@ -179,9 +181,18 @@ impl PeerConnection {
     /// The validity period of the other node's certificate. `None` if it has no certificate that
     /// names a node.
     pub(crate) fn certificate(&self) -> Option<CertificateStatus> {
-        let node = self.inner.authorized.as_ref()?.holder.node?;
-        let certificate = certificate_of(&self.inner.connection)?;
-        CertificateStatus::of(format!("node-{node}"), &certificate)
+        let grant = self.grant()?;
+        Some(grant.path.period.named(format!("node-{}", grant.holder.node?)))
+    }
+
+    /// The access of the other node's certificate. `None` without certificates.
+    pub(crate) fn grant(&self) -> Option<Arc<Grant>> {
+        Some(Arc::clone(&self.inner.authorized.as_ref()?.grant))
+    }
+
+    /// What `Security::chain_digest` returned on the other node when this connection began.
+    pub(crate) fn chain_digest(&self) -> String {
+        digest_of_chain(&chain_of(&self.inner.connection))
     }
 
     /// Queues a message without blocking. After the connection has ended, messages are dropped.

@@ -1,11 +1,10 @@
-//! The optional file `names.toml`: which certificates of the CA are those of nodes and of
+//! The file `names.toml`: which certificates of the CA are those of nodes and of
 //! administrators. Without it, `node-N.cairnlog` is node N, and every other one an administrator.
+//! So a server needs the file with every CA that `cert create` has not made.
 //!
 //! Invariants
 //!  PERMITTED-1. With the file, a certificate that it does not list gets no connection, and neither
 //!      does one that matches two nodes. Test: `only_listed_certificates_are_permitted`.
-//!  PERMITTED-2. A running process keeps its list if the file disappears, or has lost most of its
-//!      nodes, as a half-written one has. Test: `an_incomplete_file_is_no_successor`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -91,7 +90,6 @@ impl PermittedNames {
     }
 
     fn parse(text: &str) -> Result<PermittedNames, String> {
-        let text = text.trim_start_matches('\u{feff}');
         let file: NamesFile = toml::from_str(text).map_err(|error| {
             let (line, message) = describe_toml_error(text, &error);
             format!("line {line}: {message}")
@@ -164,34 +162,32 @@ impl PermittedNames {
         format!("the certificate for {subject} is not that of a node: {lack}")
     }
 
-    /// Whether a running process may replace this list by `next` (PERMITTED-2). `known` are the
-    /// nodes that it knows without a list.
-    pub(super) fn check_successor(
-        &self,
-        next: &PermittedNames,
-        known: BTreeSet<NodeId>,
-    ) -> Result<(), String> {
-        const ADVICE: &str = "the previous names stay in use until a restart";
-        if self.has_file() && !next.has_file() {
-            return Err(format!("the file is missing: {ADVICE}"));
-        }
-        let listed = match (&self.nodes, &next.nodes) {
-            (None, None) => return Ok(()),
-            (None, Some(_)) => known,
-            (Some(_), _) => self.listed_nodes(),
-        };
-        let dropped = listed.difference(&next.listed_nodes()).count();
-        if 2 * dropped > listed.len() {
-            return Err(format!(
-                "the file lacks {dropped} of the {} nodes, so it may be incomplete: {ADVICE}",
-                listed.len()
-            ));
-        }
-        Ok(())
+    /// Whether some certificate can be that of `node`.
+    pub(super) fn lists(&self, node: NodeId) -> bool {
+        self.nodes.as_ref().is_none_or(|nodes| nodes.values().any(|listed| *listed == node))
     }
 
-    fn listed_nodes(&self) -> BTreeSet<NodeId> {
-        self.nodes.iter().flat_map(BTreeMap::values).copied().collect()
+    /// The text of a file with the present `admins`, and with `nodes`. `subject` is that of `own`.
+    pub(super) fn draft(&self, own: NodeId, subject: &Subject, nodes: &BTreeSet<NodeId>) -> String {
+        let quote = |name: String| json!(name).to_string();
+        let admins: Vec<String> =
+            self.admins.iter().flatten().map(|name| quote(name.to_string())).collect();
+        let mut lines = vec![
+            format!("# A draft of {NAMES_FILE}. All nodes need the same file in their `tls_dir`."),
+            "# List the certificates of all commands and Rust clients, such as \"ops.example.com\"."
+                .to_owned(),
+            "# `cairnlog clients` shows those that are connected.".to_owned(),
+            format!("admins = [{}]", admins.join(", ")),
+            "# List each node and standby by a name that the CA signs for no other machine."
+                .to_owned(),
+            format!("# The certificate of node {own} has {subject}."),
+            "[nodes]".to_owned(),
+        ];
+        for node in nodes {
+            let name = if *node == own { drafted_name(own, subject) } else { node_name(*node) };
+            lines.push(format!("{node} = {}", quote(name)));
+        }
+        lines.join("\n") + "\n"
     }
 
     /// Equal for files with the same names, whatever their order and layout. `None` without the
@@ -203,14 +199,29 @@ impl PermittedNames {
             .nodes
             .as_ref()
             .map(|nodes| nodes.iter().map(|(name, node)| format!("{node} {name}")).collect());
-        let hash = digest(&SHA256, json!([admins, nodes]).to_string().as_bytes());
-        Some(hash.as_ref()[..DIGEST_BYTES].iter().map(|byte| format!("{byte:02x}")).collect())
+        Some(short_digest(json!([admins, nodes]).to_string().as_bytes()))
     }
 
     /// The listed names that match nothing.
     pub(super) fn wildcards(&self) -> impl Iterator<Item = &CertificateName> {
         let of_nodes = self.nodes.iter().flat_map(BTreeMap::keys);
         self.admins.iter().flatten().chain(of_nodes).filter(|name| name.is_wildcard())
+    }
+}
+
+/// Identifies some bytes in a few hexadecimal digits.
+pub(super) fn short_digest(bytes: &[u8]) -> String {
+    let hash = digest(&SHA256, bytes);
+    hash.as_ref()[..DIGEST_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The name by which a draft lists the node with this certificate. The usual name comes first, so
+/// that all nodes print the same list.
+fn drafted_name(node: NodeId, subject: &Subject) -> String {
+    let has_usual_name = subject.names().any(|name| node_of_name(name) == Some(node));
+    match subject.names().next() {
+        Some(name) if !has_usual_name => name.to_string(),
+        _ => node_name(node),
     }
 }
 
@@ -305,25 +316,21 @@ mod tests {
     fn the_digest_ignores_the_layout() {
         let digest = |text: &str| PermittedNames::parse(text).unwrap().digest().unwrap();
         let plain = digest("admins = ['a', 'b']\n[nodes]\n1 = 'c'");
-        assert_eq!(plain, digest("\u{feff}admins = ['B', 'a'] # we\r\nnodes = {1 = ['c']}\r\n"));
+        assert_eq!(plain, digest("admins = ['B', 'a'] # we\r\nnodes = {1 = ['c']}\r\n"));
         assert_ne!(plain, digest("admins = ['a', 'b']\n[nodes]\n2 = 'c'"));
         assert_ne!(plain, digest("admins = ['a', 'b']"));
         assert_eq!(PermittedNames::default().digest(), None);
     }
 
-    /// PERMITTED-2. A file that ends after its second node cannot be told from a revocation.
     #[test]
-    fn an_incomplete_file_is_no_successor() {
-        let list = PermittedNames::parse(FILE).unwrap();
-        assert!(list.check_successor(&PermittedNames::default(), BTreeSet::new()).is_err());
-        let second_node_end = FILE.find("\n        3 =").unwrap();
-        let is_accepted = |text: &str| {
-            PermittedNames::parse(text)
-                .is_ok_and(|next| list.check_successor(&next, BTreeSet::new()).is_ok())
-        };
-        for length in 0..second_node_end {
-            assert!(!is_accepted(&FILE[..length]), "{length}");
-        }
-        assert!(is_accepted(&FILE[..second_node_end]));
+    fn a_draft_permits_the_nodes_and_the_present_admins() {
+        let present = PermittedNames::parse("admins = 'cn:Jo \"J\" Smith'").unwrap();
+        let nodes = [1, 2].into_iter().filter_map(NodeId::new).collect();
+        let text = present.draft(NodeId::FIRST, &subject("a\nb", &["log-1.example.com"]), &nodes);
+        let draft = PermittedNames::parse(&text).unwrap();
+        assert_eq!(holder(&draft, "x", &["log-1.example.com"]), Some(1));
+        assert_eq!(holder(&draft, "x", &["node-2.cairnlog"]), Some(2));
+        assert_eq!(holder(&draft, "Jo \"J\" Smith", &[]), Some(0));
+        assert_eq!(holder(&draft, "x", &["printer.example.com"]), None);
     }
 }

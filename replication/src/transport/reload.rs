@@ -1,102 +1,210 @@
-//! Decides which of the changed files in a folder of certificates a running process uses.
+//! Decides which files in a folder of certificates a process uses, at its start and when they
+//! change.
 //!
 //! Invariants
 //!  RELOAD-1. A file that would lock the process out is refused, and the previous one stays in use.
 //!      Test: `a_wrong_file_is_refused`.
 //!  RELOAD-2. An unusable certificate does not delay a change of the names, nor the other way
 //!      round. Test: `names_and_certificates_are_reloaded_separately`.
-//!  RELOAD-3. While a first list of names is unusable, no new CA is trusted. Test:
-//!      `a_new_ca_waits_for_its_names`.
+//!  RELOAD-3. A server never trusts a foreign CA without `[nodes]`. Test:
+//!      `a_foreign_ca_needs_its_names`.
+//!  RELOAD-4. New names keep every voter. Tests: `a_file_that_is_cut_anywhere_keeps_the_voters`,
+//!      and `a_refused_file_is_a_problem_until_it_is_corrected` in cli/tests/certificates.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::error::{TransportError, file_error};
+use super::hosts::check_hosts;
 use super::permitted::{NAMES_FILE, PermittedNames};
 use super::security::Security;
-use super::validity::check_dates;
+use super::trust::Grant;
+use super::validity::{CertificateStatus, check_dates};
 use crate::protocol::node_id::NodeId;
 
+/// What a server needs of its files.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ServerNeeds {
+    /// Whether other nodes must accept its certificate. A single server may trust only the CA of
+    /// its clients.
+    pub(crate) has_peers: bool,
+    /// Empty at the start, because the stored membership may be outdated.
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// The present certificates of the connected nodes.
+    pub(crate) connected: Vec<Arc<Grant>>,
+    /// The hosts at which HTTPS and Kafka clients get the certificate of the node.
+    pub(crate) hosts: Vec<String>,
+}
+
+/// The result of a reload.
+pub(super) struct Reloaded {
+    /// What to use from now on.
+    pub(super) security: Security,
+    /// The first fault in the files of the folder.
+    pub(super) failure: Option<TransportError>,
+}
+
+/// A draft of `names.toml` for the node `own` and its `peers`, if its CAs in `folder` need a list
+/// that it lacks.
+#[doc(hidden)]
+#[must_use]
+pub fn draft_of_names(folder: &Path, own: NodeId, peers: &[NodeId]) -> Option<String> {
+    // The file may be empty, because the draft is being written to it.
+    let names = Arc::new(PermittedNames::read(folder).unwrap_or_default());
+    let security = Security::without_names(folder).ok()?.with_names(&names);
+    let nodes = peers.iter().copied().chain([own]).collect();
+    security.admits_strangers().then(|| names.draft(own, &security.subject(), &nodes))
+}
+
 impl Security {
-    /// What to use from now on, and why a file of the folder is not part of it. `connected` are the
-    /// nodes at the other ends of the open connections.
-    pub(super) fn reload(
+    /// The checks that a server applies to the files of `folder`, at its start and at each reload.
+    pub(crate) fn check_for_server(
         &self,
         folder: &Path,
-        connected: &BTreeSet<NodeId>,
-    ) -> (Security, Option<TransportError>) {
-        let (next, failure) = self.usable_files(folder, connected);
-        let awaits_names =
-            !next.names.has_file() && folder.join(NAMES_FILE).symlink_metadata().is_ok();
-        if awaits_names && !next.has_same_authorities(self) {
-            return (self.clone(), failure);
+        needs: &ServerNeeds,
+    ) -> Result<(), TransportError> {
+        if self.admits_strangers() {
+            return Err(file_error(&folder.join(NAMES_FILE), self.describe_strangers()));
         }
-        (next, failure)
+        // A node with an expired certificate starts, and waits for a new one.
+        let mut own = self.certificates().into_iter().filter(CertificateStatus::is_own);
+        if needs.has_peers && own.all(|own| own.is_valid()) {
+            self.check_own_chain()?;
+        }
+        Ok(())
     }
 
-    fn usable_files(
-        &self,
-        folder: &Path,
-        connected: &BTreeSet<NodeId>,
-    ) -> (Security, Option<TransportError>) {
-        let mut failure = None;
-        let certificates = self.next_certificates(folder).unwrap_or_else(|error| {
-            failure = Some(error);
-            self.clone()
-        });
-        let names = self.next_names(folder, connected).unwrap_or_else(|error| {
-            failure.get_or_insert(error);
-            Arc::clone(&self.names)
-        });
-
-        let both = certificates.clone().with_names(&names);
-        if both.node() == self.node() {
-            return (both, failure);
-        }
-        let only_names = self.clone().with_names(&names);
-        if only_names.node() == self.node() {
-            let error = file_error(&both.pair.file, self.describe_change_to(&both));
-            return (only_names, failure.or(Some(error)));
-        }
-        let error = file_error(&folder.join(NAMES_FILE), self.describe_change_to(&both));
-        let only_certificates = certificates.with_names(&self.names);
-        let next =
-            if only_certificates.node() == self.node() { only_certificates } else { self.clone() };
-        (next, failure.or(Some(error)))
+    fn describe_strangers(&self) -> String {
+        let danger = if self.names.has_file() {
+            "the file has no `[nodes]`, so every certificate with a name like node-1.cairnlog"
+        } else {
+            "the file is missing, so every certificate"
+        };
+        format!(
+            "{danger} of a CA that `cairnlog cert create` has not made could read and delete all \
+             streams: list `admins` and `[nodes]` there. `cairnlog config check` prints a draft"
+        )
     }
 
-    fn next_certificates(&self, folder: &Path) -> Result<Security, TransportError> {
-        let next = Security::without_names(folder)?;
-        if next.has_same_certificates(self) {
-            return Ok(next);
-        }
-        check_dates(&next.certificates(), &next.pair.file)?;
-        // A single server may trust only the CA of its clients, and never pass this check.
-        if self.node().is_some()
-            && self.verify_own_chain().is_ok()
-            && let Err(error) = next.verify_own_chain()
-        {
+    fn check_own_chain(&self) -> Result<(), TransportError> {
+        self.verify_own_chain().map_err(|error| {
             let reason = format!(
                 "other nodes with this ca.pem would refuse the certificate ({error}). It needs a \
                  CA in that file, its intermediate certificates, and both server and client \
                  authentication"
             );
-            return Err(file_error(&next.pair.file, reason));
+            file_error(&self.pair.file, reason)
+        })
+    }
+
+    /// Reads the files of `folder` again. `needs` is `None` for a client.
+    pub(super) fn reload(&self, folder: &Path, needs: Option<&ServerNeeds>) -> Reloaded {
+        let mut failure = None;
+        let certificates = self.next_certificates(folder, needs).unwrap_or_else(|error| {
+            failure = Some(error);
+            self.clone()
+        });
+        let names = self.next_names(folder).unwrap_or_else(|error| {
+            failure.get_or_insert(error);
+            Arc::clone(&self.names)
+        });
+
+        // RELOAD-2.
+        let both = certificates.clone().with_names(&names);
+        let only_names = self.clone().with_names(&names);
+        let only_certificates = certificates.with_names(&self.names);
+        let mut security = self.clone();
+        for candidate in [both, only_names, only_certificates] {
+            if let Err(error) = self.check_successor(&candidate, folder, needs) {
+                failure.get_or_insert(error);
+            } else {
+                security = candidate;
+                break;
+            }
+        }
+
+        // The server may have started with names that lack a voter.
+        let lacking = needs.and_then(|needs| security.check_voters(folder, needs).err());
+        Reloaded { security, failure: failure.or(lacking) }
+    }
+
+    fn next_certificates(
+        &self,
+        folder: &Path,
+        needs: Option<&ServerNeeds>,
+    ) -> Result<Security, TransportError> {
+        let next = Security::without_names(folder)?;
+        if next.has_same_certificates(self) {
+            return Ok(next);
+        }
+        check_dates(&next.certificates(), &next.pair.file)?;
+        if let Some(needs) = needs {
+            // The clients of a single server probably have the same ca.pem, if that has worked.
+            if self.verify_own_chain().is_ok() {
+                next.check_own_chain()?;
+            }
+            check_hosts(&self.pair, &next.pair, &needs.hosts)?;
         }
         Ok(next)
     }
 
-    fn next_names(
-        &self,
-        folder: &Path,
-        connected: &BTreeSet<NodeId>,
-    ) -> Result<Arc<PermittedNames>, TransportError> {
+    fn next_names(&self, folder: &Path) -> Result<Arc<PermittedNames>, TransportError> {
         let next = PermittedNames::read(folder)?;
-        let known = connected.iter().copied().chain(self.node()).collect();
-        let checked = self.names.check_successor(&next, known);
-        checked.map_err(|reason| file_error(&folder.join(NAMES_FILE), reason))?;
+        if self.names.has_file() && !next.has_file() {
+            let reason = "the file is missing: the previous names stay in use until a restart";
+            return Err(file_error(&folder.join(NAMES_FILE), reason));
+        }
         Ok(Arc::new(next))
+    }
+
+    /// Checks a combination of certificates and names.
+    fn check_successor(
+        &self,
+        next: &Security,
+        folder: &Path,
+        needs: Option<&ServerNeeds>,
+    ) -> Result<(), TransportError> {
+        if let Some(needs) = needs {
+            next.check_for_server(folder, needs)?;
+        }
+        if next.node() != self.node() {
+            let are_names_right = self.clone().with_names(&next.names).node() == self.node();
+            let file =
+                if are_names_right { next.pair.file.clone() } else { folder.join(NAMES_FILE) };
+            return Err(file_error(&file, self.describe_change_to(next)));
+        }
+        match needs {
+            Some(needs) if next.names != self.names => next.check_voters(folder, needs),
+            _ => Ok(()),
+        }
+    }
+
+    /// RELOAD-4.
+    fn check_voters(&self, folder: &Path, needs: &ServerNeeds) -> Result<(), TransportError> {
+        let refuse = |voter: NodeId, lack: &str| {
+            let reason = format!(
+                "`[nodes]` lacks {lack}node {voter}, which is a voter: list it, or first run \
+                 `cairnlog member remove {voter}`"
+            );
+            Err(file_error(&folder.join(NAMES_FILE), reason))
+        };
+        if let Some(voter) = needs.voters.iter().find(|voter| !self.names.lists(**voter)) {
+            return refuse(*voter, "");
+        }
+
+        // The removal of a CA is never delayed, because its key may have leaked.
+        let Some(trust) = self.trust() else { return Ok(()) };
+        for grant in needs.connected.iter().filter(|grant| trust.has_ca_of(grant)) {
+            let listed = self.names.holder_of(&grant.subject).ok().and_then(|holder| holder.node);
+            if let Some(node) = grant.holder.node
+                && needs.voters.contains(&node)
+                && listed != Some(node)
+            {
+                return refuse(node, &format!("the present name ({}) of ", grant.subject));
+            }
+        }
+        Ok(())
     }
 
     fn describe_change_to(&self, next: &Security) -> String {
@@ -123,6 +231,10 @@ mod tests {
         Security::from_folder(folder).unwrap()
     }
 
+    fn reload(security: &Security, folder: &Path) -> Reloaded {
+        security.reload(folder, Some(&ServerNeeds::default()))
+    }
+
     /// RELOAD-1.
     #[test]
     fn a_wrong_file_is_refused() {
@@ -147,7 +259,7 @@ mod tests {
         for (make_mistake, cause) in mistakes {
             let security = node_with_names(&authority, folder);
             make_mistake();
-            let (next, failure) = security.reload(folder, &BTreeSet::new());
+            let Reloaded { security: next, failure } = reload(&security, folder);
             let failure = failure.unwrap().to_string();
             assert!(next.is_same_as(&security) && failure.contains(cause), "{failure}");
         }
@@ -155,20 +267,57 @@ mod tests {
 
     /// RELOAD-3.
     #[test]
-    fn a_new_ca_waits_for_its_names() {
+    fn a_foreign_ca_needs_its_names() {
         let temporary = tempfile::tempdir().unwrap();
         let folder = temporary.path();
         Authority::new().unwrap().write_node(folder, NodeId::FIRST).unwrap();
-        let security = Security::from_folder(folder).unwrap();
-        Authority::new().unwrap().write_node(folder, NodeId::FIRST).unwrap();
-        let connected = [2, 3].into_iter().filter_map(NodeId::new).collect();
-        for names in ["admins = [a]", "nodes = {1 = 'other'}", "nodes = {1 = 'node-1.cairnlog'}"] {
+        let own = Security::from_folder(folder).unwrap();
+        let foreign = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert.pem();
+        let trusted = fs::read_to_string(folder.join("ca.pem")).unwrap();
+        fs::write(folder.join("ca.pem"), trusted + &foreign).unwrap();
+        let assert_is_refused = || {
+            let Reloaded { security, failure } = reload(&own, folder);
+            assert!(security.has_same_authorities(&own) && failure.is_some(), "{failure:?}");
+        };
+        assert_is_refused();
+        for names in ["admins = [a]", "nodes = {1 = 'other'}", "admins = ['a']"] {
             fs::write(folder.join(NAMES_FILE), names).unwrap();
-            let (next, failure) = security.reload(folder, &connected);
-            assert!(next.is_same_as(&security) && failure.is_some(), "{names}");
+            assert_is_refused();
         }
+        assert!(own.reload(folder, None).failure.is_none(), "a client needs no list");
+
+        let draft = draft_of_names(folder, NodeId::FIRST, &[]).unwrap();
+        fs::write(folder.join(NAMES_FILE), draft).unwrap();
+        let Reloaded { security: listed, failure } = reload(&own, folder);
+        assert!(!listed.has_same_authorities(&own) && failure.is_none(), "{failure:?}");
         fs::write(folder.join(NAMES_FILE), "admins = ['a']").unwrap();
-        assert!(!security.reload(folder, &connected).0.has_same_authorities(&security));
+        assert!(reload(&listed, folder).security.is_same_as(&listed));
+    }
+
+    /// RELOAD-4.
+    #[test]
+    fn a_file_that_is_cut_anywhere_keeps_the_voters() {
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path();
+        let whole = "admins = ['a']\n[nodes]\n1 = 'node-1.cairnlog'\n2 = 'b'\n3 = 'c'";
+        Authority::new().unwrap().write_node(folder, NodeId::FIRST).unwrap();
+        fs::write(folder.join(NAMES_FILE), whole).unwrap();
+        let security = Security::from_folder(folder).unwrap();
+        let with_voters = |count: u64| ServerNeeds {
+            voters: (1..=count).filter_map(NodeId::new).collect(),
+            ..ServerNeeds::default()
+        };
+        for length in whole.find("[nodes]").unwrap() + 1..whole.len() {
+            fs::write(folder.join(NAMES_FILE), &whole[..length]).unwrap();
+            let reloaded = security.reload(folder, Some(&with_voters(3)));
+            assert!(reloaded.security.is_same_as(&security) && reloaded.failure.is_some());
+        }
+
+        fs::write(folder.join(NAMES_FILE), "nodes = {1 = 'node-1.cairnlog'}").unwrap();
+        let alone = security.reload(folder, Some(&with_voters(1))).security;
+        assert!(!alone.is_same_as(&security));
+        let failure = alone.reload(folder, Some(&with_voters(2))).failure.unwrap().to_string();
+        assert!(failure.contains("lacks node 2, which is a voter"), "{failure}");
     }
 
     /// RELOAD-2.
@@ -181,13 +330,13 @@ mod tests {
 
         fs::write(folder.join("key.pem"), "").unwrap();
         fs::write(folder.join(NAMES_FILE), "admins = []").unwrap();
-        let (second, failure) = first.reload(folder, &BTreeSet::new());
+        let Reloaded { security: second, failure } = reload(&first, folder);
         assert!(failure.is_some() && second.has_same_certificates(&first));
         assert_ne!(second.names, first.names);
 
         authority.write_node(folder, NodeId::FIRST).unwrap();
         fs::write(folder.join(NAMES_FILE), "").unwrap();
-        let (third, failure) = second.reload(folder, &BTreeSet::new());
+        let Reloaded { security: third, failure } = reload(&second, folder);
         assert!(failure.is_some() && !third.has_same_certificates(&second));
         assert_eq!(third.names, second.names);
     }

@@ -30,11 +30,15 @@ use rustls::{
     ClientConfig, DigitallySignedStruct, PeerIncompatible, RootCertStore, ServerConfig,
     SignatureScheme,
 };
+use webpki::KeyUsage;
 
 use super::error::{TransportError, crypto_error, refusal_of_certificate};
-use super::pem::{KeyPair, ca_file, provider, read_certificates, trust};
-use super::permitted::{Holder, NAMES_FILE, PermittedNames};
+use super::pem::{
+    KeyPair, ca_file, provider, read_certificates, root_store, unsupported_authorities,
+};
+use super::permitted::{Holder, NAMES_FILE, PermittedNames, short_digest};
 use super::subject::{CertificateName, Subject};
+use super::trust::{CertificatePath, Trust};
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
@@ -80,6 +84,8 @@ pub struct Security {
     pub(super) names: Arc<PermittedNames>,
     /// The trusted authorities. `None` if the other side is not verified.
     roots: Option<Arc<RootCertStore>>,
+    /// The validity period of the own certificate, with its intermediate CAs.
+    own: Option<CertificateStatus>,
     /// The validity period of the authority. If `ca.pem` has several, this is the one that expires
     /// last, because the others are being rotated out.
     authority: Option<CertificateStatus>,
@@ -120,10 +126,17 @@ impl Security {
         let periods = authorities.iter().filter_map(|one| CertificateStatus::of("authority", one));
         let own_name = CertificateName::Common(OWN_AUTHORITY_NAME.to_owned());
         let is_own = |authority| Subject::of(authority).names().any(|name| *name == own_name);
+        let roots = root_store(&ca, &authorities)?;
+        let pair = KeyPair::read(folder)?;
+        let own = match CertificatePath::verify(&pair.chain, &roots, KeyUsage::client_auth()) {
+            Ok(path) => Some(path.period.named("own")),
+            Err(_) => CertificateStatus::of_chain("own", &pair.chain),
+        };
         Ok(Security {
             provider: provider(),
-            roots: Some(trust(&ca, &authorities)?),
-            pair: KeyPair::read(folder)?,
+            roots: Some(roots),
+            pair,
+            own,
             names: Arc::default(),
             authority: periods.max_by_key(|authority| authority.ends_ms),
             has_foreign_authority: !authorities.iter().all(is_own),
@@ -146,6 +159,7 @@ impl Security {
             pair: KeyPair { chain: Vec::new(), key, file: PathBuf::new() },
             names: Arc::default(),
             roots: None,
+            own: None,
             authority: None,
             has_foreign_authority: false,
         }
@@ -188,7 +202,17 @@ impl Security {
             == other.roots.as_ref().map(|store| &store.roots)
     }
 
-    fn subject(&self) -> Subject {
+    /// `None` if the other side is not verified.
+    pub(super) fn trust(&self) -> Option<Trust> {
+        Some(Trust { roots: Arc::clone(self.roots.as_ref()?), names: Arc::clone(&self.names) })
+    }
+
+    /// Identifies the own certificate, with its intermediate CAs.
+    pub(crate) fn chain_digest(&self) -> String {
+        digest_of_chain(&self.pair.chain)
+    }
+
+    pub(super) fn subject(&self) -> Subject {
         self.pair.chain.first().map(Subject::of).unwrap_or_default()
     }
 
@@ -202,32 +226,30 @@ impl Security {
         self.names.why_no_node(&self.subject())
     }
 
+    /// Whether some certificate can be that of `node`.
+    pub(crate) fn lists(&self, node: NodeId) -> bool {
+        self.names.lists(node)
+    }
+
     /// Identifies the content of `names.toml`. `None` without that file.
     pub(crate) fn names_digest(&self) -> Option<String> {
         self.names.digest()
     }
 
-    /// A warning if a server with these settings accepts strangers as administrators.
-    pub(crate) fn any_certificate_warning(&self) -> Option<String> {
-        (self.has_foreign_authority && !self.names.has_file()).then(|| {
-            format!(
-                "every certificate of the CAs in ca.pem can read and delete all streams, and \
-                 change the cluster: list the nodes and administrators in {NAMES_FILE}"
-            )
-        })
+    /// Whether a CA that may sign for others can make administrators or nodes. A file with only
+    /// `[nodes]` has no administrator.
+    pub(super) fn admits_strangers(&self) -> bool {
+        self.has_foreign_authority && !self.names.has_nodes()
     }
 
-    /// The warnings about the names that a server with these settings permits.
-    pub(crate) fn name_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.any_certificate_warning());
-        if self.has_foreign_authority && self.names.has_file() && !self.names.has_nodes() {
-            warnings.push(format!(
-                "every certificate with a name like node-1.cairnlog has full access, also one of \
-                 another cluster: add `[nodes]` to {NAMES_FILE}"
-            ));
-        }
+    /// The warnings about the names and CAs in `folder` that match no certificate.
+    pub(crate) fn warnings(&self, folder: &Path) -> Vec<String> {
+        let mut warnings = Vec::new();
         for name in self.names.wildcards() {
             warnings.push(format!("the wildcard {name} in {NAMES_FILE} matches no certificate"));
+        }
+        if let Some(roots) = &self.roots {
+            warnings.extend(unsupported_authorities(&ca_file(folder), roots));
         }
         warnings
     }
@@ -255,11 +277,7 @@ impl Security {
     /// The validity periods of the certificate and its authority. Empty for a throw-away
     /// certificate.
     pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
-        if self.is_throw_away() {
-            return Vec::new();
-        }
-        let own = CertificateStatus::of_chain("own", &self.pair.chain);
-        own.into_iter().chain(self.authority.clone()).collect()
+        self.own.iter().chain(&self.authority).cloned().collect()
     }
 
     /// TLS settings for accepting connections.
@@ -333,6 +351,12 @@ impl Security {
         config.resumption = Resumption::disabled();
         Ok(config)
     }
+}
+
+/// Nodes of different versions compare this digest, so its input must not change.
+pub(super) fn digest_of_chain(chain: &[CertificateDer<'_>]) -> String {
+    let bytes: Vec<u8> = chain.iter().flat_map(|one| one.iter().copied()).collect();
+    short_digest(&bytes)
 }
 
 /// Verifies that the other side is a node. A calling node checks the node number after the

@@ -131,7 +131,7 @@ impl fmt::Display for Subject {
 }
 
 /// The CommonName in the content of a subject. Of several, the last is the most specific.
-fn common_name(subject: &[u8]) -> Option<String> {
+pub(super) fn common_name(subject: &[u8]) -> Option<String> {
     let name: DistinguishedName = AnyRef::new(Tag::Sequence, subject).ok()?.decode_as().ok()?;
     let attribute = name.iter().filter(|attribute| attribute.oid == COMMON_NAME).last()?;
     DirectoryString::try_from(&attribute.value).ok().map(String::from)

@@ -18,10 +18,13 @@ pub(super) const PUBLIC: &str = "public";
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// Warnings begin this long before a certificate expires.
+/// Warnings begin at most this long before a certificate expires.
 const WARNING_MS: u64 = 30 * DAY_MS;
 /// The same for the public certificate, which certbot and cert-manager renew with 30 days left.
 const PUBLIC_WARNING_MS: u64 = 14 * DAY_MS;
+/// Warnings begin only in the last of this many parts of a lifetime. certbot and cert-manager renew
+/// with at least a third left. `alerts.yaml` has the same rule.
+const LIFETIME_PARTS: u64 = 6;
 
 /// A certificate and its validity period.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,16 +55,26 @@ impl CertificateStatus {
         })
     }
 
-    /// A chain is valid only while each of its certificates is.
+    /// The period of the first certificate and its issuer, for a chain whose root is unknown. Above
+    /// the issuer, clients may have another path than that through an expired CA.
     pub(super) fn of_chain(name: &str, chain: &[CertificateDer<'_>]) -> Option<CertificateStatus> {
-        let periods = chain.iter().filter_map(|one| CertificateStatus::of(name, one));
-        periods.reduce(CertificateStatus::intersect)
+        let own = CertificateStatus::of(name, chain.first()?)?;
+        let issuers = issuers_in(chain).into_iter();
+        let periods = issuers.filter_map(|issuer| CertificateStatus::of(name, issuer));
+        Some(match periods.max_by_key(|period| (period.is_valid(), period.ends_ms)) {
+            Some(issuer) => own.intersect(&issuer),
+            None => own,
+        })
     }
 
     /// The period in which both certificates are valid.
-    fn intersect(self, other: CertificateStatus) -> CertificateStatus {
+    pub(super) fn intersect(self, other: &CertificateStatus) -> CertificateStatus {
         let starts_ms = self.starts_ms.max(other.starts_ms);
         CertificateStatus { starts_ms, ends_ms: self.ends_ms.min(other.ends_ms), ..self }
+    }
+
+    pub(super) fn named(&self, name: impl Into<String>) -> CertificateStatus {
+        CertificateStatus { certificate: name.into(), ..*self }
     }
 
     /// Whether this is the certificate in `cert.pem`. Other nodes refuse connections outside its
@@ -77,12 +90,14 @@ impl CertificateStatus {
         (self.starts_ms..=self.ends_ms).contains(&now_ms())
     }
 
-    /// The days left, if the certificate is valid and expires within 30 days, or 14 days for
-    /// `public`. `None` otherwise.
+    /// The days left, if the certificate is valid, is in the last sixth of its lifetime, and
+    /// expires within 30 days, or 14 days for `public`. `None` otherwise.
     #[must_use]
     pub fn ends_in_days(&self) -> Option<u64> {
         let left_ms = self.ends_ms.saturating_sub(now_ms());
-        let warning_ms = if self.certificate == PUBLIC { PUBLIC_WARNING_MS } else { WARNING_MS };
+        let longest_ms = if self.certificate == PUBLIC { PUBLIC_WARNING_MS } else { WARNING_MS };
+        let lifetime_ms = self.ends_ms.saturating_sub(self.starts_ms);
+        let warning_ms = longest_ms.min(lifetime_ms / LIFETIME_PARTS);
         (self.is_valid() && left_ms <= warning_ms).then_some(left_ms / DAY_MS)
     }
 
@@ -117,6 +132,15 @@ impl CertificateStatus {
 /// A file is missing or damaged, or the key does not belong to the certificate.
 pub fn certificates_in(folder: &Path) -> Result<Vec<CertificateStatus>, TransportError> {
     Ok(Security::from_folder(folder)?.certificates())
+}
+
+/// The certificates in a chain that have the name of the first one's issuer.
+pub(super) fn issuers_in<'a, 'c>(chain: &'a [CertificateDer<'c>]) -> Vec<&'a CertificateDer<'c>> {
+    let Some(Ok(own)) = chain.first().map(EndEntityCert::try_from) else { return Vec::new() };
+    let is_issuer = |certificate: &&CertificateDer<'_>| {
+        EndEntityCert::try_from(*certificate).is_ok_and(|one| one.subject() == own.issuer())
+    };
+    chain.iter().filter(is_issuer).collect()
 }
 
 /// Fails unless the certificate in `file` is currently valid. Nobody checks the dates of a CA.
@@ -211,6 +235,16 @@ mod tests {
         let status = CertificateStatus::of("own", params.self_signed(&key).unwrap().der()).unwrap();
         assert_eq!(status.starts_ms, 0);
         assert_eq!(status.ends_ms, 253_402_214_400_000);
+    }
+
+    #[test]
+    fn a_short_lived_certificate_warns_only_after_its_renewal_was_due() {
+        let with_hours_left = |hours: u64| {
+            let ends_ms = now_ms() + hours * HOUR_MS;
+            let starts_ms = ends_ms - 160 * HOUR_MS;
+            CertificateStatus { certificate: PUBLIC.to_owned(), starts_ms, ends_ms }.ends_in_days()
+        };
+        assert_eq!([159, 53, 27, 26].map(with_hours_left), [None, None, None, Some(1)]);
     }
 
     #[test]

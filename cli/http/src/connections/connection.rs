@@ -103,6 +103,7 @@ impl<H: Handler> Connection<H> {
         };
 
         let (_, session) = socket.get_ref();
+        self.handler.record_host(session.server_name(), local_address);
         let version = match session.alpn_protocol() {
             Some(b"h2") => HttpVersion::Http2,
             _ => HttpVersion::Http1,

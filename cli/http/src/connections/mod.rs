@@ -83,6 +83,9 @@ pub(super) trait Handler: Send + Sync + 'static {
     /// Returns the current TLS settings. `None` if the server has no certificate.
     fn tls(&self) -> Option<Arc<ServerConfig>>;
 
+    /// Called after a TLS handshake. `server_name` is the host that the client has asked for.
+    fn record_host(&self, server_name: Option<&str>, own_address: IpAddr);
+
     fn report_failed_handshake(&self, peer: IpAddr, failure: &HandshakeFailure);
 }
 

@@ -70,6 +70,8 @@ impl Handler for Slow {
         None
     }
 
+    fn record_host(&self, _: Option<&str>, _: IpAddr) {}
+
     fn report_failed_handshake(&self, _: IpAddr, _: &HandshakeFailure) {}
 }
 

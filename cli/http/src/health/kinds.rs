@@ -177,8 +177,9 @@ kinds! {
     /// A certificate needs attention.
     Certificate: "certificate", Attention, Node,
         "cairnlog cert create --help", "run/access.md#renew-certificates";
-    /// Every certificate of a foreign CA is an administrator.
-    AnyCertificate: "any_certificate", Attention, Cluster, CHECK_CONFIG, NAMES;
+    /// The node does not use a file of certificates, names or tokens, which a restart would load.
+    RefusedFile: "refused_file", Attention, Node,
+        CHECK_CONFIG, "reference/security.md#refused-files";
     /// Other nodes permit other certificates.
     NamesDiffer: "names_differ", Attention, Cluster, DETAILS, NAMES;
     /// Other nodes serve Kafka's clients, but this one does not.

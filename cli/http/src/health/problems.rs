@@ -413,8 +413,11 @@ impl Checker<'_> {
             let problem = Problem::new(self.replica.log, Kind::Certificate, warning);
             self.problems.push(Problem { certificate_of, ..problem });
         }
-        if let Some(reason) = &self.replica.status.any_certificate_because {
-            self.add(Kind::AnyCertificate, reason);
+        if let Some(reason) = &self.replica.status.missing_host_because {
+            self.add(Kind::Certificate, reason);
+        }
+        for reason in &self.replica.status.refused_files {
+            self.add(Kind::RefusedFile, reason);
         }
     }
 
@@ -472,7 +475,7 @@ mod tests {
         let node = json!({"ready": true, "members": [1, 2, 3], "logs": [second, third],
             "setting_differences": [{"setting": "kafka", "minority": true}, {"setting": "tokens"},
                 {"setting": "backup_to"}, {"setting": "names"}],
-            "any_certificate_because": "no list",
+            "refused_files": ["no list"],
             "kafka_groups": {"in_use": true, "older_nodes": [2], "unassigned_partitions": 7},
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
         let node = ParsedStatus::from(node);
@@ -481,7 +484,7 @@ mod tests {
             let concerns_node = matches!(
                 kind,
                 Kind::Certificate
-                    | Kind::AnyCertificate
+                    | Kind::RefusedFile
                     | Kind::OlderCoordinator
                     | Kind::UnassignedPartitions
             ) || settings::KINDS.contains(&kind);

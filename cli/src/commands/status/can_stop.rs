@@ -103,6 +103,10 @@ impl<'a> Question<'a> {
         let node_id = self.node_id;
         let leaders = self.leaders()?;
         self.check_node(&leaders)?;
+        if let Some(reason) = self.health.node(node_id).and_then(|node| node.refused_files.first())
+        {
+            return Err(self.not_now(&format!("its next start would find a faulty file: {reason}")));
+        }
 
         let mut longest_pause_ms = 0;
         let mut older_logs = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
@@ -25,6 +26,8 @@ pub(crate) struct TokenFile {
     tokens: Arc<TokenTable>,
     /// The tokens at the start, or at the last call of [`TokenFile::take_removed`].
     reported: Mutex<HashMap<String, Arc<Token>>>,
+    /// Whether the last reload has failed. The status of the node shares it.
+    pub(crate) is_refused: Arc<AtomicBool>,
 }
 
 /// Refers to whichever entry of a token file has a certain secret. The default refers to none.
@@ -54,8 +57,12 @@ impl TokenHandle {
 
 impl TokenFile {
     pub(crate) fn open(path: &Path) -> Result<TokenFile, TokenFileError> {
-        let file =
-            TokenFile { path: path.to_owned(), tokens: Arc::default(), reported: Mutex::default() };
+        let file = TokenFile {
+            path: path.to_owned(),
+            tokens: Arc::default(),
+            reported: Mutex::default(),
+            is_refused: Arc::default(),
+        };
         file.reload()?;
         file.reported.lock().clone_from(&file.tokens.read());
         Ok(file)
@@ -63,7 +70,9 @@ impl TokenFile {
 
     /// Reads the file again. Of several entries with the same secret, the last one counts.
     pub(crate) fn reload(&self) -> Result<(), TokenFileError> {
-        let in_file = Tokens::read(&self.path)?.tokens.into_iter();
+        let read = Tokens::read(&self.path);
+        self.is_refused.store(read.is_err(), Ordering::Relaxed);
+        let in_file = read?.tokens.into_iter();
         let tokens = in_file.map(|token| (token.sha256.clone(), Arc::new(token))).collect();
         *self.tokens.write() = tokens;
         Ok(())

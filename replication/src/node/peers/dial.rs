@@ -7,16 +7,19 @@
 //! addresses of the others, but they do not need its address. Test: `members_are_added_and_removed`
 //! in tests/quorum.rs.
 //!
-//! The dialing node replaces a connection before its maximum age. Otherwise the gap could look like
-//! the loss of a leader. Test: `s3_a_connection_is_replaced_before_it_ends` in tests/callers.rs.
+//! The dialing node replaces a connection before its maximum age, and when either node has a new
+//! certificate. Otherwise the gap could look like the loss of a leader. Tests:
+//! `s3_a_connection_is_replaced_before_it_ends` in tests/callers.rs, and
+//! `a_renewal_in_time_does_not_interrupt_a_cluster` in cli/tests/certificates/ending.rs.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::certificates::Renewals;
 use crate::events::{Event, EventKind};
 use crate::node::NodeContext;
 use crate::protocol::node_id::NodeId;
@@ -91,9 +94,9 @@ async fn keep_connected(context: Arc<NodeContext>, peer: NodeId) {
             continue;
         }
         match dial(&context, peer).await {
-            Some(Ok(connection)) => {
+            Some(Ok(dialed)) => {
                 failures = DialFailures::default();
-                if serve_and_replace(&context, connection).await {
+                if serve_and_replace(&context, dialed).await {
                     backoff.reset();
                 }
             }
@@ -126,36 +129,49 @@ impl DialFailures {
     }
 }
 
+/// A connection that this node has opened.
+struct Dialed {
+    connection: PeerConnection,
+    renewals: Renewals,
+}
+
 /// Connects to a peer. `None` if the node shuts down first.
-async fn dial(
-    context: &NodeContext,
-    peer: NodeId,
-) -> Option<Result<PeerConnection, TransportError>> {
+async fn dial(context: &NodeContext, peer: NodeId) -> Option<Result<Dialed, TransportError>> {
+    let renewals = Renewals::from_now(context);
     let addresses = context.config.peers.get(&peer).map_or(&[][..], Vec::as_slice);
     let mut ending = context.ending.subscribe();
     tokio::select! {
         _ = ending.wait_for(|ending| *ending) => None,
-        result = context.endpoint.connect_peer(context.config.node, peer, addresses) => Some(result),
+        result = context.endpoint.connect_peer(context.config.node, peer, addresses) => {
+            Some(result.map(|connection| Dialed { connection, renewals }))
+        }
     }
 }
 
 /// Serves a connection and its replacements, until one of them ends before it is replaced. Returns
 /// whether this node had admitted the peer on that last connection.
-async fn serve_and_replace(context: &Arc<NodeContext>, connection: PeerConnection) -> bool {
+async fn serve_and_replace(context: &Arc<NodeContext>, dialed: Dialed) -> bool {
+    let Dialed { connection, mut renewals } = dialed;
     let peer = connection.peer();
+    let mut peer_digest = connection.chain_digest();
     let replacement_age = context.config.connection_lifetime / 2;
     let mut session = spawn_session(context, connection);
     let mut until_replacement = lifetime(replacement_age);
     let mut failures = DialFailures::default();
     loop {
-        if let Ok(was_admitted) = timeout(until_replacement, &mut session).await {
+        tokio::select! {
+            biased;
             // A session task that panicked or was cancelled counts as not admitted.
-            return was_admitted.unwrap_or(false);
+            was_admitted = &mut session => return was_admitted.unwrap_or(false),
+            () = sleep(until_replacement) => {}
+            () = renewals.next(context, peer, &peer_digest) => {}
         }
         until_replacement = match dial(context, peer).await {
             Some(Ok(replacement)) => {
+                renewals = replacement.renewals;
+                peer_digest = replacement.connection.chain_digest();
                 // The new session closes the previous connection.
-                session = spawn_session(context, replacement);
+                session = spawn_session(context, replacement.connection);
                 failures = DialFailures::default();
                 lifetime(replacement_age)
             }

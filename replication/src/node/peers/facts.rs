@@ -29,6 +29,8 @@ pub(super) const ZONE: &str = "zone";
 pub(super) const REPLICAS: &str = "replicas";
 /// The key for the IDs of the nodes to which a node is connected, separated by commas.
 pub(super) const CONNECTED: &str = "connected";
+/// The key for the digest of the certificate that a node presents to new connections.
+pub(super) const CERTIFICATE: &str = "certificate";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 

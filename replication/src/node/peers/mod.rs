@@ -7,6 +7,7 @@
 //! | `handler` | the receiver of these messages |
 //! | `facts` | what nodes report about themselves when they connect |
 //! | `settings` | exchanges the settings that must be the same on all nodes |
+//! | `certificates` | which certificate each node has at present |
 //! | `priorities` | which nodes the operator prefers as leaders |
 //! | `reach` | which peers are not connected to each other |
 //! | `roster` | what the cluster remembers about its nodes across restarts |
@@ -15,6 +16,7 @@
 //!
 //! Bounds: one connection for each peer, which a newer connection replaces.
 
+mod certificates;
 pub(super) mod clocks;
 pub(crate) mod dial;
 mod facts;
@@ -53,6 +55,7 @@ use crate::transport::{
     SKIPS_VERSION, STREAMS_VERSION, TRANSACTIONS_VERSION,
 };
 use crate::wire::envelopes::ENVELOPES_VERSION;
+use certificates::Certificates;
 use clocks::Clocks;
 pub(crate) use facts::Ability;
 use facts::{BACKUP, BACKUP_WRITER, BACKUPS_MAX, Facts, ServerIdentity, value_of};
@@ -83,6 +86,8 @@ pub(crate) struct Peers {
     roster: watch::Sender<Roster>,
     /// Locked in the same order as `roster`.
     priorities: watch::Sender<Priorities>,
+    /// Locked in the same order as `roster`.
+    certificates: watch::Sender<Certificates>,
 }
 
 /// Identifies the log of this node.
@@ -169,6 +174,7 @@ impl Peers {
             event_sink: Arc::clone(event_sink),
             state: Mutex::new(PeersState { identity, settings, zones, ..PeersState::default() }),
             roster: watch::Sender::new(Roster::default()),
+            certificates: watch::Sender::default(),
             priorities: watch::Sender::new(Priorities::from_iter([(
                 config.node,
                 config.leader_priority,
@@ -276,6 +282,7 @@ impl Peers {
     fn remember_facts(&self, state: &mut PeersState, peer: NodeId, facts: Facts) {
         state.settings.remember(peer, &facts);
         state.remember_reach(peer, &facts);
+        self.remember_certificate(peer, &facts);
         let mut reported = Roster::of(&facts);
         if state.versions.get(&peer).is_none_or(|version| *version < TRANSACTIONS_VERSION) {
             reported.note_keeper_before_transactions();
@@ -406,6 +413,7 @@ impl Peers {
         facts.extend(state.connected_fact());
         facts.extend(self.roster.borrow().facts());
         facts.extend(Ability::facts());
+        facts.extend(self.certificate_fact());
         if let Some(writer) = &state.own_backup_writer {
             facts.push((BACKUP_WRITER.to_owned(), writer.clone()));
         }

@@ -1,5 +1,6 @@
 //! Compares the parsed status with the JSON that nodes send.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use cairnlog_engine::answers::{Archive, JobStatus};
@@ -118,7 +119,8 @@ fn full_status() -> Status {
         // It has expired, and so has a warning.
         certificates: vec![CertificateStatus::default()],
         names_digest: Some(text()),
-        any_certificate_because: Some(text()),
+        refused_files: vec![text()],
+        missing_host_because: Some(text()),
         archive: Some(archive),
         backup: Some(full_backup()),
         streams: Some(full_streams()),
@@ -126,7 +128,12 @@ fn full_status() -> Status {
         compaction_refused_because: Some(text()),
         jobs: vec![failing_job()],
         kafka_groups: Some(KafkaGroups { older_nodes: vec![2], ..KafkaGroups::default() }),
-        token_file: Some(LoadedTokens { fingerprint: text(), tokens: 2, since: Instant::now() }),
+        token_file: Some(LoadedTokens {
+            fingerprint: text(),
+            tokens: 2,
+            since: Instant::now(),
+            is_refused: Arc::default(),
+        }),
         advertised: [("kafka".to_owned(), vec![text()])].into(),
         ..Status::default()
     }

@@ -393,11 +393,18 @@ pub(super) const CONSUMER_METRICS: &[Metric<ParsedConsumer>] = &[Metric {
 }];
 
 /// Metrics that are read from each entry of `certificates`.
-pub(super) const CERTIFICATE_METRICS: &[Metric<ParsedCertificate>] = &[Metric {
-    name: "certificate_end_seconds",
-    source: Millis(|certificate| certificate.ends_ms),
-    help: "Expiry time of the certificate, in Unix seconds.",
-}];
+pub(super) const CERTIFICATE_METRICS: &[Metric<ParsedCertificate>] = &[
+    Metric {
+        name: "certificate_end_seconds",
+        source: Millis(|certificate| certificate.ends_ms),
+        help: "Expiry time of the certificate, in Unix seconds.",
+    },
+    Metric {
+        name: "certificate_start_seconds",
+        source: Millis(|certificate| certificate.starts_ms),
+        help: "Start of the validity of the certificate, in Unix seconds.",
+    },
+];
 
 /// Metrics of the oldest open transaction.
 pub(super) const TRANSACTION_METRICS: &[Metric<ParsedTransaction>] = &[Metric {

@@ -64,6 +64,14 @@ fn a_slow_follower_of_any_log_keeps_the_others_running() {
 }
 
 #[test]
+fn a_node_with_a_refused_file_keeps_running() {
+    let mut nodes = [healthy_leader(), ready(2, "follower"), ready(3, "follower")];
+    nodes[1]["refused_files"] = json!(["names.toml: line 1"]);
+    assert_not_now(&nodes, 2, "names.toml: line 1");
+    assert!(ask(&nodes, 3).is_ok());
+}
+
+#[test]
 fn long_timeouts_are_no_obstacle_but_a_burst_is() {
     let mut patient = leader(&[1, 2, 3], &json!({"1": 9000, "2": 0, "3": 0}));
     patient["followers"] = json!([{"node_id": 3, "connected": true, "catch_up_ms": 0}]);
