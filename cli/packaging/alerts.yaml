@@ -88,10 +88,11 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} is too far behind to catch up, and will replace its log with the leader's.
           page: run/emergencies.md#a-node-is-down-or-has-lost-its-disk
+      # certbot and cert-manager renew a certificate before the last sixth of its lifetime.
       - alert: CairnlogCertificateEnds
-        expr: cairnlog_certificate_end_seconds{certificate!="public"} - time() < 30 * 86400 or cairnlog_certificate_end_seconds - time() < 14 * 86400
+        expr: (cairnlog_certificate_end_seconds{certificate!="public"} - time() < 30 * 86400 or cairnlog_certificate_end_seconds - time() < 14 * 86400) unless cairnlog_certificate_end_seconds - time() > (cairnlog_certificate_end_seconds - cairnlog_certificate_start_seconds) / 6
         annotations:
-          summary: A certificate expires within 30 days, or the public one within 14. Replace its files.
+          summary: A certificate expires soon, and has not been renewed. Replace its files.
           page: run/emergencies.md#a-certificate-has-expired
       # Only the leader knows the present age, so another node raises this only if no node knows a recent copy.
       - alert: CairnlogBackupOld
