@@ -32,6 +32,7 @@ mod join;
 mod member;
 mod messages;
 mod patterns;
+mod re2;
 #[cfg(test)]
 mod simulation_tests;
 mod snapshot;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use regex_lite::{Regex, RegexBuilder};
 
 use super::consumer::TopicName;
+use super::re2::translate;
 
 pub const PATTERNS_MAX: usize = 1_000;
 const PATTERN_BYTES_MAX: usize = 4_096;
@@ -28,30 +29,10 @@ pub fn compile_pattern(pattern: &str) -> Result<Regex, String> {
         let built = RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build();
         built.map_err(|error| format!("the pattern is invalid, or too large: {error}"))
     };
-    let pattern = without_quotes(pattern);
+    let pattern = translate(pattern).map_err(|error| format!("the pattern is invalid: {error}"))?;
     // The parentheses around it could complete an invalid pattern.
     build(&pattern)?;
     build(&format!("^(?:{pattern})$"))
-}
-
-/// Escapes the text between `\Q` and `\E`, as Java's `Pattern.quote` writes them.
-fn without_quotes(pattern: &str) -> String {
-    let mut result = String::new();
-    let mut rest = pattern;
-    while let Some((plain, escaped)) = rest.split_once('\\') {
-        result += plain;
-        if let Some(quoted) = escaped.strip_prefix('Q') {
-            let (literal, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
-            result += &regex_lite::escape(literal);
-            rest = after;
-        } else {
-            let mut characters = escaped.chars();
-            result.push('\\');
-            result.extend(characters.next());
-            rest = characters.as_str();
-        }
-    }
-    result + rest
 }
 
 /// The patterns in use. One has no matches until a lookup has listed the topics for it.
@@ -130,8 +111,33 @@ mod tests {
     }
 
     #[test]
+    fn patterns_mean_what_they_mean_in_re2() {
+        // A pattern, a name that matches, and one that does not.
+        for [pattern, matching, other] in [
+            [r"a[\w-.]+", "a.eu-1", "a"],
+            [r"[\d-z]+", "1-z", "a"],
+            [r"[\s-a]", "-", "A"],
+            [r"a{|b{,2}|c{01}|d{2}", "dd", "c"],
+            [r"[[a]", "a", "b"],
+            [r"[]a-]+", "a-", "b"],
+            [r"[a&&b~~c]+", "abc", "d"],
+            [r"[+--]", "-", "."],
+            [r"[^[:digit:]_]", "a", "1"],
+            [r"\141\55\x62\x{63}\0?", "a-bc", "141"],
+            [r"\pL\p{Lu}\p{^L}[\PL\p{Greek}]", "aB1-", "ab1-"],
+            [r"\p{Greek}|\p{Any}{2}", "a.", "a"],
+            [r"\<a|b\_", "b_", "a"],
+            [r"(?P<1st>a)(?<b>b)(?)(?ii)c(?s-i:d)", "abCd", "abCD"],
+        ] {
+            let compiled = compile_pattern(pattern).unwrap();
+            assert!(compiled.is_match(matching) && !compiled.is_match(other), "{pattern}");
+        }
+    }
+
+    #[test]
     fn invalid_and_large_patterns_are_refused() {
-        for pattern in ["a)(b", "[", "a\\", "\\pL", "(a{1000}){1000}", &"a".repeat(4097)] {
+        let invalid = ["a)(b", "[", "[]", "a\\", "\\p{Alpha}", "\\1", "\\xé", "(?=a)", "[a-\\d]"];
+        for pattern in invalid.into_iter().chain(["(a{1000}){1000}", &"a".repeat(4097)]) {
             assert!(compile_pattern(pattern).is_err(), "{pattern}");
         }
     }
