@@ -195,7 +195,7 @@ impl World {
             return;
         }
         let members = self.members(sender.group);
-        if sender.member_id.is_empty() {
+        if sender.generation < 0 {
             assert!(members.is_empty() && self.now_ms >= self.adoption_end_ms, "G4");
         } else {
             assert!(members.iter().any(|member| member.member_id == sender.member_id), "G4");

@@ -220,18 +220,18 @@ impl Coordinator {
         }
     }
 
-    /// Says whether the commit may be stored. A commit without a member needs an empty group.
+    /// Says whether the commit may be stored. A commit without a generation needs an empty group.
     pub fn handle_commit(
         &mut self,
         member: MemberRef<'_>,
         partitions: &[Partition],
         now_ms: u64,
     ) -> Result<(), GroupError> {
+        if self.is_standalone(member, now_ms)? {
+            return Ok(());
+        }
         if member.generation < 0 && member.member_id.is_empty() {
-            return match self.check_empty(member.group, now_ms) {
-                Err(GroupError::NonEmptyGroup) => Err(GroupError::UnknownMemberId),
-                result => result,
-            };
+            return Err(GroupError::UnknownMemberId);
         }
         if let Some(group) = self.consumer_group(member.group) {
             return group.check_commit(member, partitions);
@@ -255,6 +255,9 @@ impl Coordinator {
         if sender.generation < 0 && sender.member_id.is_empty() && sender.instance_id.is_none() {
             return check_name(sender.group);
         }
+        if self.is_standalone(sender, now_ms)? {
+            return check_name(sender.group);
+        }
         match self.consumer_group(sender.group).map(|group| group.check_commit(sender, partitions))
         {
             // The other error would be fatal for Java's producer.
@@ -267,6 +270,19 @@ impl Coordinator {
             return Err(GroupError::UnknownMemberId);
         }
         Ok(())
+    }
+
+    /// Whether a commit comes from a consumer that assigns its partitions itself, in an empty
+    /// group. Such a consumer has no generation, but it may send a member id or an instance id.
+    fn is_standalone(&self, sender: MemberRef<'_>, now_ms: u64) -> Result<bool, GroupError> {
+        if sender.generation >= 0 {
+            return Ok(false);
+        }
+        match self.check_empty(sender.group, now_ms) {
+            Ok(()) => Ok(true),
+            Err(GroupError::NonEmptyGroup) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     pub fn is_adopting(&self, now_ms: u64) -> bool {

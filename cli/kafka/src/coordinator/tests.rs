@@ -344,6 +344,23 @@ fn commits_follow_the_generation() {
 }
 
 #[test]
+fn a_consumer_without_a_generation_commits_in_an_empty_group_whatever_its_ids() {
+    let (mut bench, ..) = Bench::stable_pair(plain(""), plain(""));
+    assert_eq!(bench.commit("own", -1), Err(UnknownMemberId));
+    assert_eq!(bench.stage("own", -1), Err(UnknownMemberId));
+    bench.pass(60_000);
+    for id in ["", "own"] {
+        for instance_id in [None, Some("x")] {
+            let sender = MemberRef { instance_id, ..sender(id, -1) };
+            let (coordinator, now_ms) = (&mut bench.coordinator, bench.now_ms);
+            assert_eq!(coordinator.handle_commit(sender, &[], now_ms), Ok(()));
+            assert_eq!(coordinator.handle_transactional_commit(sender, &[], now_ms), Ok(()));
+        }
+    }
+    assert_eq!(bench.commit("own", 1), Err(UnknownMemberId));
+}
+
+#[test]
 fn a_static_member_is_replaced_without_a_rebalance() {
     let (mut bench, old, _) = Bench::stable_pair(fixed("", "x"), fixed("", "y"));
     let new = bench.join_at_once(Join { requires_member_id: true, ..fixed("", "x") });

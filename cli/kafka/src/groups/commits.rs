@@ -3,7 +3,7 @@
 //! Invariants
 //!  COMMITS-1. A group has one commit in flight, or only those of transactions. A read of its
 //!      offsets waits for them.
-//!      A commit without a member is in flight only from the end of an adoption on.
+//!      A commit without a generation is in flight only from the end of an adoption on.
 //!  COMMITS-5. In log 1, offsets are stored only under the leader that has checked their member,
 //!      because the next one may have given its partitions away.
 //!  COMMITS-3. An offset that is negative or beyond the end does not move the position, so a native
@@ -203,7 +203,7 @@ impl Groups {
             instance_id: request.group_instance_id.as_deref(),
             generation: request.generation_id_or_member_epoch,
         };
-        let _guard = if member.member_id.is_empty() {
+        let _guard = if member.generation < 0 {
             self.lock_group_after_adoption(group).await
         } else {
             self.lock_group(group).await
