@@ -21,6 +21,7 @@ mod retries;
 mod round;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -94,6 +95,8 @@ struct Submission<'a> {
     /// Their memory, of which they do not need `spare_bytes`.
     memory: Reservation,
     spare_bytes: usize,
+    /// The streams of the batches that have a wrong checksum (PRODUCE-1).
+    corrupt_streams: BTreeSet<String>,
     deliveries: Vec<oneshot::Receiver<Results>>,
 }
 
@@ -125,6 +128,7 @@ impl Producer {
             batches: Vec::with_capacity(batch_count.min(USUAL_BATCHES_MAX)),
             memory: Reservation::default(),
             spare_bytes: 0,
+            corrupt_streams: BTreeSet::new(),
             deliveries: Vec::new(),
         };
         let mut topics = Vec::new();
@@ -147,8 +151,10 @@ impl Producer {
                     submission.add(stream, &data.records.unwrap_or_default()).await
                 };
                 let added = added.await;
-                if added.as_ref().is_err_and(Refusal::is_retriable) {
-                    is_behind_failure = true;
+                if let Err(refusal) = &added
+                    && refusal.is_retriable()
+                {
+                    is_behind_failure |= !concerns_one_partition(refusal);
                     submission.producer.must_close.send_replace(true);
                 }
                 partitions.push((data.index, added));
@@ -179,7 +185,7 @@ impl Submission<'_> {
             let text = format!("the request unpacks to more than {} MiB", REQUEST_BYTES_MAX >> 20);
             return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text));
         }
-        let parsed = Parsed::new(self.client, self.transactional_id, bytes)?;
+        let parsed = self.parse(&stream, bytes)?;
         let broker = &self.client.broker;
         let budget = broker.config.resources.request_memory();
         let mut _guard = None;
@@ -209,6 +215,19 @@ impl Submission<'_> {
         self.memory.merge(records_memory);
         self.batches.push(decoded);
         Ok(())
+    }
+
+    /// Refuses a corrupt batch, and the later ones of its partition.
+    fn parse<'b>(&mut self, stream: &str, bytes: &'b Bytes) -> Result<Parsed<'b>, Refusal> {
+        if self.corrupt_streams.contains(stream) {
+            let text = "the batch was not stored, because an earlier one is corrupt";
+            return Err(Refusal::new(ErrorCode::CORRUPT_MESSAGE, text));
+        }
+        let parsed = Parsed::new(self.client, self.transactional_id, bytes);
+        if parsed.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::CORRUPT_MESSAGE) {
+            self.corrupt_streams.insert(stream.to_owned());
+        }
+        parsed
     }
 
     /// Connections that waited for memory while they held some could block each other.
@@ -271,6 +290,12 @@ impl Submitted {
         }
         ProduceResponse { responses, ..Default::default() }
     }
+}
+
+/// Whether the batches of other partitions can be stored after this error. After a wait for memory
+/// has failed, each of them would wait as long.
+fn concerns_one_partition(refusal: &Refusal) -> bool {
+    [ErrorCode::CORRUPT_MESSAGE, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION].contains(&refusal.code)
 }
 
 fn partition_response(index: i32, result: Result<Stored, Refusal>) -> PartitionProduceResponse {
