@@ -79,10 +79,9 @@ pub struct BrokerConfig {
     /// The retention of a topic whose creator names none.
     pub keep_seconds: Option<u64>,
     /// The `message.timestamp.after.max.ms` of a topic whose creator specifies none.
-    pub timestamp_after_ms_max: Option<u64>,
-    /// Whether topics with the policy `compact` get the option `keys`. With `None`, they do if the
-    /// cluster was created with `compact_new`.
-    pub compacts: Option<bool>,
+    pub timestamp_after_ms_max: u64,
+    /// Whether topics with the policy `compact` get the option `keys`.
+    pub compacts: bool,
     /// The limits of log 1.
     pub retention: Retention,
     /// Logs a warning for the operator.
@@ -141,11 +140,6 @@ impl Broker {
             warned: Mutex::default(),
             topic_locks: Mutex::default(),
         }
-    }
-
-    /// Whether this node turns the option `keys` on for topics with the policy `compact`.
-    pub(super) fn compacts(&self) -> bool {
-        self.config.compacts.unwrap_or_else(|| self.cluster.monitor.was_created_compacting())
     }
 
     /// Waits for one of the `permits`, and then for the estimated memory of a response that grows

@@ -1,8 +1,8 @@
 //! The settings of a topic, and their effect on its streams.
 //!
-//! Every setting is accepted and reported, because frameworks send many, and stop at a refusal.
-//! Those with an effect are read from the stream, which other front ends can change too. The others
-//! are kept in the note [`NOTE`] of partition 0.
+//! Every valid setting of Kafka is accepted and reported, because frameworks send many, and stop at
+//! a refusal. Those with an effect are read from the stream, which other front ends can change too.
+//! The others are kept in the note [`NOTE`] of partition 0.
 //!
 //! Invariants, tested by `a_change_shortens_no_retention_by_the_way` in tests/kafka
 //!  CONFIGS-1. A topic reports no longer retention than any of its partitions has.
@@ -13,15 +13,14 @@ use std::collections::BTreeMap;
 use cairnlog_replication::{OptionsChange, StreamInfo, StreamSettings, TimestampMode};
 
 use super::config_names::{
-    CLEANUP_POLICY, CLIENT_TIME, RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE, advice_on_value,
-    remark_on,
+    ARRIVAL_TIME, CLEANUP_POLICY, CLIENT_TIME, RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE,
+    check_name, check_setting, remark_on,
 };
 use super::names::signed;
 use super::refusal::Refusal;
 use super::wire::ErrorCode;
 
 const NOTE: &str = "kafka.configs";
-const ARRIVAL_TIME: &str = "LogAppendTime";
 
 /// The limits of a partition or a log. `None` keeps everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +70,8 @@ impl Configs {
         let note = info.options.notes.get(NOTE);
         let stored = note.and_then(|text| serde_json::from_str(text).ok());
         let mut configs = Configs(stored.unwrap_or_default());
-        configs.remove_malformed();
+        // Older versions have stored invalid settings, and ignored them.
+        configs.0.retain(|name, value| check_setting(name, value).is_ok());
 
         let Retention { seconds: retain_seconds, bytes: retain_bytes } = retention;
         if configs.retain_seconds(None) != Ok(retain_seconds) {
@@ -88,9 +88,10 @@ impl Configs {
         configs
     }
 
-    /// Removes the values that are ignored, so that the topic reports the defaults, which apply.
-    pub(super) fn remove_malformed(&mut self) {
-        self.0.retain(|name, value| advice_on_value(name, value).is_none());
+    /// Refuses an unknown name or an invalid value among the settings that differ from `before`.
+    pub(super) fn check_changes(&self, before: &Configs) -> Result<(), Refusal> {
+        let mut changed = self.0.iter().filter(|(name, value)| before.0.get(*name) != Some(value));
+        changed.try_for_each(|(name, value)| check_setting(name, value))
     }
 
     /// Whether the topic has a policy without `delete`, so that no retention applies to it.
@@ -112,7 +113,7 @@ impl Configs {
         policy.split(',').any(|part| part.trim() == wanted)
     }
 
-    /// A sentence for each setting that differs from `before`, and is misspelt or ignored.
+    /// A sentence for each setting that differs from `before`, and is ignored.
     pub(super) fn remarks(&self, before: &Configs) -> Vec<String> {
         let is_new = |name: &str| self.0.get(name) != before.0.get(name);
         let changed = self.0.iter().filter(|(name, _)| is_new(name));
@@ -137,10 +138,6 @@ impl Configs {
         base: &StreamSettings,
         default_seconds: Option<u64>,
     ) -> Result<StreamSettings, Refusal> {
-        let is_known = |part: &str| ["compact", "delete", ""].contains(&part.trim());
-        if self.0.get(CLEANUP_POLICY).is_some_and(|policy| !policy.split(',').all(is_known)) {
-            return Err(invalid(CLEANUP_POLICY, "`delete`, `compact` or both"));
-        }
         let settings = base.clone().retain_seconds(self.retain_seconds(default_seconds)?);
         Ok(settings.retain_bytes(self.retain_bytes()?))
     }
@@ -221,6 +218,14 @@ pub(super) struct ConfigsChange<'a> {
 }
 
 impl ConfigsChange<'_> {
+    /// Refuses invalid values and unknown names, also of the settings that are to be removed.
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        if let Edit::Incremental(names) | Edit::Forced(names) = self.edit {
+            names.iter().try_for_each(|name| check_name(name))?;
+        }
+        self.after.check_changes(self.before)
+    }
+
     pub(super) fn settings(&self, current: &StreamSettings) -> Result<StreamSettings, Refusal> {
         // The server's default must not begin to delete records because another setting changes.
         let limits = current.retain_seconds.zip(self.default_seconds);
@@ -288,7 +293,7 @@ mod tests {
 
     #[test]
     fn retention_follows_the_settings() {
-        assert_eq!(limits(&[("segment.ms", "x")]), Ok((Some(60), None)));
+        assert_eq!(limits(&[("segment.ms", "1")]), Ok((Some(60), None)));
         assert_eq!(limits(&[(RETENTION_MS, "-1"), (RETENTION_BYTES, "0")]), Ok((None, Some(1))));
         assert_eq!(limits(&[(RETENTION_MS, "1001")]), Ok((Some(2), None)));
         limits(&[(RETENTION_MS, "1d")]).unwrap_err();
@@ -301,6 +306,5 @@ mod tests {
             |policy| [(CLEANUP_POLICY, policy), (RETENTION_MS, "5"), (RETENTION_BYTES, "5")];
         assert_eq!(limits(&limited("compact")), Ok((None, None)));
         assert_eq!(limits(&limited("compact, delete")), Ok((Some(1), Some(5))));
-        limits(&limited("compacted")).unwrap_err();
     }
 }

@@ -68,9 +68,14 @@ impl Guards {
     }
 
     /// Those that the settings ask for. `after_ms_max` is the server's default.
-    pub(super) fn wanted_by(configs: &Configs, after_ms_max: Option<u64>) -> Guards {
+    pub(super) fn wanted_by(configs: &Configs, after_ms_max: u64) -> Guards {
+        let mut guards = Guards::given_in(configs);
+        guards.0.entry(AFTER_MS_MAX.to_owned()).or_insert(after_ms_max);
+        guards
+    }
+
+    fn given_in(configs: &Configs) -> Guards {
         let mut guards = Guards::default();
-        guards.0.extend(after_ms_max.map(|limit| (AFTER_MS_MAX.to_owned(), limit)));
         for name in GUARDS {
             let limit = configs.0.get(name).and_then(|text| number_in(text));
             guards.0.extend(limit.map(|limit| (name.to_owned(), limit)));
@@ -81,13 +86,13 @@ impl Guards {
     /// Those that an older version has stored in partition 0.
     pub(super) fn not_in_force(first: &StreamInfo) -> Guards {
         let in_force = Guards::of(first);
-        let mut stored = Guards::wanted_by(&Configs::of(first), None);
+        let mut stored = Guards::given_in(&Configs::of(first));
         stored.0.retain(|name, _| !in_force.0.contains_key(name));
         stored
     }
 
     /// The guards after a change of the settings (KAFKAGUARDS-2).
-    pub(super) fn changed(&self, change: &ConfigsChange<'_>, after_ms_max: Option<u64>) -> Guards {
+    pub(super) fn changed(&self, change: &ConfigsChange<'_>, after_ms_max: u64) -> Guards {
         let mut guards = Guards::wanted_by(change.after, after_ms_max);
         guards.0.retain(|name, _| self.0.contains_key(name) || change.sets(name));
         guards

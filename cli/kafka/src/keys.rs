@@ -15,7 +15,7 @@ use super::configs::{Configs, ConfigsChange, Retention};
 
 /// The remark on a compacted topic at a node that may not turn the option on.
 pub(super) const LACKS_FLAG: &str =
-    "cleanup.policy=compact removes no records by key, because --kafka-compact is not set";
+    "cleanup.policy=compact removes no records by key, because --kafka-compact is off";
 /// The remark on a compacted topic whose last values the log would delete.
 pub(super) const LACKS_RETENTION: &str = "cleanup.policy=compact removes no records by key, \
     because the log has retention and the topic has none: set retention.ms";

@@ -35,8 +35,10 @@ use super::topics::has_retention;
 const CONNECTIONS_MAX: u32 = 4096;
 /// The first byte of a TLS connection. As the start of a length, it would exceed every limit.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The timeout for the first byte of a connection, and separately for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Some clients connect before they have a request.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for the TLS handshake, from its first byte on.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often the addresses of the other nodes are fetched.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -213,7 +215,7 @@ impl Running {
 
         let mut first = [0];
         tokio::select! {
-            peeked = timeout(HANDSHAKE_TIMEOUT, socket.peek(&mut first)) => drop(peeked??),
+            peeked = timeout(FIRST_BYTE_TIMEOUT, socket.peek(&mut first)) => drop(peeked??),
             () = self.broker.stopped() => return Ok(()),
         }
         if first != [TLS_HANDSHAKE] {
@@ -294,7 +296,7 @@ async fn warn_of_uncleaned_topics(broker: &Broker) {
     if names.is_empty() {
         return;
     }
-    let remark = if broker.compacts() {
+    let remark = if broker.config.compacts {
         "cleanup.policy=compact removes no records by key yet, see `cairnlog topic describe`"
     } else {
         LACKS_FLAG

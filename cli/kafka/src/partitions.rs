@@ -11,7 +11,7 @@ use cairnlog_replication::{Event, EventKind, KeyOptions, OptionsChange, StreamAp
 use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};
-use super::config_names::{AFTER_MS_MAX, CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS};
+use super::config_names::{AFTER_MS_MAX, CLEANUP_POLICY, COPIES_MIN, RETENTION_BYTES, RETENTION_MS};
 use super::configs::{Configs, ConfigsChange, Edit, Retention};
 use super::guards::Guards;
 use super::keys;
@@ -20,7 +20,7 @@ use super::refusal::{Refusal, is_missing};
 use super::remnants;
 use super::restoring::{is_restoring, restoring_refusal};
 use super::topics::{
-    Topic, check_count, check_policy, log_retention, look_up, obstacle_to_keys, part_for, store,
+    Topic, check_copies, check_count, check_policy, log_retention, look_up, obstacle_to_keys, part_for, store,
     store_addition, store_with_keys, warn_of_settings, with_count,
 };
 use super::wire::ErrorCode;
@@ -252,9 +252,13 @@ impl Partitions {
         let broker = &client.broker;
         // The settings include the content type, in which a restore keeps its progress.
         self.check_not_restoring()?;
-        check_policy(broker, after, self.first.log)?;
         let change =
             ConfigsChange { before, after, edit, default_seconds: broker.config.keep_seconds };
+        change.check()?;
+        check_policy(broker, after, self.first.log)?;
+        if change.changes(COPIES_MIN) {
+            check_copies(client, after, self.first.log)?;
+        }
         let noted = self.configs_to_note(&change);
         let guards = Guards::of(&self.first).changed(&change, broker.config.timestamp_after_ms_max);
         let plain = self.changed_parts(&change, &noted, &guards, None)?;

@@ -17,6 +17,7 @@ use cairnlog_replication::{
 };
 
 use super::broker::{Broker, Client};
+use super::config_names::{COPIES_MIN, number_in};
 use super::configs::{Configs, Retention};
 use super::guards::Guards;
 use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_of_stream};
@@ -155,6 +156,7 @@ pub(super) async fn create(
         .map_err(|refusal| Refusal { code: ErrorCode::INVALID_TOPIC_EXCEPTION, ..refusal })?;
     client.check(Permission::Manage, &stream)?;
     check_count(count)?;
+    configs.check_changes(&Configs::default())?;
     let settings = configs.settings(&StreamSettings::default(), broker.config.keep_seconds)?;
     let guards = Guards::wanted_by(configs, broker.config.timestamp_after_ms_max);
     let options = guards.with_note(configs.options(TimestampMode::default())?);
@@ -172,6 +174,7 @@ pub(super) async fn create(
 
     let log = broker.streams.log_for_new(&stream);
     check_policy(broker, configs, log)?;
+    check_copies(client, configs, log)?;
     let mut created = Topic { stream, partitions: count, log, id: NO_ID, is_restoring: false };
     if is_dry_run {
         return Ok(created);
@@ -263,6 +266,22 @@ pub(super) fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Resu
     Err(Refusal::new(ErrorCode::POLICY_VIOLATION, text))
 }
 
+/// Refuses a `min.insync.replicas` that promises more copies than `acks=all` waits for. As in
+/// Kafka, a value above the number of replicas stands for all of them.
+pub(super) fn check_copies(client: &Client, configs: &Configs, log: u32) -> Result<(), Refusal> {
+    let Some(text) = configs.0.get(COPIES_MIN) else { return Ok(()) };
+    let replicas = client.view().replicas_of(log).len() as u64;
+    let majority = replicas / 2 + 1;
+    let Some(wanted) = number_in(text).filter(|wanted| replicas.min(*wanted) > majority) else {
+        return Ok(());
+    };
+    let text = format!(
+        "{COPIES_MIN}={wanted} cannot be kept: acks=all waits for {majority} of the {replicas} \
+         replicas, so use at most {majority}"
+    );
+    Err(Refusal::new(ErrorCode::INVALID_CONFIG, text))
+}
+
 /// Whether a log deletes old records, whatever its streams say.
 pub(super) fn has_retention(broker: &Broker, log: u32) -> bool {
     log_retention(broker, log).has_limit()
@@ -305,7 +324,7 @@ pub(super) fn obstacle_to_keys(
     log: u32,
     settings: &StreamSettings,
 ) -> Option<&'static str> {
-    if !broker.compacts() {
+    if !broker.config.compacts {
         return Some(keys::LACKS_FLAG);
     }
     let is_overruled = !Retention::of(settings).has_limit() && has_retention(broker, log);

@@ -22,6 +22,7 @@ use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, stdout_of};
 
 const FLAG: &str = "--kafka-compact";
+const OFF: [&str; 2] = [FLAG, "off"];
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
 const BOTH: (&str, &str) = ("cleanup.policy", "compact,delete");
 const DEFAULT_TIMES: Option<(u64, u64)> = Some((3600, 86_400));
@@ -41,7 +42,7 @@ fn times(node: &Node, stream: &str) -> Option<(u64, u64)> {
 #[test]
 fn the_option_keys_follows_the_policy_also_without_the_flag() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[FLAG, "--kafka-keep-for", "100"]);
+    let node = start(&scratch, &["--kafka-keep-for", "100"]);
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 2, &[COMPACT, ("min.compaction.lag.ms", "7200000")]), 0);
     assert_eq!(kafka.create("both", 1, &[BOTH]), 0);
@@ -52,7 +53,7 @@ fn the_option_keys_follows_the_policy_also_without_the_flag() {
     assert_eq!(["a", "both"].map(age), [None, Some(100)]);
     node.stop();
 
-    let node = start(&scratch, &[]);
+    let node = start(&scratch, &OFF);
     run(&node, "topic grow a --add 1", &[]);
     run(&node, "topic set a --set delete.retention.ms=5000", &[]);
     let all = || ["a", "a~1", "a~2"].map(|name| times(&node, name));
@@ -64,7 +65,7 @@ fn the_option_keys_follows_the_policy_also_without_the_flag() {
 #[test]
 fn the_option_keys_of_one_partition_is_reported_and_spreads_only_on_request() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     assert_eq!(Connection::to(&node).create("a", 2, &[]), 0);
     run(&node, "stream set a~1 --keep-last-per-key --key-lag 5", &[]);
     let all = || ["a", "a~1"].map(|name| times(&node, name));
@@ -81,22 +82,21 @@ fn the_option_keys_of_one_partition_is_reported_and_spreads_only_on_request() {
 }
 
 #[test]
-fn an_existing_topic_gets_the_option_keys_only_with_the_flag_and_a_change() {
+fn an_existing_topic_gets_the_option_keys_only_with_a_change() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[]);
+    let node = start(&scratch, &OFF);
     assert_eq!(Connection::to(&node).create("a", 2, &[COMPACT]), 0);
     assert!(messages(node.client("topic set a --set segment.ms=1"), 0).contains(FLAG));
     node.wait_for_log(&["warning", "segment.ms"]);
     assert_eq!(node.log_lines().iter().filter(|line| line.contains(FLAG)).count(), 1);
     node.stop();
 
-    // An upgrade of the package or the chart brings this setting.
-    let node = start(&scratch, &["--compact-new", "on"]);
+    let node = start(&scratch, &OFF);
     node.wait_for_log(&["warning", FLAG]);
     run(&node, "topic set a --set segment.ms=2", &[]);
     node.stop();
 
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     node.wait_for_log(&["warning", "removes no records by key yet"]);
     assert_eq!(times(&node, "a"), None);
     run(&node, "topic set a --set segment.ms=3", &[]);
@@ -104,36 +104,23 @@ fn an_existing_topic_gets_the_option_keys_only_with_the_flag_and_a_change() {
 }
 
 #[test]
-fn a_plain_new_server_warns_once_instead_of_setting_the_option_keys() {
-    for flags in [&[][..], &["--compact", "on"][..]] {
-        let scratch = Scratch::new();
-        let node = start(&scratch, flags);
-        assert_eq!(Connection::to(&node).create("a", 2, &[COMPACT]), 0);
-        run(&node, "topic grow a --add 1", &[]);
-        run(&node, "topic set a --set cleanup.policy=compact --set segment.ms=1 --force", &[]);
-        node.wait_for_log(&["warning", "segment.ms"]);
-        assert_eq!(["a", "a~1", "a~2"].map(|name| times(&node, name)), [None; 3], "{flags:?}");
-        let lines = node.log_lines();
-        assert_eq!(lines.iter().filter(|line| line.contains(FLAG)).count(), 1, "{lines:#?}");
-    }
-}
-
-#[test]
-fn a_new_installation_sets_the_option_keys_unless_it_declines() {
+fn a_server_that_declines_the_option_keys_warns_once() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &["--compact-new", "on"]);
-    assert_eq!(Connection::to(&node).create("a", 1, &[COMPACT]), 0);
-    node.stop();
-    let node = start(&scratch, &["--compact-new", "on", FLAG, "off"]);
-    assert_eq!(Connection::to(&node).create("b", 1, &[COMPACT]), 0);
-    assert_eq!(["a", "b"].map(|name| times(&node, name)), [DEFAULT_TIMES, None]);
+    let node = start(&scratch, &OFF);
+    assert_eq!(Connection::to(&node).create("a", 2, &[COMPACT]), 0);
+    run(&node, "topic grow a --add 1", &[]);
+    run(&node, "topic set a --set cleanup.policy=compact --set segment.ms=1 --force", &[]);
+    node.wait_for_log(&["warning", "segment.ms"]);
+    assert_eq!(["a", "a~1", "a~2"].map(|name| times(&node, name)), [None; 3]);
+    let lines = node.log_lines();
+    assert_eq!(lines.iter().filter(|line| line.contains(FLAG)).count(), 1, "{lines:#?}");
 }
 
 #[test]
 fn a_topic_that_cannot_have_the_option_keys_gets_a_warning() {
     for [setting, value] in [["--level-max", "7"], ["--retain-seconds", "1d"]] {
         let scratch = Scratch::new();
-        let node = start(&scratch, &[FLAG, setting, value]);
+        let node = start(&scratch, &[setting, value]);
         assert_eq!(Connection::to(&node).create("a", 2, &[BOTH]), 0);
         node.wait_for_log(&["warning", "removes no records by key"]);
         run(&node, "topic set a --set segment.ms=1", &[]);
@@ -149,8 +136,8 @@ fn beside_an_older_node_a_topic_gets_a_warning_instead_of_the_option_keys() {
         let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
         cluster.programs.insert(1, release_of_format_7());
         cluster.start_with(1, &[]);
-        cluster.start_with(2, &[FLAG]);
-        cluster.start_with(3, &[FLAG]);
+        cluster.start_with(2, &[]);
+        cluster.start_with(3, &[]);
         cluster.promote(leader);
         cluster.nodes.values().for_each(Node::wait_until_ready);
         create_through(&cluster, 2, "a");
@@ -196,7 +183,7 @@ fn offsets_from(kafka: &mut Connection, offset: i64, bytes_max: i32) -> Vec<i64>
 #[test]
 fn requests_step_over_the_holes_of_cleaned_keys() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
     fill_and_clean(&node, &mut kafka);
     assert_eq!(offsets_from(&mut kafka, 0, 1 << 20), [10, 500, 1099]);
@@ -220,7 +207,7 @@ fn requests_step_over_the_holes_of_cleaned_keys() {
 fn a_restored_topic_has_its_holes_and_the_option_keys() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
     fill_and_clean(&node, &mut kafka);
     run(&node, "topic grow a --add 1", &[]);
@@ -257,7 +244,7 @@ fn delete_before(kafka: &mut Connection, offset: i64) -> i64 {
 #[test]
 #[ignore = "slow"]
 fn only_an_operator_trims_a_topic_with_the_policy_compact_alone() {
-    for flags in [&[FLAG][..], &[][..]] {
+    for flags in [&[][..], &OFF[..]] {
         let scratch = Scratch::new();
         let node = start(&scratch, flags);
         let mut kafka = Connection::to(&node);
@@ -279,7 +266,7 @@ fn only_an_operator_trims_a_topic_with_the_policy_compact_alone() {
 #[ignore = "slow"]
 fn a_lag_that_is_raised_is_reported() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     let create = "topic create a --set cleanup.policy=compact --set min.compaction.lag.ms=60000";
     for command in [create, "topic describe a"] {
         assert_eq!(messages(node.client(command), 0).matches("raised to 1 hour").count(), 1);
@@ -292,7 +279,7 @@ fn a_lag_that_is_raised_is_reported() {
 #[ignore = "slow"]
 fn trims_by_time_and_reads_to_a_fixed_end_mind_holes() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
     fill_and_clean(&node, &mut kafka);
     let warns = |range: &str| {
@@ -315,7 +302,7 @@ fn trims_by_time_and_reads_to_a_fixed_end_mind_holes() {
 #[test]
 fn delete_records_into_a_hole_keeps_the_later_keys() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
     fill_and_clean(&node, &mut kafka);
     run(&node, "topic set a --set cleanup.policy=compact,delete", &[]);
@@ -332,7 +319,7 @@ fn delete_records_into_a_hole_keeps_the_later_keys() {
     }
     node.stop();
 
-    let node = start(&scratch, &[FLAG]);
+    let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
     assert_eq!(delete_before(&mut kafka, 600), 700);
     assert_eq!(offsets_from(&mut kafka, 700, 1 << 20), [1099]);
@@ -342,7 +329,7 @@ fn delete_records_into_a_hole_keeps_the_later_keys() {
 #[ignore = "slow"]
 fn all_readers_get_past_the_marker_of_an_erased_key() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &["--compact", "on"]);
+    let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 1, &[]), 0);
     for (offset, key) in [(0, "stays"), (1, "goes")] {

@@ -91,7 +91,7 @@ fn a_topic_command_covers_all_partitions() {
     }
     assert_eq!(each(&node, "topic grow a.b --add 1", "retain_bytes"), json!([9000, 9000, 9000]));
     assert_says(node.client("topic grow a.b --partitions 2"), 2, "can only get more");
-    assert_says(node.client("topic set a.b --set retention.msec=1"), 0, "mean retention.ms?");
+    assert_says(node.client("topic set a.b --set retention.msec=1"), 2, "mean retention.ms?");
     run(&node, "stream set a/b --content-type", &[cairnlog_kafka::RESTORING_TYPE]);
     assert_says(node.client("topic describe a.b"), 0, "has not finished");
     assert_says(node.client("topic grow a.b --add 1"), 2, "has not finished");
@@ -130,9 +130,8 @@ fn a_change_shortens_no_retention_by_the_way() {
     assert_eq!(reported(&mut kafka, TOPIC, "a", "retention.ms"), ("300000".to_owned(), TYPE_LONG));
 
     replace_settings(&mut kafka, "a", &[("retention.ms", "300000"), ("segment.ms", "1")]);
-    replace_settings(&mut kafka, "a", &[("retention.msec", "1")]);
+    replace_settings(&mut kafka, "a", &[("flush.ms", "1")]);
     node.wait_for_log(&["warning", "segment.ms is stored, but ignored"]);
-    node.wait_for_log(&["warning", "did you mean retention.ms?"]);
     assert_says(node.client("topic set a --keep-for 300"), 0, "--force");
     assert_eq!(ages("topic set a --keep-bytes 1MB"), json!([900, 300]));
     assert_eq!(ages("topic set a --keep-for 300 --force"), json!([300, 300]));

@@ -100,11 +100,12 @@ async fn create_topic(
         let text = "the replication factor must be at least 1, or -1 for the default";
         return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, text));
     }
-    let given = topic.configs.iter().filter_map(|set| Some((set.name.clone(), set.value.clone()?)));
-    let mut configs = Configs(given.collect());
+    let mut configs = Configs::default();
+    for setting in &topic.configs {
+        configs.0.insert(setting.name.clone(), given_value(&setting.name, setting.value.clone())?);
+    }
     let created = topics::create(client, &topic.name, count, &configs, is_dry_run).await?;
 
-    configs.remove_malformed();
     let given = configs.clone();
     Guards::wanted_by(&configs, client.broker.config.timestamp_after_ms_max).report(&mut configs);
     let described = settings::entries_of(&configs).map(|entry| CreatableTopicConfigs {
@@ -125,6 +126,14 @@ async fn create_topic(
         replication_factor: i16::try_from(replicas).unwrap_or(i16::MAX),
         configs: Some(described.collect()),
         ..Default::default()
+    })
+}
+
+/// Refuses a null, for which a default would apply that the client may not expect.
+fn given_value(name: &str, value: Option<String>) -> Result<String, Refusal> {
+    value.ok_or_else(|| {
+        let text = format!("the value of {name:.64} is null: give one, or leave the setting out");
+        Refusal::new(ErrorCode::INVALID_CONFIG, text)
     })
 }
 

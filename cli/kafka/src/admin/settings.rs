@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Contradictions, outcome};
+use super::{Contradictions, given_value, outcome};
 use crate::broker::Client;
 use crate::cluster::Address;
 use crate::config_names::{DEFAULTS, ValueType, default_of, type_of};
@@ -20,6 +20,7 @@ use crate::wire::messages::{
 
 const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
+const RESOURCE_GROUP: i8 = 32;
 
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_BROKER: i8 = 4;
@@ -158,8 +159,15 @@ async fn describe(
             client.check_cluster()?;
             Ok(broker_entries(client, &resource.resource_name))
         }
+        RESOURCE_GROUP => Err(no_group_settings()),
         _ => Err(Refusal::new(ErrorCode::INVALID_REQUEST, "only topics and brokers have settings")),
     }
+}
+
+fn no_group_settings() -> Refusal {
+    let text = "a group has no settings of its own: `cairnlog serve --kafka-session-timeout` sets \
+                the session timeout of all groups";
+    Refusal::new(ErrorCode::INVALID_REQUEST, text)
 }
 
 pub(crate) async fn alter_configs(
@@ -172,8 +180,11 @@ pub(crate) async fn alter_configs(
         let replace = |configs: &mut Configs| {
             contradictions.check(&resource.resource_name)?;
             Contradictions::among(&resource.configs, |set| &set.name).check_all()?;
-            let given = resource.configs.into_iter().filter_map(|set| Some((set.name, set.value?)));
-            *configs = Configs(given.collect());
+            configs.0.clear();
+            for setting in resource.configs {
+                let value = given_value(&setting.name, setting.value)?;
+                configs.0.insert(setting.name, value);
+            }
             Ok(Edit::Replacing)
         };
         let kind = resource.resource_type;
@@ -210,6 +221,9 @@ async fn alter<'a>(
     is_dry_run: bool,
 ) -> AlterConfigsResourceResponse {
     let altered = async {
+        if resource_type == RESOURCE_GROUP {
+            return Err(no_group_settings());
+        }
         if resource_type != RESOURCE_TOPIC {
             let text =
                 "only the settings of topics can be changed: use the flags of `cairnlog serve`";
@@ -263,6 +277,10 @@ fn apply(configs: &mut Configs, change: IncrementalAlterableConfig) -> Result<()
         }
     };
 
+    if type_of(&change.name) != ValueType::List {
+        let text = format!("{:.64} is not a list: set it, or delete it", change.name);
+        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, text));
+    }
     let default = default_of(&change.name);
     let current = configs.0.get(&change.name).map(String::as_str).or(default).unwrap_or_default();
     let list_bytes = current.len().max(operand.len());

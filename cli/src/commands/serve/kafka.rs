@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 
 use super::log::EventLog;
 use super::warning;
-use crate::args::{ServeArgs, Switch, group_permission_name, transaction_permission_name};
+use crate::args::{ServeArgs, group_permission_name, transaction_permission_name};
 use crate::exit::Failure;
 use crate::tcp;
 
@@ -58,8 +58,8 @@ impl Prepared {
             partitions: args.kafka_partitions,
             creates_by_use: !args.kafka_no_auto_create,
             keep_seconds: args.kafka_keep_for,
-            timestamp_after_ms_max: args.kafka_timestamp_after_max.map(|seconds| seconds * 1000),
-            compacts: args.kafka_compact.map(Switch::is_on),
+            timestamp_after_ms_max: args.kafka_timestamp_after_max * 1000,
+            compacts: args.kafka_compact.is_on(),
             retention: Retention {
                 bytes: size_limits.into_iter().flatten().min(),
                 seconds: config.engine.retain_seconds,
