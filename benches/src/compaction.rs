@@ -107,7 +107,7 @@ fn measure(dir: &Path, compacts: bool, duration: Duration) -> Result<Measured> {
     // New records go into long segments, so that the only background work is on the old ones.
     let mut config = Config::default();
     config.pack = !compacts;
-    config.compact = compacts.then_some(true);
+    config.compact = Some(compacts);
     config.undo_seconds = compacts.then_some(0);
     let log = StreamLog::open(dir, config)?;
     let append = |number| log.append("orders/0", &[record(number)]);

@@ -19,13 +19,6 @@ x-node: &node
   # Each setting of `cairnlog serve` has a variable, such as `CAIRNLOG_KAFKA_KEEP_FOR: 7d`.
   environment:
     CAIRNLOG_PEER: 1=node-1:7400 2=node-2:7400 3=node-3:7400
-    # `--compact on` and `--kafka-compact` for a new cluster. One that is already in the volumes stays as it is.
-    CAIRNLOG_COMPACT_NEW: "on"
-    # Whether Kafka topics with `cleanup.policy=compact` keep only the last record of each key, once they are created or altered.
-    # By default they do if the cluster was created with CAIRNLOG_COMPACT_NEW. "on" or "off" overrides that.
-    # CAIRNLOG_KAFKA_COMPACT: "on"
-    # New Kafka topics refuse timestamps that are further ahead, as in Kafka.
-    CAIRNLOG_KAFKA_TIMESTAMP_AFTER_MAX: 1h
     # The subnet under `networks`. It includes the gateway, from which the clients on the host connect.
     CAIRNLOG_TRUST_NETWORK: 10.213.74.0/24
     # For the commands of clients. `serve` has a flag for its certificates.

@@ -3,8 +3,9 @@
 
 use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};
+use crate::format::compaction_mark::has_compaction_mark;
 use crate::format::segment::data_end;
-use crate::format::version::{LEVEL_LOGS, LEVEL_MAX};
+use crate::format::version::{LEVEL_COMPACTION, LEVEL_LOGS, LEVEL_MAX};
 use crate::format::{
     ProducerRun, SEGMENT_BYTES, block_bytes_are_possible, segment_bytes_are_possible,
 };
@@ -115,8 +116,9 @@ pub struct Config {
     /// In a log with [`streams`](crate::streams), drop the oldest segments if all their records
     /// belong to streams and were deleted, expired or trimmed at least this long ago. Until then, a
     /// truncation brings them back. A trim, the settings `retain_*` and a full disk do not wait for
-    /// this period. Default: `None`, drop none for this reason. On a node that runs a
-    /// `ReplicatedState`, `None` stands for a day.
+    /// this period. Default: `None`, which stands for a day in a log that
+    /// [compacts](Config::compact), and on a node that runs a `ReplicatedState`. Any other log then
+    /// drops no segment for this reason.
     pub undo_seconds: Option<u64>,
     /// Write zeros ahead of the end of the log while its writes are small, so that a durable append
     /// changes no metadata of the file system. This about halves the time of a lone append. Large
@@ -138,7 +140,8 @@ pub struct Config {
     /// were deleted, expired or trimmed more than [`undo_seconds`](Config::undo_seconds) ago (a day
     /// if that is not set). `Some(true)` turns this on for the log, for good and on all its
     /// replicas: versions without compaction can then no longer open it. `Some(false)` pauses it in
-    /// this directory. Default: `None`, compact if it was turned on.
+    /// this directory. Default: `None`, which turns it on once the log may have records to remove.
+    /// A log that a version before 0.1.6 has created then compacts only if it was turned on.
     pub compact: Option<bool>,
     /// The highest format level to which an append may raise the log: 4 to 9. Level 5 adds keys,
     /// headers, timestamps and options of streams, level 6 compaction, level 7 the batches of
@@ -153,7 +156,8 @@ pub struct Config {
     /// The expected id of the log, which all its replicas share. A new log is created with this id.
     /// Default: `None`, which accepts any existing log, and gives a new log a random id.
     pub log_id: Option<u128>,
-    /// The lineage that the log gets if this open creates it. Default: random.
+    /// The lineage that the log gets if this open creates it. Default: random, with the mark that
+    /// makes the log [compact](Config::compact) by default.
     pub lineage_id: Option<u128>,
     /// The size of the replication buffer, which holds the newest batches for sending to other
     /// replicas. Default: 0.
@@ -275,6 +279,15 @@ impl Config {
     /// Whether old segments are packed, on request or by default.
     pub(crate) fn packs(&self) -> bool {
         self.pack || self.packs_by_default
+    }
+
+    /// Whether a log with this lineage turns compaction on without being asked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compacts_by_default(&self, lineage_id: u128) -> bool {
+        self.compact.is_none()
+            && self.level_max.is_none_or(|level| level >= LEVEL_COMPACTION)
+            && has_compaction_mark(lineage_id)
     }
 
     /// Whether the scrub is turned on. If not, its thread runs only compaction.

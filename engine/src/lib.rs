@@ -182,6 +182,7 @@ pub mod internals {
     pub use crate::disk::heap::{keep_heap_for_append, limit_arenas, trim_heap};
     pub use crate::disk::os::{disk_space, free_bytes, sync_directory};
     pub use crate::disk::priority::set_thread_nice;
+    pub use crate::format::compaction_mark::{has_compaction_mark, with_compaction_mark};
     pub use crate::format::stream_runs::RecordOrigin;
     pub use crate::jobs::{Job, Jobs};
     #[cfg(feature = "sim")]

@@ -24,7 +24,9 @@ use std::path::Path;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
-use cairnlog_engine::internals::{ReplicaStreams, sync_directory};
+use cairnlog_engine::internals::{
+    ReplicaStreams, has_compaction_mark, sync_directory, with_compaction_mark,
+};
 use cairnlog_engine::offline::ForkError;
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::{Config, Lsn};
@@ -213,7 +215,7 @@ fn start_lineage<T>(
     given_up: Option<u128>,
     change: impl FnOnce(NewLineage, &[u8]) -> Result<T, ChangeError>,
 ) -> Result<T, LineageError> {
-    let new = NewLineage { lineage_id: random()?, incarnation: random()? };
+    let new = next_lineage(replica)?;
     let members: Members = [(node, new.incarnation)].into();
     let identity = replica.identity();
     let epochs = replica.epochs(usize::MAX);
@@ -343,28 +345,29 @@ fn describe_survivor(
 /// The last 32 bits of the lineage of a log that a server of 0.1.3 or later has created. All
 /// replicas store the lineage, so they agree on this without a further file or message.
 const FOUNDING_MARK: u128 = 0xca17_0103;
-/// Replaces [`FOUNDING_MARK`] if the server that has created the log had `compact_new`. It has 64
-/// bits, because a random lineage that matched it would turn compaction on for good.
-const COMPACTING_MARK: u128 = 0xc09b_ac7e_ca17_c103;
+/// Replaces [`FOUNDING_MARK`] in a log that a server of 0.1.3 to 0.1.5 has created with
+/// `compact_new`. That server has also turned compaction on.
+const EARLIER_FOUNDING_MARK: u128 = 0xc09b_ac7e_ca17_c103;
 
 /// The lineage for a log that this server creates.
 pub(crate) fn founding_id() -> io::Result<u128> {
     Ok((random()? << 32) | FOUNDING_MARK)
 }
 
-/// The lineage for a log that this server creates, and whose leaders are to turn compaction on.
-pub(crate) fn compacting_id() -> io::Result<u128> {
-    Ok((random()? << 64) | COMPACTING_MARK)
-}
-
-/// Whether a lineage comes from [`compacting_id`].
-pub(crate) fn is_compacting_id(lineage_id: u128) -> bool {
-    lineage_id & u128::from(u64::MAX) == COMPACTING_MARK
-}
-
-/// Whether a lineage comes from [`founding_id`] or [`compacting_id`].
+/// Whether a server has created a log with this lineage.
 pub(crate) fn is_founding_id(lineage_id: u128) -> bool {
-    lineage_id & u128::from(u32::MAX) == FOUNDING_MARK || is_compacting_id(lineage_id)
+    lineage_id & u128::from(u32::MAX) == FOUNDING_MARK
+        || lineage_id & u128::from(u64::MAX) == EARLIER_FOUNDING_MARK
+}
+
+/// The lineage in which a log continues after a restore, a recovery or a rollback. The log has the
+/// same readers as before, so it compacts by default only if it did so before.
+pub(crate) fn next_lineage(replica: &Replica) -> io::Result<NewLineage> {
+    let mut lineage_id = random()?;
+    if has_compaction_mark(replica.identity().lineage_id) {
+        lineage_id = with_compaction_mark(lineage_id);
+    }
+    Ok(NewLineage { lineage_id, incarnation: random()? })
 }
 
 /// A random number, for use as a unique identifier.
@@ -379,12 +382,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_mark_asks_for_compaction() {
-        let marked = compacting_id().unwrap();
-        assert!(is_compacting_id(marked) && is_founding_id(marked));
-        assert!(!is_compacting_id(founding_id().unwrap()));
-        for bit in 0..64 {
-            assert!(!is_compacting_id(marked ^ (1_u128 << bit)), "bit {bit}");
-        }
+    fn the_marks_of_a_lineage_are_independent() {
+        let founding = founding_id().unwrap();
+        assert!(is_founding_id(founding) && !has_compaction_mark(founding));
+        let marked = with_compaction_mark(founding);
+        assert!(is_founding_id(marked) && has_compaction_mark(marked));
+        assert!(!is_founding_id(with_compaction_mark(8)));
+        assert!(is_founding_id(EARLIER_FOUNDING_MARK));
     }
 }

@@ -33,14 +33,7 @@ storage:
 # http, peer, tls_dir and token_file. The log grows until the volume is full, unless each topic and stream has a
 # retention. retain_disk_bytes, retain_bytes and retain_seconds limit the whole log instead. They also delete the last
 # values of compacted topics, such as the offsets of Kafka Connect, and new compacted topics are refused.
-settings:
-  # `--compact on` and `--kafka-compact` for a new cluster. One that is already in the volumes stays as it is.
-  compact_new: true
-  # Whether Kafka topics with `cleanup.policy=compact` keep only the last record of each key, once they are created or altered.
-  # With null, they do if the cluster was created with `compact_new`. true or false overrides that.
-  kafka_compact: null
-  # New Kafka topics refuse timestamps that are further ahead, as in Kafka. With null, they accept any.
-  kafka_timestamp_after_max: 1h
+settings: {}
 #  log_format: json
 #  backup_to: s3://bucket/prefix
 #  backup_keep_for: 30d

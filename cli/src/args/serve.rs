@@ -80,15 +80,15 @@ pub(crate) struct ServeArgs {
     /// for example 7d. [default: keep everything]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 2000))]
     pub(crate) kafka_keep_for: Option<u64>,
-    /// How far a timestamp may be in the future in a new Kafka topic, for example 1h as in Kafka.
-    /// The topic's `message.timestamp.after.max.ms` overrides it. [default: no limit]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 2000))]
-    pub(crate) kafka_timestamp_after_max: Option<u64>,
+    /// How far a timestamp may be in the future in a new Kafka topic. The topic's
+    /// `message.timestamp.after.max.ms` overrides it.
+    #[arg(long, value_name = "SECONDS", default_value = "1h", value_parser = seconds(1..=u64::MAX / 2000))]
+    pub(crate) kafka_timestamp_after_max: u64,
     /// Keep only the last record of each key in a Kafka topic with `cleanup.policy=compact`, from
-    /// when it is created or its settings are altered. Set it on all nodes. Older versions cannot
-    /// open a log with such a topic. [default: on if the cluster was created with --compact-new]
-    #[arg(long, value_enum, ignore_case = true, num_args = 0..=1, default_missing_value = "on")]
-    pub(crate) kafka_compact: Option<Switch>,
+    /// when it is created or its settings are altered. Set the same value on all nodes.
+    #[arg(long, value_enum, ignore_case = true, num_args = 0..=1, default_missing_value = "on",
+          default_value_t = Switch::On)]
+    pub(crate) kafka_compact: Switch,
     /// Do not create a Kafka topic when a client uses an unknown name, as with Kafka's
     /// `auto.create.topics.enable=false`. Set it on all nodes.
     #[arg(long)]
@@ -217,15 +217,15 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
     pub(crate) undo_seconds: u64,
     /// Rewrite old segments without the records that have been deleted or expired for
-    /// --undo-seconds. With `on`, a leader turns compaction on for all nodes of its log, once they
-    /// all support it. There is no way back: older versions can no longer open or back up the log.
-    /// `off` pauses compaction and erasure on this node. [default: compact if it was turned on]
+    /// --undo-seconds. With `on`, a leader turns compaction on for good in a log that was created
+    /// without it. `off` pauses compaction and erasure on this node. [default: compact if the log
+    /// was created with --compact-new, or if it was turned on]
     #[arg(long, alias = "gc", value_enum, ignore_case = true)]
     pub(crate) compact: Option<Switch>,
-    /// Like `--compact on --kafka-compact`, but only for a cluster or single server that is created
-    /// with this setting. An existing one stays as it is, also if this node joins it. No effect
-    /// with `--compact off` or --level-max.
-    #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::Off)]
+    /// Whether a log that this node creates has compaction. With `off`, readers of the whole log
+    /// meet no gaps, but one old record keeps the disk space of all later ones. An existing log
+    /// stays as it is. Set the same value on all nodes.
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::On)]
     pub(crate) compact_new: Switch,
     /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes
     /// support compression: older versions cannot continue such a backup, and open the directory

@@ -68,7 +68,7 @@ fn a_member_that_is_down_blocks_only_an_erasure() {
     // Node 3 replaces what node 1 has lost.
     stop_all(&mut cluster);
     std::fs::write(cluster.directory(1).join("roster"), "damaged").unwrap();
-    start(&mut cluster, &[1, 3], &["--kafka-compact"]);
+    start(&mut cluster, &[1, 3], &[]);
     assert_eq!(cluster.status(1)["format_level"], 3);
     text(append_with_key(&cluster));
     stdout_of(&mut cluster.client("topic create prices --set cleanup.policy=compact", &[1]));

@@ -27,8 +27,8 @@ fn wait_for_problem(cluster: &Cluster<Loopback>, number: usize, kind: &str) {
 fn a_differing_setting_is_a_problem_until_it_is_corrected() {
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.start_with(1, &["--undo-seconds", "2h", "--zone", "a", "--leader-priority", "3"]);
-    cluster.start_with(2, &["--undo-seconds", "7200", "--kafka-compact", "off"]);
-    cluster.start_with(3, &["--kafka-compact", "on"]);
+    cluster.start_with(2, &["--undo-seconds", "7200", "--kafka-compact", "on"]);
+    cluster.start_with(3, &["--kafka-compact", "off"]);
     cluster.leader();
     for number in 1..=3 {
         wait_for_differences(&cluster, number, &["kafka_compact", "undo_seconds"]);

@@ -136,11 +136,11 @@ fn a_limit_that_may_be_unchanged_says_what_it_deletes() {
     node.stop();
 }
 
-/// Without `--kafka-compact`, only the policy in partition 0 marks a topic as compacted.
+/// With `--kafka-compact off`, only the policy in partition 0 marks a topic as compacted.
 #[test]
 fn new_limits_name_each_partition_of_a_compacted_topic() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve_short_segments(&scratch.log(), &["--kafka-compact", "off"]);
     stdout_of(&mut node.client("log add --prefix far/ --confirm 2"));
     for (topic, partition) in [("prices", "prices~1"), ("far.prices", "far/prices~1")] {
         let create = format!("topic create {topic} --partitions 2 --set cleanup.policy=compact");

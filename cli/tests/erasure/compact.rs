@@ -14,6 +14,8 @@ use crate::common::{NO_PACKING, Scratch, assert_code, cairnlog, complaint, feed,
 
 /// For tests that count freed bytes. They need sealed segments that compression has not shrunk.
 const SHRINKABLE: [[&str; 2]; 2] = [["--segment-bytes", "256KiB"], NO_PACKING];
+/// For tests in which the command turns compaction on.
+const NOT_BY_DEFAULT: [&str; 2] = ["--compact-new", "off"];
 
 #[test]
 fn compact_keeps_the_undo_window_and_then_frees_space() {
@@ -88,6 +90,7 @@ fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
     let mut flags =
         vec!["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
     flags.extend(SHRINKABLE.concat());
+    flags.extend(NOT_BY_DEFAULT);
     let mut cluster = Cluster::automatic(Loopback, &flags);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let orders = records("an order", 10);
@@ -156,7 +159,7 @@ fn compact_stays_off_while_the_backup_fails() {
     let backup = scratch.path().join("backup");
     let flags = ["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
     // Compaction waits for the backup of sealed segments.
-    let node = serve_short_segments(&scratch.log(), &flags);
+    let node = serve_short_segments(&scratch.log(), &[&flags[..], &NOT_BY_DEFAULT].concat());
     let status = || serde_json::from_str::<Value>(&node.status()).unwrap();
     eventually("the first copy and its verification", || match status() {
         status if status["backup"]["verified_ms"].is_u64() => Ok(()),
@@ -190,7 +193,7 @@ fn compact_stays_off_while_the_backup_fails() {
 #[test]
 fn compact_covers_all_logs_and_those_that_are_added_later() {
     let scratch = Scratch::new();
-    let node = serve(&scratch, &SHRINKABLE.concat());
+    let node = serve(&scratch, &[&SHRINKABLE.concat()[..], &NOT_BY_DEFAULT].concat());
     let wait_for_compaction = |expected: &[bool]| {
         eventually("compaction in the expected logs", || {
             let status: Value = serde_json::from_str(&node.status()).unwrap();

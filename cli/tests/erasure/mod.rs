@@ -3,6 +3,7 @@
 //! Short segments spread the records of a test over many files. The search for erased text also
 //! reads compressed files.
 
+mod by_default;
 mod compact;
 mod directories;
 mod keys;

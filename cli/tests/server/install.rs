@@ -6,8 +6,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
+use crate::common::serving::{ANY_PORTS, Node, serve};
 use crate::common::{
     Scratch, append, assert_code, bare, cairnlog, complaint, lines_of, needs, stdout_of,
 };
@@ -36,7 +35,6 @@ fn the_unit_starts_the_packaged_configuration() {
     let command = command.replace("/etc/cairnlog/serve.toml", file.to_str().unwrap());
     let arguments: Vec<&str> = command.split(' ').collect();
     stdout_of(bare("config").arg("check").args(&arguments));
-    assert_eq!(value("Environment"), "CAIRNLOG_COMPACT_NEW=on");
     // Half of the files may be connections over HTTP, of which the server accepts 16,384.
     assert!(value("LimitNOFILE").parse::<u32>().unwrap() >= 2 * 16_384);
     // The server can write there, and a new package does not touch it.
@@ -55,58 +53,6 @@ fn the_unit_starts_the_packaged_configuration() {
     let printed = stdout_of(bare("config").arg("--config").arg(&all));
     let from_file = String::from_utf8(printed).unwrap().matches("# from the file").count();
     assert_eq!(from_file, 6, "{uncommented:#?}");
-}
-
-const COMPACT_NEW: [&str; 2] = ["--compact-new", "on"];
-
-fn compacts(node: &Node) -> bool {
-    let status: serde_json::Value = serde_json::from_str(&node.status()).unwrap();
-    status["compaction"]["on"] == true
-}
-
-fn wait_until_it_compacts(node: &Node) {
-    eventually("compaction", || compacts(node).then_some(()).ok_or_else(|| "off".to_owned()));
-}
-
-#[test]
-fn compact_new_compacts_only_a_new_log() {
-    let old = Scratch::new();
-    serve(&old, &[]).stop();
-    let upgraded = serve(&old, &COMPACT_NEW);
-
-    let declined = Scratch::new();
-    serve(&declined, &["--compact-new", "on", "--compact", "off"]).stop();
-    let resumed = serve(&declined, &COMPACT_NEW);
-
-    // This server starts last, so the others have had more time to turn compaction on.
-    let new = Scratch::new();
-    let installed = serve(&new, &COMPACT_NEW);
-    wait_until_it_compacts(&installed);
-    assert!(!compacts(&upgraded));
-    assert!(!compacts(&resumed));
-}
-
-#[test]
-fn a_new_node_with_compact_new_leaves_an_old_cluster_as_it_is() {
-    let mut old = Cluster::automatic(Loopback, &[]);
-    old.nodes.values().for_each(Node::wait_until_ready);
-    old.kill(3);
-    fs::remove_dir_all(old.directory(3)).unwrap();
-    old.start_with(3, &COMPACT_NEW);
-    old.nodes[&3].wait_until_ready();
-    old.lead(1, 3);
-
-    // While this cluster starts and elects a leader, node 3 has time to turn compaction on.
-    let new = Cluster::automatic(Loopback, &COMPACT_NEW);
-    new.nodes.values().for_each(wait_until_it_compacts);
-    assert!(!old.nodes.values().any(compacts));
-}
-
-/// A value in these files would also reach a cluster that is only upgraded.
-#[test]
-fn containers_offer_kafka_compact_and_leave_it_unset() {
-    assert!(packaged("chart/values.yaml").1.contains("\n  kafka_compact: null"));
-    assert!(packaged("compose.yaml").1.contains("# CAIRNLOG_KAFKA_COMPACT: "));
 }
 
 #[test]
@@ -130,7 +76,6 @@ fn containers_start_servers() {
     let commands = compose.lines().filter_map(|line| line.trim().strip_prefix("command: serve "));
     let commands: Vec<&str> = commands.collect();
     assert_eq!(commands.len(), 3);
-    assert!(compose.contains("CAIRNLOG_COMPACT_NEW: \"on\""));
     for command in commands {
         assert!(command.contains(" --kafka "), "{command}");
         let peers = ["--peer", peers.unwrap()];

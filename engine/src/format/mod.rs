@@ -6,6 +6,7 @@ pub mod batch_prefix;
 pub(crate) mod bytes;
 pub mod checkpoint;
 pub mod compacted;
+pub(crate) mod compaction_mark;
 pub mod consumer;
 mod digest;
 pub(crate) mod envelope;

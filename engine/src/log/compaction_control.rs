@@ -13,7 +13,7 @@ use crate::sync::{Arc, Mutex, Weak};
 use crate::{Config, Log, Lsn};
 
 /// The undo window of a log that removes dead records although `undo_seconds` is not set.
-const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
+pub(crate) const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
 
 /// What the replication of a log still needs, so that compaction has to wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

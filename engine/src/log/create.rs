@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::directory::file_names::{Name, classify, leaves_directory_empty};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
 use crate::disk::{Access, Disk, Entry, EntryKind};
+use crate::format::compaction_mark::with_compaction_mark;
 use crate::format::{Superblock, file_name, parse_file_name};
 use crate::sync::thread;
 use crate::{Config, Fault, IoFailure, Lsn, OpenError};
@@ -95,7 +96,11 @@ pub(super) fn check_identity(
 pub(super) fn create(disk: &dyn Disk, config: &Config) -> Result<SuperblockStore, OpenError> {
     // Another process may have created the directory without syncing its parent directory.
     disk.sync_own_name().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
-    SuperblockStore::create(disk, first_superblock(disk, config)?)
+    let mut superblock = first_superblock(disk, config)?;
+    if config.lineage_id.is_none() {
+        superblock.lineage_id = with_compaction_mark(superblock.lineage_id);
+    }
+    SuperblockStore::create(disk, superblock)
 }
 
 /// The superblock of a new log.

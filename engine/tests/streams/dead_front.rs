@@ -20,6 +20,8 @@ const HOUR: u64 = 3600 * 1000;
 fn config() -> Config {
     let mut config = crate::common::config();
     config.undo_seconds = Some(24 * 3600);
+    // Compaction would free the dead records that these tests expect to stay.
+    config.compact = Some(false);
     config
 }
 
@@ -78,6 +80,26 @@ fn the_default_undo_window_is_a_day_unless_one_is_set() {
         assert_eq!(first_lsn(&log), Lsn::FIRST);
         pass(&disk, &log, 8);
         assert_eq!(first_lsn(&log) > Lsn::FIRST, drops, "{undo_seconds:?} {uses_default}");
+    }
+}
+
+#[test]
+fn a_new_log_frees_the_dead_records_after_an_old_one_by_default() {
+    // Versions before 0.1.6 have created logs with a lineage like the second one.
+    for (lineage_id, compacts) in [(None, true), (Some(7), false)] {
+        let disk = SimDisk::new(1);
+        let mut config = crate::common::config();
+        config.lineage_id = lineage_id;
+        let log = StreamLog::open_on(sim(&disk), config).unwrap();
+        create(&log, &["clock", "kept", "old"]);
+        log.append("kept", &["stays"]).unwrap();
+        fill(&log, "old", 4);
+        log.delete("old").unwrap();
+        pass(&disk, &log, 20);
+        assert!(!log.compaction().is_on, "nothing can be removed within the undo window");
+        pass(&disk, &log, 60);
+        assert_eq!(log.compaction().segments_compacted >= 3, compacts, "{:?}", log.compaction());
+        assert_eq!(log.read("kept", 0).unwrap().count(), 1);
     }
 }
 
@@ -272,6 +294,8 @@ fn delete_on_a_full_disk(free_bytes: u64) {
     let disk = SimDisk::new(1);
     let mut config = config_of(1 << 20);
     config.undo_seconds = Some(24 * 3600);
+    // Compaction would free the dead records that these tests expect to stay.
+    config.compact = Some(false);
     let log = StreamLog::open_on(sim(&disk), config).unwrap();
     create(&log, &["clock", "chat", "other"]);
     fill(&log, "chat", 3);
@@ -295,6 +319,8 @@ fn a_backlog_is_worked_off_on_a_full_disk() {
     let disk = SimDisk::new(1);
     let mut config = config_of(1 << 20);
     config.undo_seconds = Some(24 * 3600);
+    // Compaction would free the dead records that these tests expect to stay.
+    config.compact = Some(false);
     let log = StreamLog::open_on(sim(&disk), config).unwrap();
     create(&log, &["clock", "jobs"]);
     fill(&log, "jobs", 3);
@@ -325,6 +351,8 @@ fn records_return_from_a_fork_into_the_reserve() {
     let disk = SimDisk::new(1);
     let mut config = config_of(1 << 20);
     config.undo_seconds = Some(24 * 3600);
+    // Compaction would free the dead records that these tests expect to stay.
+    config.compact = Some(false);
     let log = StreamLog::open_on(sim(&disk), config.clone()).unwrap();
     create(&log, &["jobs"]);
     fill(&log, "jobs", 3);

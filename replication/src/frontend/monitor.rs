@@ -85,14 +85,6 @@ impl NodeMonitor {
         }
     }
 
-    /// Whether the cluster was created with `compact_new`. `false` while log 1 is not open.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn was_created_compacting(&self) -> bool {
-        let Some(process) = self.process.upgrade() else { return false };
-        process.node.log().is_some_and(|log| log.was_created_compacting())
-    }
-
     /// Logs and counts an event of a front end.
     #[doc(hidden)]
     pub fn emit(&self, event: Event) {

@@ -118,9 +118,9 @@ pub struct ServerConfig {
     /// it only checks that the objects exist. Default: `None`, which is 30 days, or zero for a
     /// bucket in which a version before 0.1.3 has begun the backup.
     pub backup_verify_interval: Option<Duration>,
-    /// Whether a cluster or single server that this node creates has compaction from its start. An
-    /// existing one stays as it is, also if this node joins it. Should be the same on all nodes.
-    /// Default: `false`.
+    /// Whether a log that this node creates [compacts](Config::compact) by default. An existing log
+    /// stays as it is, also if this node joins it. Should be the same on all nodes. Default:
+    /// `true`.
     pub compact_new: bool,
     /// Who decides which node leads. Default: [`Coordination::Manual`], without automatic failover.
     pub coordination: Coordination,
@@ -174,7 +174,7 @@ impl ServerConfig {
             backup_interval: Duration::from_secs(2),
             backup_keep_for: None,
             backup_verify_interval: None,
-            compact_new: false,
+            compact_new: true,
             coordination: Coordination::Manual,
             events: None,
             build_commit: None,

@@ -3,6 +3,9 @@
 //! A node reports each of them as a name and a value in one spelling. A setting is compared only
 //! between the nodes that report it. So a witness, or a node of an older version, never differs in
 //! a setting that it does not use or know. The exception is [`SharedSettings::NAMES`]. No I/O.
+//!
+//! A setting whose default has changed is reported with a suffix such as `@2`, which users do not
+//! see. Otherwise nodes with equal files would differ during an upgrade.
 
 use std::collections::BTreeMap;
 
@@ -155,7 +158,8 @@ fn compare(setting: &str, own_value: &str, nodes: &[SharedSettings]) -> Option<S
         minority = own_value == SharedSettings::switch(false);
     }
     let value = Some(shown(setting, own_value));
-    Some(SettingDifference { setting: setting.to_owned(), value, others, minority })
+    let name = setting.split_once('@').map_or(setting, |(name, _)| name);
+    Some(SettingDifference { setting: name.to_owned(), value, others, minority })
 }
 
 /// Such a node is the one to correct, however many are like it.

@@ -90,7 +90,7 @@ spec:
             {{- if .Values.publicTlsSecret }}
             - --public-tls-dir=/etc/cairnlog/public-tls
             {{- end }}
-            {{- range $key, $value := omit .Values.settings "compact_new" "kafka_timestamp_after_max" }}
+            {{- range $key, $value := .Values.settings }}
             {{- $flag := printf "--%s" (replace "_" "-" $key) }}
             {{- $text := include "cairnlog.flagValue" $value }}
             {{- /* These flags take no value. */}}
@@ -112,11 +112,6 @@ spec:
               value: /etc/cairnlog/tls/node-$(CAIRNLOG_NODE_ID)
             - name: CAIRNLOG_SERVER
               value: {{ $addresses | quote }}
-            {{- with .Values.settings.compact_new }}
-            # Not a flag, which the image of an older version would refuse.
-            - name: CAIRNLOG_COMPACT_NEW
-              value: {{ include "cairnlog.flagValue" . | quote }}
-            {{- end }}
             {{- $variables := list }}
             {{- range .Values.env }}
             {{- $variables = append $variables .name }}
@@ -125,11 +120,6 @@ spec:
             # Not --kafka, which the image of an older version would refuse. A node advertises its host in --peer.
             - name: CAIRNLOG_KAFKA
               value: "{{ $wildcard }}:9092"
-            {{- end }}
-            {{- $afterMax := .Values.settings.kafka_timestamp_after_max }}
-            {{- if and $afterMax (include "cairnlog.kafkaPorts" . | trim) (not (has "CAIRNLOG_KAFKA_TIMESTAMP_AFTER_MAX" $variables)) }}
-            - name: CAIRNLOG_KAFKA_TIMESTAMP_AFTER_MAX
-              value: {{ include "cairnlog.flagValue" $afterMax | quote }}
             {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}

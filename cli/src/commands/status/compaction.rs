@@ -21,9 +21,9 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     for node in health.nodes() {
         let node_id = or_null(node.node_id);
         for replica in replicas_of(node) {
-            // Witnesses, older nodes and logs without streams report none.
+            // Witnesses and older nodes report none, and only streams are compacted.
             let Some(compaction) = &replica.status.compaction else { continue };
-            let streams = replica.status.streams.clone().unwrap_or_default();
+            let Some(streams) = &replica.status.streams else { continue };
             is_relevant |= compaction.on == Some(true) || streams.held_back_because.is_some();
             let horizon_lsn = compaction.horizon_lsn.unwrap_or(0);
             rows.push([

@@ -6,7 +6,6 @@ A `read_committed` consumer must get each tally once and in order, both live and
 
 import argparse
 import json
-import os
 import random
 import time
 from pathlib import Path
@@ -129,7 +128,6 @@ def main() -> None:
     options = parser.parse_args()
     if not options.jars:
         parser.error("--jars is required, with those of the application")
-    os.environ["CAIRNLOG_KAFKA_COMPACT"] = "on"
     # On a busy machine, Flink takes minutes to start.
     history.TIMEOUT = 300
     with history.running(options) as (cluster, clients):

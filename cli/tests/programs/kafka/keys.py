@@ -9,7 +9,6 @@ import argparse
 import asyncio
 import functools
 import json
-import os
 import random
 import shutil
 import subprocess
@@ -233,7 +232,6 @@ def main() -> None:
     parser = history.common_parser(__doc__)
     parser.add_argument("parts", nargs="+", choices=parts)
     options = parser.parse_args()
-    os.environ["CAIRNLOG_KAFKA_COMPACT"] = "on"
     with history.running(options) as (cluster, _):
         for part in options.parts:
             parts[part](cluster, options)

@@ -20,8 +20,7 @@ class ProductionCluster(history.Cluster):
         self.token = subprocess.check_output(command, stderr=subprocess.DEVNULL, text=True).strip()
         self.ca = str(folder / "tls/ca/ca.pem")
         (folder / "backup").mkdir()
-        self.flags += [f"--token-file={tokens}", "--compact=on", "--kafka-compact=on"]
-        self.flags += ["--kafka-timestamp-after-max=1h"]
+        self.flags += [f"--token-file={tokens}"]
         self.flags += [f"--backup-to={folder.resolve() / 'backup'}", "--backup-keep-for=30d"]
 
     def start_all(self) -> None:

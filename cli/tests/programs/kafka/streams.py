@@ -10,7 +10,6 @@ import argparse
 import contextlib
 import itertools
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -113,7 +112,6 @@ def main() -> None:
     options = parser.parse_args()
     if not options.jars:
         parser.error("--jars is required, with those of Kafka Streams")
-    os.environ["CAIRNLOG_KAFKA_COMPACT"] = "on"
     with history.running(options) as (cluster, clients):
         run(cluster, clients, options)
     print("passed")

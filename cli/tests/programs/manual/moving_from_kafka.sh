@@ -82,7 +82,7 @@ start_stand_in() {
     cairnlog group seek billing --topic orders --to end
 }
 
-cairnlog serve --dir my-log --kafka 127.0.0.1:9092 --kafka-compact --kafka-timestamp-after-max 1h 2>server.log &
+cairnlog serve --dir my-log --kafka 127.0.0.1:9092 2>server.log &
 if has_kafka; then start_kafka; else start_stand_in; fi
 disown -a
 export CAIRNLOG_SERVER=127.0.0.1:7400

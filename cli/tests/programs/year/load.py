@@ -77,7 +77,7 @@ class Load:
         self.kept_partitions = self.create_topic("settings", 2, math.inf)
         self.ledger = self.create(Stream("ledger", record_bytes=100))
         self.compacted = CompactedTopic(client)
-        # Without `kafka_compact`, that topic would keep every change.
+        # With `kafka_compact = false`, that topic would keep every change.
         self.changes_keys = changes_keys
 
     def create_topic(self, topic: str, count: int, keep_seconds: float) -> list[Stream]:

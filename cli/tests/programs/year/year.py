@@ -43,6 +43,8 @@ TURNOVER_MIN = 20
 # One full node can cause a refusal. The cluster is full if the refusals last this long.
 FULL_SECONDS = 10
 STARTED = time.monotonic()
+# The settings that make a new log behave like one from before 0.1.6.
+WITHOUT_COMPACTION = "compact_new = false\nkafka_compact = false\n"
 
 
 def production_settings() -> str:
@@ -63,7 +65,7 @@ class Year:
         self.clock = Clock()
         # For each of the next nights, the node whose scrub it waits for.
         self.scrubs: list[Node] = []
-        Path("serve.toml").write_text("" if options.no_settings else production_settings())
+        Path("serve.toml").write_text(WITHOUT_COMPACTION if options.old_log else production_settings())
         run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", "3")
         self.nodes = [Node(n, self.clock, ["--node-id", str(n), "--tls-dir", f"tls/node-{n}"]) for n in DISK_BYTES]
         peers = " ".join(f"{node.number}={node.address}" for node in self.nodes)
@@ -73,7 +75,7 @@ class Year:
             node.start()
         self.wait_until_ready()
         self.client = Client(self.nodes)
-        self.load = Load(self.client, self.clock, changes_keys=not options.no_settings)
+        self.load = Load(self.client, self.clock, changes_keys=not options.old_log)
         self.payments = Payments(self.client, self.clock)
 
     def wait_until_ready(self) -> None:
@@ -101,7 +103,7 @@ class Year:
             is_copied = any(backup and backup["end_lsn"] >= lsn for backup in backups)
             return "" if is_copied else f"the backup ends before {lsn}: {backups}"
 
-        if not self.options.no_settings:
+        if not self.options.old_log:
             wait_while(obstacle)
 
     def move_clocks(self) -> None:
@@ -248,18 +250,18 @@ def backup_bytes() -> int:
 def check(options: argparse.Namespace) -> None:
     run("ip", "link", "set", "lo", "up")
     year = Year(options)
-    if options.no_settings:
+    if options.old_log:
         year.fill_and_compact()
     months = [year.run_month(month) for month in range(1, options.months + 1)]
     turnover = year.load.appended_bytes / min(DISK_BYTES.values())
     print(f"{year.load.appends} appends in {year.clock.day} days: {turnover:.1f} times the smallest disk")
     assert turnover >= TURNOVER_MIN * year.clock.day / 360
     year.stop_and_verify()
-    if not options.no_settings:
+    if not options.old_log:
         year.check_restore()
     if len(months) <= 2 or options.month_days < 30:
         print("not checked: the growth, which needs three months of 30 days")
-    elif options.no_settings:
+    elif options.old_log:
         check_growth(disk_growth(months[1], months[-1]))
     else:
         check_growth(disk_growth(months[1], months[-1]) | process_growth(months[1:]))
@@ -268,13 +270,13 @@ def check(options: argparse.Namespace) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=Path, help="an optimized build of cairnlog")
-    parser.add_argument("--no-settings", action="store_true", help="first fill the disks, and run `compact --server`")
-    parser.add_argument("--months", type=int, help="default: 12, or 4 with --no-settings")
+    parser.add_argument("--old-log", action="store_true", help="start without compaction, and run `compact --server` when full")
+    parser.add_argument("--months", type=int, help="default: 12, or 4 with --old-log")
     parser.add_argument("--month-days", type=int, default=30)
     parser.add_argument("--file-system", choices=MAKE_FILE_SYSTEM, default="ext4")
     parser.add_argument("--in-namespaces", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    options.months = options.months or (4 if options.no_settings else 12)
+    options.months = options.months or (4 if options.old_log else 12)
     if options.in_namespaces:
         assert os.getpid() == 1, "only process 1 of a new PID namespace may mount the disks"
         check(options)

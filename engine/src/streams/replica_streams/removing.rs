@@ -3,10 +3,13 @@
 use super::ReplicaStreams;
 use crate::Lsn;
 use crate::error::IoFailure;
+use crate::log::compaction_control::UNDO_SECONDS_DEFAULT;
+use crate::log::space::Level;
 use crate::streams::compaction::{CompactionStatus, Erasure, TableInputs};
 use crate::streams::error::StreamError;
 use crate::streams::retention::expiry::batching::bundle;
 use crate::streams::retention::expiry::{AllDue, DueOperation};
+use crate::streams::table::StreamTable;
 use crate::wal::space_use::SpaceUse;
 
 impl ReplicaStreams {
@@ -80,6 +83,26 @@ impl ReplicaStreams {
     #[must_use]
     pub fn needs_compaction_turned_on(&self) -> bool {
         self.log.shared().config.compact == Some(true) && self.lacks_compaction()
+    }
+
+    /// Whether compaction could soon have something to remove. A log that compacts by default turns
+    /// compaction on only then, because that takes an LSN and raises the format level.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_garbage(&self) -> bool {
+        let shared = self.log.shared();
+        if !self.log.has_streams() || shared.reads.segments().len() < 2 {
+            return false;
+        }
+        // A nearly full disk gives up the undo window. A replica does not see the other disks.
+        let may_lack_space = shared.config.is_replica || shared.space.level() >= Level::NearlyFull;
+        if may_lack_space && self.streams.with_table(StreamTable::removal_lsn) > Lsn::NONE {
+            return true;
+        }
+        let Some(oldest) = shared.reads.segments().first() else { return false };
+        let undo_seconds = shared.config.undo_seconds.unwrap_or(UNDO_SECONDS_DEFAULT);
+        let age_ms = shared.clock.now_ms().saturating_sub(oldest.extent().last_time_ms);
+        age_ms >= undo_seconds.saturating_mul(1000)
     }
 
     /// Whether no operation has turned compaction on, not even one that is not committed yet.

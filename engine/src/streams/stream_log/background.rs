@@ -19,6 +19,7 @@ use crate::error::{ChangeError, IoFailure};
 use crate::jobs::{Job, Jobs};
 use crate::log::Placement;
 use crate::log::signals::Signal;
+use crate::streams::append::StreamAppend;
 use crate::streams::checkpoint::saving::SavedStreams;
 use crate::streams::cleaning::Cleaner;
 use crate::streams::error::StreamError;
@@ -55,6 +56,7 @@ struct Work {
     /// `checkpoint::earlier`). Locked only while `schedule` is locked.
     earlier_schedule: Mutex<CheckpointSchedule>,
     cleaner: Mutex<Cleaner>,
+    compacts_by_default: bool,
     opened_ms: u64,
     signal: Signal,
     is_stopping: AtomicBool,
@@ -62,12 +64,15 @@ struct Work {
 
 impl Background {
     pub(super) fn start(streams: &Arc<ReplicaStreams>) -> Result<Background, IoFailure> {
+        let shared = streams.log.shared();
+        let lineage_id = shared.maintenance.lock().superblock.current().lineage_id;
         let work = Arc::new(Work {
             streams: Arc::clone(streams),
             schedule: Mutex::new(CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, PAUSE_FACTOR)),
             earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(u64::MAX, PAUSE_FACTOR)),
             cleaner: Mutex::default(),
-            opened_ms: streams.log.shared().disk.elapsed_ms(),
+            compacts_by_default: shared.config.compacts_by_default(lineage_id),
+            opened_ms: shared.disk.elapsed_ms(),
             signal: Signal::default(),
             is_stopping: AtomicBool::new(false),
         });
@@ -198,6 +203,10 @@ impl Work {
     fn run_round(&self) {
         let _guard = self.streams.log.shared().health.poison_on_panic();
         self.jobs().record_round(Job::Index, &self.streams.update_index(IndexFlush::WhenDue));
+        if self.is_compaction_due() {
+            // The program's own appends report the same failures, and the next round tries again.
+            let _ = self.turn_compaction_on();
+        }
         self.checkpoint_if_due();
         if let Err(error) = self.enforce_stream_limits() {
             self.jobs().record_error(Job::StreamRetention, error);
@@ -210,6 +219,23 @@ impl Work {
                 self.signal.raise();
             }
         }
+    }
+
+    fn is_compaction_due(&self) -> bool {
+        self.compacts_by_default
+            && self.streams.may_have_garbage()
+            && self.streams.lacks_compaction()
+    }
+
+    fn turn_compaction_on(&self) -> Result<(), StreamError> {
+        let refusals = self.refusals();
+        let parts = [StreamAppend::to_log().compacting()];
+        while let Err(error) = self.streams.submit(self.streams.led(), &parts, None) {
+            let StreamError::Unprepared(prerequisite) = error else { return Err(error) };
+            self.streams.fulfill(prerequisite)?;
+        }
+        self.streams.log.shared().sync(Some(refusals))?;
+        self.streams.follow()
     }
 
     /// Takes a checkpoint if the log has grown enough, or if retention needs one.

@@ -20,7 +20,7 @@ use cairnlog_engine::errors::{ChangeError, OpenError};
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::internals::{ReplicaStreams, SegmentLengths, segment_bytes_reaching};
-use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Replica};
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
 use cairnlog_engine::{Config, Lsn, Ticket};
 
 use super::job::Job;
@@ -33,7 +33,7 @@ use crate::backup::elements::{ElementCursor, committed_prefix, disk_order};
 use crate::backup::fetch::read_ahead;
 use crate::backup::manifest::Checkpoint;
 use crate::backup::plan::Plan;
-use crate::lineage::random;
+use crate::lineage::{next_lineage, random};
 
 /// The maximum number of writes in flight.
 const WRITES_MAX: usize = 3;
@@ -112,8 +112,7 @@ impl<'a> Builder<'a> {
         // Only a log that is embedded in a program has a cell. Turn the replica back into a
         // standalone log, and restore its cell (the program's metadata).
         if let Some(cell) = &self.job.manifest.cell {
-            let new = NewLineage { lineage_id: random()?, incarnation: random()? };
-            replica.leave_replicas(new, cell).map_err(to_log_error)?;
+            replica.leave_replicas(next_lineage(&replica)?, cell).map_err(to_log_error)?;
         }
         let is_packed = self.packs && replica.log().archive().packed > 0;
         replica.close().map_err(to_log_error)?;

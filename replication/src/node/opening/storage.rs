@@ -9,7 +9,7 @@ use super::default_packing::{self, may_pack_by_default};
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::lineage::{StoppedLog, compacting_id, founding_id};
+use crate::lineage::{StoppedLog, founding_id};
 use crate::node::age_limit::AgeLimit;
 use crate::node::config::ServerConfig;
 use crate::node::{NodeContext, ServerError};
@@ -47,9 +47,9 @@ pub(crate) async fn open_or_create_if_alone(
 
 /// The lineage of a log that this node founds.
 pub(super) fn new_lineage_id(config: &ServerConfig) -> std::io::Result<u128> {
-    // With `level_max`, the operator keeps the way back to an older version.
-    let is_allowed = config.engine.compact != Some(false) && config.engine.level_max.is_none();
-    if config.compact_new && is_allowed { compacting_id() } else { founding_id() }
+    let lineage_id = founding_id()?;
+    let compacts = config.compact_new && config.engine.compact != Some(false);
+    Ok(if compacts { internals::with_compaction_mark(lineage_id) } else { lineage_id })
 }
 
 /// Creates the log on which the nodes have agreed.

@@ -1,5 +1,5 @@
-//! Turns compaction on for a log whose leader has the setting `compact = true`, or whose cluster
-//! was created with `compact_new = true`.
+//! Turns compaction on for a log whose leader has the setting `compact = true`, and for a log that
+//! compacts by default, once that may have garbage.
 //!
 //! The leader appends one operation, which raises the format level. So it must wait until every
 //! other node has connected with a version that supports compaction: see `Log::fulfill`. Meanwhile
@@ -8,11 +8,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::{CompactionStatus, ReplicaStreams, StreamAppend};
 use tokio::time::sleep;
 
 use crate::events::{Event, EventKind};
-use crate::lineage::is_compacting_id;
 use crate::node::Log;
 use crate::wire::request::{Ack, Failure, Outcome};
 
@@ -20,9 +19,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of equal refusals before a warning. The nodes of a cluster seldom start together.
 const REFUSALS_BEFORE_WARNING: u32 = 6;
 
-/// Starts the task, if the settings ask for compaction.
+/// Starts the task, if the log is to have compaction.
 pub(in crate::node) fn spawn(log: &Arc<Log>) {
-    if log.context.config.engine.compact.unwrap_or_else(|| log.was_created_compacting()) {
+    if log.is_asked_to_compact() || log.compacts_by_default() {
         tokio::spawn(run(Arc::downgrade(log)));
     }
 }
@@ -45,7 +44,7 @@ async fn run(log: Weak<Log>) {
         if let Some(reason) = refusal
             && equal_refusals == REFUSALS_BEFORE_WARNING
         {
-            let text = format!("`compact` is set, but has no effect: {reason}");
+            let text = format!("cannot turn compaction on: {reason}");
             log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", text));
         }
         drop(log);
@@ -54,9 +53,21 @@ async fn run(log: Weak<Log>) {
 }
 
 impl Log {
-    /// Whether the cluster was created with `compact_new`.
-    pub(crate) fn was_created_compacting(&self) -> bool {
-        self.first_log_lineage_id().is_some_and(is_compacting_id)
+    fn is_asked_to_compact(&self) -> bool {
+        self.context.config.engine.compact == Some(true)
+    }
+
+    fn compacts_by_default(&self) -> bool {
+        self.context.config.engine.compacts_by_default(self.storage.identity().lineage_id)
+    }
+
+    /// What operators see. For them, a log that compacts by default has compaction from its start.
+    pub(super) fn reported_compaction(&self) -> Option<CompactionStatus> {
+        let mut status = self.streams.get().map(ReplicaStreams::compaction);
+        if self.compacts_by_default() && self.compaction_refusal.lock().is_none() {
+            status.get_or_insert_default().is_on = true;
+        }
+        status
     }
 
     /// The lineage of log 1, which tells how the cluster was created. `None` until log 1 is open.
@@ -71,9 +82,12 @@ impl Log {
     /// Appends the operation that turns compaction on, if this node leads a log without it.
     async fn enable_compaction(self: &Arc<Self>) -> Result<(), Failure> {
         let is_needed = match self.streams.get() {
-            Some(streams) => streams.lacks_compaction(),
+            Some(streams) => {
+                streams.lacks_compaction()
+                    && (self.is_asked_to_compact() || streams.may_have_garbage())
+            }
             // An additional log begins with the list of logs.
-            None => self.number() == 1 && !self.has_streams(),
+            None => self.is_asked_to_compact() && self.number() == 1 && !self.has_streams(),
         };
         if !is_needed || !self.leads() {
             return Ok(());

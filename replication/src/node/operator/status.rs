@@ -173,7 +173,7 @@ impl Log {
             archive: Some(self.engine().archive()),
             backup: self.backup_status(),
             streams: self.streams.get().map(ReplicaStreams::summary),
-            compaction: self.streams.get().map(ReplicaStreams::compaction),
+            compaction: self.reported_compaction(),
             compaction_refused_because: self.compaction_refusal.lock().clone(),
             jobs: self.engine().jobs(),
             counters: counters(&stats, protocol),

@@ -25,12 +25,12 @@ const MUST_AGREE: &[(&str, &str, &str)] = &[
     ("etcd_key", "--etcd http://127.0.0.1:1", "--etcd http://127.0.0.1:1 --etcd-key /other"),
     ("heartbeat_ms", "", "--heartbeat-ms 9"),
     ("kafka", "", "--kafka 127.0.0.1:1"),
-    ("kafka_compact", "--kafka-compact off", "--kafka-compact"),
+    ("kafka_compact", "", "--kafka-compact off"),
     ("kafka_keep_for", "", "--kafka-keep-for 9d"),
     ("kafka_no_auto_create", "", "--kafka-no-auto-create"),
     ("kafka_partitions", "", "--kafka-partitions 9"),
     ("kafka_session_timeout", "", "--kafka-session-timeout 9s"),
-    ("kafka_timestamp_after_max", "", "--kafka-timestamp-after-max 1h"),
+    ("kafka_timestamp_after_max", "", "--kafka-timestamp-after-max 9h"),
     ("kafka_transaction_timeout_max", "", "--kafka-transaction-timeout-max 9m"),
     ("level_max", "", "--level-max 7"),
     ("retain_bytes", "", "--retain-bytes 9GB"),
@@ -57,7 +57,8 @@ fn reported(flags: &str) -> BTreeMap<&'static str, String> {
     let Command::Serve(args) = Args::try_parse_from(arguments).unwrap().command else {
         panic!("it is `serve`")
     };
-    build(&args).unwrap().shared_settings().into_iter().chain(settings_of(&args)).collect()
+    let settings = build(&args).unwrap().shared_settings().into_iter().chain(settings_of(&args));
+    settings.map(|(name, value)| (name.trim_end_matches("@2"), value)).collect()
 }
 
 #[test]

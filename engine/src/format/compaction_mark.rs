@@ -1,0 +1,20 @@
+//! The mark in a lineage id that makes a log compact by default.
+//!
+//! All replicas and backups store the lineage id, so they agree on the mark without a further file
+//! or message. Versions before 0.1.6 take the mark for random bits.
+
+/// Bits 32 to 63 of the id. The lower bits have the marks of servers.
+const MASK: u128 = 0xffff_ffff << 32;
+const MARK: u128 = 0xc011_ec75 << 32;
+
+/// `lineage_id` with the mark.
+#[must_use]
+pub fn with_compaction_mark(lineage_id: u128) -> u128 {
+    (lineage_id & !MASK) | MARK
+}
+
+/// Whether a lineage id comes from [`with_compaction_mark`].
+#[must_use]
+pub fn has_compaction_mark(lineage_id: u128) -> bool {
+    lineage_id & MASK == MARK
+}
