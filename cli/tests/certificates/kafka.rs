@@ -1,6 +1,7 @@
 //! Kafka's clients log in by certificate. `permissions::kafka` has the table of their requests.
 
 use std::fs;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -63,6 +64,18 @@ fn wait_until_closed(kafka: &mut Connection) {
             Some(_) => Err("it is open".to_owned()),
         }
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stalled_handshake_ends_soon() {
+    const TLS_HANDSHAKE: u8 = 0x16;
+    let shop = Shop::start();
+    let mut socket = Connection::to(&shop.node).socket;
+    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    socket.write_all(&[TLS_HANDSHAKE]).unwrap();
+    assert_eq!(socket.read(&mut [0]).unwrap(), 0);
+    wait_for_failed_handshake(&shop.node, "kafka", "aborted");
 }
 
 #[test]

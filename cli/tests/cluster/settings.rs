@@ -1,5 +1,6 @@
 //! Nodes whose settings differ: the problem in the status and the metrics, and the event.
 
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
 use crate::common::{Scratch, add_token};
@@ -50,6 +51,23 @@ fn a_differing_setting_is_a_problem_until_it_is_corrected() {
     cluster.nodes[&3].wait_until_ready();
     for number in 1..=3 {
         wait_for_differences(&cluster, number, &[]);
+    }
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn a_changed_default_is_no_difference_during_an_upgrade() {
+    let explicit = ["--compact=on", "--kafka-compact=on", "--kafka-timestamp-after-max=1h"];
+    for flags in [&[][..], &explicit[..]] {
+        let mut cluster = Cluster::prepared(Loopback, flags);
+        cluster.programs.insert(1, released());
+        cluster.start(1);
+        cluster.start(2);
+        // This difference shows that the nodes have compared their settings.
+        cluster.start_with(3, &["--undo-seconds", "2h"]);
+        for number in 1..=3 {
+            wait_for_differences(&cluster, number, &["undo_seconds"]);
+        }
     }
 }
 

@@ -152,7 +152,7 @@ trait Wire: Read + Write {}
 impl<T: Read + Write> Wire for T {}
 
 pub(crate) struct Connection {
-    pub(super) socket: TcpStream,
+    pub(crate) socket: TcpStream,
     tls: Option<ClientConnection>,
     pub(super) client_id: StrBytes,
     /// The versions of the requests without a response.

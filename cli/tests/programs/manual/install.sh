@@ -17,7 +17,6 @@ elsewhere debian-package .ci/install
 elsewhere containers .ci/install
 
 # The first steps after an installation of the package.
-as_new_installation
 on 1
 systemctl start cairnlog
 eventually compacts

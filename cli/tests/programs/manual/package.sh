@@ -35,12 +35,8 @@ print_journals() {
 }
 trap print_journals EXIT
 
-# as_new_installation: later servers get the variables of the unit, and so turn compaction on in a new log. Otherwise they resemble
-# an upgraded installation, in which no operation shifts the LSNs that the pages print.
+# The variables, and any wrapper, with which servers start.
 unit_variables=()
-as_new_installation() {
-    mapfile -t unit_variables < <(sed -n 's/^Environment=//p' "$CLONE/cli/packaging/cairnlog.service")
-}
 
 # Succeeds if the server of this machine has compaction on.
 compacts() {

@@ -4,7 +4,6 @@
 
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
-as_new_installation
 
 # Without a fixed MAC address, a bridge can change it when a machine is added.
 ip link add switch address 02:00:00:00:00:01 type bridge

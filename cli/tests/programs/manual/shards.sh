@@ -3,7 +3,6 @@
 
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
-as_new_installation
 on 1
 systemctl start cairnlog
 eventually cairnlog ready
