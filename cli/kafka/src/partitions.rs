@@ -11,7 +11,9 @@ use cairnlog_replication::{Event, EventKind, KeyOptions, OptionsChange, StreamAp
 use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};
-use super::config_names::{AFTER_MS_MAX, CLEANUP_POLICY, COPIES_MIN, RETENTION_BYTES, RETENTION_MS};
+use super::config_names::{
+    AFTER_MS_MAX, CLEANUP_POLICY, COPIES_MIN, RETENTION_BYTES, RETENTION_MS,
+};
 use super::configs::{Configs, ConfigsChange, Edit, Retention};
 use super::guards::Guards;
 use super::keys;
@@ -20,8 +22,8 @@ use super::refusal::{Refusal, is_missing};
 use super::remnants;
 use super::restoring::{is_restoring, restoring_refusal};
 use super::topics::{
-    Topic, check_copies, check_count, check_policy, log_retention, look_up, obstacle_to_keys, part_for, store,
-    store_addition, store_with_keys, warn_of_settings, with_count,
+    Topic, check_copies, check_count, check_policy, log_retention, look_up, obstacle_to_keys,
+    part_for, store, store_addition, store_with_keys, warn_of_settings, with_count,
 };
 use super::wire::ErrorCode;
 
