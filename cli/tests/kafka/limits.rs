@@ -65,7 +65,8 @@ fn too_many_headers_or_changes_are_refused_with_the_limit() {
     assert_eq!(kafka.create("a", 1, &[]), 0);
     for (count, limit) in [(900, "limit of 4096 bytes for the settings"), (1001, "limit of 1000")] {
         let items: Vec<String> = (0..count).map(|number| format!("item-{number}")).collect();
-        let message = alter(&mut kafka, "owners", APPEND, &items).unwrap_err();
+        let list = "leader.replication.throttled.replicas";
+        let message = alter(&mut kafka, list, APPEND, &items).unwrap_err();
         assert!(message.contains(limit), "{message}");
     }
 
