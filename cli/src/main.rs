@@ -51,8 +51,8 @@ fn run(completeness: &Completeness) -> Result<(), Failure> {
     if first_argument_is(work::supervisor::ARGUMENT) {
         return work::supervisor::run();
     }
-    let Args { command, mut warnings } = args::parse()?;
-    warnings.extend(args::unknown_variables());
+    let Args { command } = args::parse()?;
+    let warnings = args::check_variables(&command)?;
 
     // `serve` reports the warnings as events.
     if !matches!(command, Command::Serve(_)) {

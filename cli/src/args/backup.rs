@@ -16,7 +16,7 @@ use super::examples;
 use super::location::{Cluster, Location};
 use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
-use super::units::seconds;
+use super::units::retention_period;
 use super::values::{Format, parse_lsn};
 
 /// Back up a log to a directory or an S3 bucket, while it is in use.
@@ -149,7 +149,7 @@ pub(crate) struct BackupPruneArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keep: Option<u32>,
     /// Keep what is needed to restore the log to any time within this period, for example 30d.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000))]
+    #[arg(long, value_name = "DURATION", value_parser = retention_period(1..=u64::MAX / 1000))]
     pub(crate) keep_for: Option<u64>,
     /// Delete the objects, instead of only reporting them.
     #[arg(long)]

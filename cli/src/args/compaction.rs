@@ -11,7 +11,7 @@ use super::examples;
 use super::location::{
     ChosenLog, Location, Servers, Target, default_to_local_server, prefer_directory_variable,
 };
-use super::units::seconds;
+use super::units::{retention_period, seconds};
 
 /// Free the disk space of deleted records anywhere in a log.
 ///
@@ -115,7 +115,7 @@ pub(crate) struct EraseArgs {
     pub(crate) target: Target,
     /// Erase only what has been dead for this long, for example 25d, and keep the later restore
     /// points. Records that died later may go too. [default: erase all dead records]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000),
+    #[arg(long, value_name = "DURATION", value_parser = retention_period(1..=u64::MAX / 1000),
           conflicts_with = "stream")]
     pub(crate) dead_for: Option<u64>,
     /// Erase in this backup too. Can be repeated. A running server erases the backup of its

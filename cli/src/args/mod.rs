@@ -9,7 +9,6 @@
 //! Precedence: flag, environment variable, configuration file, default.
 
 mod backup;
-mod bare_numbers;
 mod can_stop;
 mod clients;
 mod cluster;
@@ -76,7 +75,7 @@ pub(crate) use streams::{StreamCommand, StreamSettingArgs};
 pub(crate) use topics::{NamedTopic, TopicCommand};
 pub(crate) use transactions::TransactionCommand;
 pub(crate) use values::{Format, InputFormat, RecordFormat, Switch, ack_of_directory, config_for};
-pub(crate) use variables::{add_variables_note, unknown_variables};
+pub(crate) use variables::{add_variables_note, check_variables};
 
 /// Server, client and tools of a crash-safe replicated log with streams and work queues.
 ///
@@ -97,15 +96,6 @@ pub(crate) use variables::{add_variables_note, unknown_variables};
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Remarks on values that are valid, but probably not meant.
-    #[arg(skip)]
-    pub(crate) warnings: Vec<String>,
-}
-
-impl Args {
-    fn with_warnings(matches: &clap::ArgMatches) -> Result<Args, clap::Error> {
-        Ok(Args { warnings: bare_numbers::warnings(matches), ..Args::from_arg_matches(matches)? })
-    }
 }
 
 // In the order of the groups in `overview`.
@@ -241,7 +231,7 @@ pub(crate) fn parse() -> Result<Args, Failure> {
     }
     let arguments = profile::expanded_arguments(Args::command)?;
     let matches = overview::with_groups(root).try_get_matches_from(arguments);
-    let args = matches.and_then(|matches| Args::with_warnings(&matches));
+    let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
     let args = args.unwrap_or_else(|error| usage::exit(error));
     let (name, serve) = match &args.command {
         Command::Serve(serve) => ("serve", &**serve),
@@ -270,7 +260,7 @@ fn reparse_with_file<T: Into<std::ffi::OsString> + Clone>(
 ) -> Result<Args, String> {
     let command = settings::with_file_as_defaults(Args::command(), name, text)?;
     let matches = command.try_get_matches_from(arguments);
-    let args = matches.and_then(|matches| Args::with_warnings(&matches));
+    let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
     args.map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => error.to_string(),
 
@@ -387,6 +377,7 @@ mod tests {
             ("segment-bytes = 65536", "unknown key `segment-bytes`"),
             ("segment_bytes = '64X'", "64X"),
             ("retain_seconds = '5x'", "7d"),
+            ("backup_keep_for = 30", "30d for days, or 30s for seconds"),
             ("segment_bytes = 0.5", "segment_bytes"),
             ("node_id = -1", "-1"),
             ("node_id = [1, 2]", "a single value"),

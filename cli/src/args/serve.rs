@@ -20,7 +20,7 @@ use super::examples;
 use super::kafka::{KafkaListener, parse_listener};
 use super::location::{DEFAULT_ADDRESS, parse_address};
 use super::peers::{Peer, PeerList, parse_node, parse_peers};
-use super::units::{milliseconds, parse_bytes, seconds};
+use super::units::{milliseconds, parse_bytes, retention_period, seconds};
 use super::values::{CONGESTION_CONTROLS, Format, LEVELS, Limits, Switch, one_of};
 use crate::exit::{Context, Failure};
 
@@ -78,7 +78,7 @@ pub(crate) struct ServeArgs {
     pub(crate) kafka_partitions: i32,
     /// How long a new Kafka topic keeps its records, unless it has `retention.ms` or is compacted,
     /// for example 7d. [default: keep everything]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 2000))]
+    #[arg(long, value_name = "DURATION", value_parser = retention_period(1..=u64::MAX / 2000))]
     pub(crate) kafka_keep_for: Option<u64>,
     /// How far a timestamp may be in the future in a new Kafka topic. The topic's
     /// `message.timestamp.after.max.ms` overrides it.
@@ -190,7 +190,7 @@ pub(crate) struct ServeArgs {
     /// Prune the backup regularly, as `backup prune --keep-for` does: keep only what is needed to
     /// restore the log to any time within this period, for example 30d. Set the same value on all
     /// nodes. [default: keep everything]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000))]
+    #[arg(long, value_name = "DURATION", value_parser = retention_period(1..=u64::MAX / 1000))]
     pub(crate) backup_keep_for: Option<u64>,
     /// Download and verify each object of the backup once it is complete, and again at this
     /// interval. With 0, only check that the objects exist. Set the same value on all nodes.

@@ -10,7 +10,7 @@ use super::compaction::EraseArgs;
 use super::examples;
 use super::location::{Target, default_to_local_server};
 use super::moment::parse_moment;
-use super::units::{is_no_limit, parse_bytes, seconds};
+use super::units::{is_no_limit, parse_bytes, retention_period};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StreamCommand {
@@ -230,12 +230,14 @@ pub(crate) struct StreamSettingArgs {
     keep_bytes: Option<Given<u64>>,
     /// Retention by age: delete records that are older than this, for example 7d. `none` keeps
     /// everything.
-    #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)),
+    #[arg(long, value_name = "DURATION",
+          value_parser = or_none(retention_period(1..=u64::MAX / 1000)),
           allow_negative_numbers = true)]
     keep_for: Option<Given<u64>>,
     /// Delete the stream after this long without an append or a read over HTTP. `none` turns this
     /// off.
-    #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)))]
+    #[arg(long, value_name = "DURATION",
+          value_parser = or_none(retention_period(1..=u64::MAX / 1000)))]
     expire_idle: Option<Given<u64>>,
     /// Delete the stream at this time, for example 2030-12-31. `none` turns this off.
     #[arg(long, value_name = "TIME", value_parser = or_none(parse_future))]
@@ -248,11 +250,11 @@ pub(crate) struct StreamSettingArgs {
     #[arg(long, conflicts_with_all = ["keep_last_per_key", "key_lag", "keep_tombstones"])]
     no_keep_last_per_key: bool,
     /// With compaction by key, keep every record for at least this long. [default: 1h]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX / 1000))]
+    #[arg(long, value_name = "DURATION", value_parser = retention_period(0..=u64::MAX / 1000))]
     key_lag: Option<u64>,
     /// With compaction by key, keep a tombstone for at least this long after the older records of
     /// its key are deleted. [default: 1d]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX / 1000))]
+    #[arg(long, value_name = "DURATION", value_parser = retention_period(0..=u64::MAX / 1000))]
     keep_tombstones: Option<u64>,
 }
 

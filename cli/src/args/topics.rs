@@ -12,7 +12,7 @@ use super::examples;
 use super::location::{Servers, default_to_local_server, require_servers};
 use super::moment::parse_moment;
 use super::streams::{Given, or_none, parse_size_limit};
-use super::units::seconds;
+use super::units::retention_period;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicCommand {
@@ -154,7 +154,8 @@ pub(crate) struct NamedTopic {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TopicSettingArgs {
     /// Retention by age (`retention.ms`), for example 7d. `none` keeps everything.
-    #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 2000)),
+    #[arg(long, value_name = "DURATION",
+          value_parser = or_none(retention_period(1..=u64::MAX / 2000)),
           allow_negative_numbers = true)]
     keep_for: Option<Given<u64>>,
     /// Retention by size for each partition (`retention.bytes`). `none` keeps everything.

@@ -1,6 +1,7 @@
 //! Parses sizes and times with units, such as `64MiB`, `8GB`, `90s`, `2h30m` and `7d`.
 //!
-//! A number without a unit is interpreted in the unit that the flag's name states.
+//! A number without a unit is interpreted in the unit that the flag's name states. A flag that
+//! deletes records, and has no unit in its name, uses [`retention_period`].
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -28,6 +29,9 @@ const TIME_UNITS_MS: [(&str, u64); 7] = [
     ("w week weeks", 7 * 86_400_000),
     ("y year years", 365 * 86_400_000),
 ];
+
+/// A smaller number without a unit could be meant as minutes, hours or days.
+const BARE_SECONDS_MIN: u64 = 3600;
 
 /// Whether the text is `none`, or another word for the absence of a limit.
 pub(super) fn is_no_limit(text: &str) -> bool {
@@ -57,6 +61,21 @@ pub(super) fn seconds(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
     move |text| parse_time(text, "seconds", 1000, &range)
+}
+
+/// Like [`seconds`], for a period after which records are deleted. It refuses a small number
+/// without a unit, because the author of `--keep-for 7` probably thought of days.
+pub(super) fn retention_period(
+    range: RangeInclusive<u64>,
+) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
+    let parse_seconds = seconds(range);
+    move |text| match text.parse::<u64>() {
+        // 0 is the same in every unit.
+        Ok(number @ 1..BARE_SECONDS_MIN) => Err(format!(
+            "the number has no unit: write {number}d for days, or {number}s for seconds"
+        )),
+        _ => parse_seconds(text),
+    }
 }
 
 /// A parser of whole milliseconds.
@@ -173,6 +192,17 @@ mod tests {
             assert!(parse_bytes(text).unwrap_err().contains("MiB, GiB or TiB"), "{text}");
         }
         assert!(parse_bytes("17179869184GiB").unwrap_err().contains("too large"));
+    }
+
+    #[test]
+    fn a_short_retention_period_needs_a_unit() {
+        let parse = retention_period(0..=u64::MAX);
+        for text in ["1", "7", "+7", "007", "3599"] {
+            assert!(parse(text).unwrap_err().contains("has no unit"), "{text}");
+        }
+        for (text, seconds) in [("0", 0), ("7s", 7), ("3600", 3600), ("2592000", 2_592_000)] {
+            assert_eq!(parse(text), Ok(seconds));
+        }
     }
 
     #[test]

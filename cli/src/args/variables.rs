@@ -1,7 +1,8 @@
 //! Diagnostics for environment variables.
 //!
 //! A variable is easily forgotten, because it is set somewhere else. So every error that a variable
-//! may have caused mentions it, and a misspelled variable gets a warning.
+//! may have caused mentions it. `serve` and `config check` refuse a misspelled variable, and any
+//! other unknown one gets a warning.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -11,40 +12,122 @@ use clap::{Arg, Command, CommandFactory, Error};
 
 use super::location::CLIENT_TLS_VARIABLE;
 use super::serve::variable_for;
-use super::settings::{Source, most_similar, settings};
-use super::{Args, ServeArgs};
+use super::settings::{Setting, Source, most_similar, settings};
+use super::{Args, Command as Subcommand, ServeArgs};
 use crate::exit::Failure;
 
-/// Warnings for variables that look like settings, but that no command reads.
-pub(crate) fn unknown_variables() -> Vec<String> {
-    let variables = env::vars_os().map(|(name, value)| {
-        (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
-    });
-    warnings_for_unknown(variables)
+const PREFIX: &str = "CAIRNLOG_";
+/// The Jaro similarity (0 to 1) from which a name is refused. `RETAIN_SECS` reaches it, and the
+/// `NODES` or `LOG_DIR` of a start script do not.
+const NEAR_MISS_SIMILARITY_MIN: f64 = 0.85;
+/// A server that lacks one of these settings runs unprotected. So while such a setting has no
+/// value, every name with its first word is a near miss, such as `TOKEN_PATH`.
+const PROTECTING_KEYS: [&str; 3] = ["backup_to", "tls_dir", "token_file"];
+
+/// An environment variable that no command reads.
+struct UnknownVariable {
+    name: String,
+    value: String,
 }
 
-/// Returns a warning for each unknown variable among these pairs of name and value.
-fn warnings_for_unknown(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
+/// Returns a warning for each variable that looks like a setting, but that no command reads. For
+/// `serve` and `config check`, fails if such a variable is a near miss of a setting.
+pub(crate) fn check_variables(command: &Subcommand) -> Result<Vec<String>, Failure> {
+    let known = known_variables();
+    let mut unknown = Vec::new();
+    for (name, value) in env::vars_os() {
+        let name = name.to_string_lossy().into_owned();
+        let value = value.to_string_lossy().into_owned();
+        if !known.contains(&name) && !is_injected_by_kubernetes(&name, &value) {
+            unknown.push(UnknownVariable { name, value });
+        }
+    }
+    match command {
+        Subcommand::Serve(serve) => refuse_near_misses(&unknown, &settings(serve)?)?,
+        Subcommand::Config(config) if config.question.is_some() => {
+            refuse_near_misses(&unknown, &settings(&config.serve)?)?;
+        }
+        _ => {}
+    }
+    Ok(unknown.iter().filter_map(|variable| variable.warning(&known)).collect())
+}
+
+fn known_variables() -> BTreeSet<String> {
     // The build reads this variable, and it may still be set when the program runs.
     let mut known = BTreeSet::from(["CAIRNLOG_BUILD_COMMIT".to_owned()]);
     known.insert(CLIENT_TLS_VARIABLE.to_owned());
     collect_variables(&Args::command(), &mut known);
+    known
+}
 
-    let mut warnings = Vec::new();
-    for (name, value) in variables {
-        if !name.starts_with("CAIRNLOG_")
-            || known.contains(&name)
-            || is_injected_by_kubernetes(&name, &value)
-        {
-            continue;
+fn refuse_near_misses(unknown: &[UnknownVariable], settings: &[Setting]) -> Result<(), String> {
+    let mut refusals = Vec::new();
+    for variable in unknown {
+        let Some(setting) = variable.missed_setting(settings) else { continue };
+        refusals.push(format!(
+            "unknown environment variable {}: rename it to {}, or unset it",
+            variable.name,
+            variable_for(&setting.key)
+        ));
+    }
+    if refusals.is_empty() { Ok(()) } else { Err(refusals.join("; ")) }
+}
+
+impl UnknownVariable {
+    fn warning(&self, known: &BTreeSet<String>) -> Option<String> {
+        if !self.name.starts_with(PREFIX) {
+            return None;
         }
-        let advice = match most_similar(&name, known.iter().map(String::as_str)) {
+        let advice = match most_similar(&self.name, known.iter().map(String::as_str)) {
             Some(similar) => format!(": did you mean {similar}?"),
             None => String::new(),
         };
-        warnings.push(format!("unknown environment variable {name} is ignored{advice}"));
+        Some(format!("unknown environment variable {} is ignored{advice}", self.name))
     }
-    warnings
+
+    /// The setting that this variable is meant for, if the server would run without its value.
+    fn missed_setting<'a>(&self, settings: &'a [Setting]) -> Option<&'a Setting> {
+        if self.value.is_empty() {
+            return None;
+        }
+        let name = self.name.to_uppercase();
+        let similarity = |setting: &Setting| similarity(&name, &variable_for(&setting.key));
+        let nearest = settings.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)))?;
+        if similarity(nearest) >= NEAR_MISS_SIMILARITY_MIN {
+            return (!self.is_value_of(nearest)).then_some(nearest);
+        }
+        let word = first_word(name.strip_prefix(PREFIX)?).trim_end_matches('S');
+        settings.iter().find(|setting| {
+            PROTECTING_KEYS.contains(&setting.key.as_str())
+                && setting.values.is_empty()
+                && first_word(&setting.key).trim_end_matches('s').eq_ignore_ascii_case(word)
+        })
+    }
+
+    /// Whether the setting has this value anyway, as after `--peer "$CAIRNLOG_PEERS"`.
+    fn is_value_of(&self, setting: &Setting) -> bool {
+        words(&self.value) == words(&setting.values.join(" "))
+    }
+}
+
+/// How similar a name is to a variable, from 0 to 1. One wrong, missing or swapped letter counts
+/// as 1, also in a short name or in the prefix.
+fn similarity(name: &str, variable: &str) -> f64 {
+    if strsim::osa_distance(name, variable) <= 1 {
+        return 1.0;
+    }
+    match name.strip_prefix(PREFIX) {
+        Some(rest) => strsim::jaro(rest, variable.trim_start_matches(PREFIX)),
+        None => 0.0,
+    }
+}
+
+fn first_word(name: &str) -> &str {
+    name.split_once('_').map_or(name, |(word, _)| word)
+}
+
+fn words(list: &str) -> Vec<&str> {
+    list.split([',', ' ', '\n']).filter(|word| !word.is_empty()).collect()
 }
 
 fn collect_variables(command: &Command, variables: &mut BTreeSet<String>) {
@@ -114,38 +197,77 @@ pub(crate) fn add_variables_note(failure: Failure, args: &ServeArgs) -> Failure 
 mod tests {
     use super::*;
 
+    fn variable(name: &str, value: &str) -> UnknownVariable {
+        UnknownVariable { name: name.to_owned(), value: value.to_owned() }
+    }
+
+    /// The settings of `serve`, of which only `peer` and `tls_dir` have a value.
+    fn settings_of_node() -> Vec<Setting> {
+        let root = Args::command();
+        let flags = root.find_subcommand("serve").unwrap().get_arguments();
+        let mut settings = Vec::new();
+        for key in flags.filter_map(Arg::get_long).map(|flag| flag.replace('-', "_")) {
+            let values = match key.as_str() {
+                "peer" => vec!["1=a:1".to_owned(), "2=b:1".to_owned()],
+                "tls_dir" => vec!["tls".to_owned()],
+                _ => Vec::new(),
+            };
+            let help = String::new();
+            settings.push(Setting { key, help, values, is_list: false, source: None });
+        }
+        settings
+    }
+
     #[test]
-    fn misspelled_variables_are_named() {
-        let warnings = |name: &str, value: &str| {
-            warnings_for_unknown([(name.to_owned(), value.to_owned())].into_iter())
-        };
-        for (name, right) in [
-            ("CAIRNLOG_RETAIN_BYTE", "CAIRNLOG_RETAIN_BYTES"),
-            ("CAIRNLOG_PEERS", "CAIRNLOG_PEER"),
-            ("CAIRNLOG_TLS", "CAIRNLOG_TLS_DIR"),
-            ("CAIRNLOG_CLIENT_TLS", "CAIRNLOG_CLIENT_TLS_DIR"),
-            ("CAIRNLOG_NODEID", "CAIRNLOG_NODE_ID"),
-            ("CAIRNLOG_SERVERS", "CAIRNLOG_SERVER"),
+    fn a_near_miss_names_its_setting() {
+        let settings = settings_of_node();
+        for (name, key) in [
+            ("CAIRNLOG_TOKEN_FLIE", "token_file"),
+            ("CAIRNLOG_TOKENFILE", "token_file"),
+            ("CAIRNLOG_TOKENS", "token_file"),
+            ("CAIRNLOG_TOKEN_PATH", "token_file"),
+            ("CARINLOG_TOKEN_FILE", "token_file"),
+            ("cairnlog_token_file", "token_file"),
+            ("CAIRNLOG_BACKUP", "backup_to"),
+            ("CAIRNLOG_BACKUP_URL", "backup_to"),
+            ("CAIRNLOG_RETAIN_SECS", "retain_seconds"),
+            ("CAIRNLOG_PEERS", "peer"),
+            ("CAIRNLOG_NODEID", "node_id"),
+            ("CAIRNLOG_DRI", "dir"),
         ] {
-            let expected =
-                format!("unknown environment variable {name} is ignored: did you mean {right}?");
-            assert_eq!(warnings(name, "1"), [expected]);
+            let missed = variable(name, "1").missed_setting(&settings);
+            assert_eq!(missed.map(|setting| setting.key.as_str()), Some(key), "{name}");
         }
-        assert_eq!(
-            warnings("CAIRNLOG_XYZ", "1"),
-            ["unknown environment variable CAIRNLOG_XYZ is ignored"]
-        );
-        for (name, value) in [
-            ("CAIRNLOG_PEER", "1=a:1"),
-            // Only `append` and `read` use it.
-            ("CAIRNLOG_SERVER", "a:1"),
-            ("PATH", "/bin"),
-            ("CAIRNLOG_SERVICE_HOST", "10.0.0.1"),
-            ("CAIRNLOG_PORT", "udp://10.0.0.1:7400"),
-            ("CAIRNLOG_PORT_7400_UDP_PROTO", "udp"),
-        ] {
-            assert_eq!(warnings(name, value), [""; 0], "{name}");
+    }
+
+    #[test]
+    fn the_variables_of_scripts_stop_no_server() {
+        let settings = settings_of_node();
+        let names = "VERSION IMAGE HOME URL OPTS PORT LOG_DIR NODES NODE_NAME HTTP_PORT SEED \
+                     ROUNDS KAFKA_SECONDS CI_CACHE DISK_MIB SERVERS TLS_PORT";
+        for name in names.split(' ') {
+            let missed = variable(&format!("{PREFIX}{name}"), "1").missed_setting(&settings);
+            assert!(missed.is_none(), "{name}: {missed:?}");
         }
-        assert_eq!(warnings("CAIRNLOG_PORT", "7400").len(), 1);
+        assert!(variable("CAIRNLOG_PEERS", "1=a:1,2=b:1").missed_setting(&settings).is_none());
+        assert!(variable("CAIRNLOG_BACKUP", "").missed_setting(&settings).is_none());
+    }
+
+    #[test]
+    fn unknown_variables_get_a_warning() {
+        let known = known_variables();
+        let warning = |name| variable(name, "1").warning(&known);
+        let advice = "is ignored: did you mean CAIRNLOG_SERVER?";
+        assert!(warning("CAIRNLOG_SERVERS").unwrap().ends_with(advice));
+        assert!(warning("CAIRNLOG_XYZ").unwrap().ends_with("CAIRNLOG_XYZ is ignored"));
+        assert_eq!(warning("PATH"), None);
+    }
+
+    #[test]
+    fn the_variables_of_kubernetes_are_recognized() {
+        assert!(is_injected_by_kubernetes("CAIRNLOG_BACKUP_SERVICE_HOST", "10.0.0.1"));
+        assert!(is_injected_by_kubernetes("CAIRNLOG_PORT", "udp://10.0.0.1:7400"));
+        assert!(is_injected_by_kubernetes("CAIRNLOG_PORT_7400_UDP_PROTO", "udp"));
+        assert!(!is_injected_by_kubernetes("CAIRNLOG_PORT", "7400"));
     }
 }

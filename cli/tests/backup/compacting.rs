@@ -105,8 +105,8 @@ fn a_dry_run_shows_the_restore_points_that_compaction_leaves() {
     let prune = |flags: &[&str]| object(backup("prune", url).args(flags), 0);
     // The newest checkpoint has to be older than the kept period.
     std::thread::sleep(std::time::Duration::from_millis(1100));
-    let preview = prune(&["--keep-for", "1"]);
-    let result = prune(&["--keep-for", "1", "--confirm"]);
+    let preview = prune(&["--keep-for", "1s"]);
+    let result = prune(&["--keep-for", "1s", "--confirm"]);
     assert!(result["compacted_objects"].as_u64() > Some(0), "{result}");
     assert_eq!(preview["restorable_from_lsn"], result["restorable_from_lsn"]);
 }
@@ -124,7 +124,7 @@ fn a_prune_compacts_a_bucket() {
 
     let prune = |flags: &[&str]| object(moto.reached_by(backup("prune", &url).args(flags)), 0);
     eventually("the checkpoint is one second old", || {
-        match prune(&["--keep-for", "1", "--confirm"]) {
+        match prune(&["--keep-for", "1s", "--confirm"]) {
             pruned if pruned["compaction_freed_bytes"].as_u64() > Some(400_000) => Ok(()),
             pruned => Err(pruned.to_string()),
         }

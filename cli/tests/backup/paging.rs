@@ -37,7 +37,7 @@ fn a_paged_backup_is_verified_pruned_erased_and_restored() {
 
     append_to(log, "kept", &lines_for_a_page());
     back_up(&mut cairnlog("backup", log), url);
-    object(backup("prune", url).args(["--keep-for", "1", "--confirm"]), 0);
+    object(backup("prune", url).args(["--keep-for", "1s", "--confirm"]), 0);
     stdout_of(bare("stream erase gone --confirm").arg("--dir").arg(log).arg("--backup").arg(url));
     for (path, bytes) in contents(&url.join("segments")) {
         assert!(!bytes.windows(7).any(|window| window == b"private"), "{}", path.display());

@@ -172,7 +172,11 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
     fill_followers(&cluster, &scratches[0]);
     // The first record becomes due when the space for trims is used up.
     let seconds = appended_at.elapsed().as_secs() + 5;
-    stdout_of(cluster.client("stream set", &[1]).args(["big", "--keep-for", &seconds.to_string()]));
+    stdout_of(cluster.client("stream set", &[1]).args([
+        "big",
+        "--keep-for",
+        &format!("{seconds}s"),
+    ]));
     let config =
         ClientConfig::new(&cluster.addresses).with_tls_folder(cluster.certificates("client"));
     Runtime::new().unwrap().block_on(async {

@@ -89,9 +89,9 @@ fn a_topic_says_what_it_loses() {
     assert_says(trim, 0, "deleted 25 of 30 records (about ");
     assert_says(node.client("topic set a --keep-for 1d"), 0, "deletes 0 of 5 records from");
     assert_eq!(said(node.client("topic set a --keep-for 2d"), 0), "");
-    let said = said(node.client("topic set a --keep-for 1"), 0);
-    assert!(said.contains("--keep-for 1 has no unit, and means 1 second:"), "{said}");
-    assert!(said.contains("the new retention deletes 5 of 5 records"), "{said}");
+    assert_says(node.client("topic set a --keep-for 1"), 2, "1d for days, or 1s for seconds");
+    let shortened = node.client("topic set a --keep-for 1s");
+    assert_says(shortened, 0, "the new retention deletes 5 of 5 records");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn dry_runs_of_erasures_and_offsets_change_no_file() {
         assert!(printed.contains(expected), "{command}: {printed}");
     }
     assert_says(cairnlog("stream erase b --dry-run", &log), 1, "\"b\"");
-    assert_says(cairnlog("stream erase --dead-for 25 --dry-run", &log), 0, "means 25 seconds");
+    assert_says(cairnlog("stream erase --dead-for 25 --dry-run", &log), 2, "has no unit");
     assert!(contents(&log) == before);
     assert_says(cairnlog("stream remove-consumer a --consumer mailer", &log), 0, "offset 2 ");
     assert_says(cairnlog("stream set a --expire-idle 7h", &log), 0, "stream will be deleted");
@@ -217,18 +217,43 @@ fn a_dry_run_cannot_be_confirmed() {
 }
 
 #[test]
-fn a_small_number_without_a_unit_gets_a_warning() {
-    let scratch = Scratch::new();
-    let file = scratch.path().join("serve.toml");
-    std::fs::write(&file, "retain_seconds = 30\nkafka_keep_for = 3600\nundo_seconds = '30s'\n")
-        .unwrap();
-    let mut check = bare("config check --retain-bytes 100 --dir log --config");
-    check.arg(&file).env("CAIRNLOG_RETAIN_DISK_BYTES", "8").current_dir(scratch.path());
-    let said = said(check, 0);
-    assert_eq!(said.matches("has no unit").count(), 3, "{said}");
-    let in_file = "`retain_seconds = 30` in the configuration file has no unit, and means 30 sec";
-    for expected in [in_file, "--retain-bytes 100 has", "CAIRNLOG_RETAIN_DISK_BYTES=8 has"] {
-        assert!(said.contains(expected), "{said}");
+fn a_small_number_needs_a_unit_unless_the_name_has_one() {
+    for command in [
+        "stream set a --keep-for",
+        "stream set a --expire-idle",
+        "stream set a --key-lag",
+        "stream set a --keep-tombstones",
+        "topic create a --keep-for",
+        "backup prune --keep-for",
+        "serve --kafka-keep-for",
+        "config check --backup-keep-for",
+    ] {
+        assert_says(bare(&format!("{command} 7")), 2, "write 7d for days, or 7s for seconds");
     }
-    serve(&scratch, &["--config", file.to_str().unwrap()]).wait_for_log(&["warning", in_file]);
+    let scratch = Scratch::new();
+    let check = |settings: &str| {
+        std::fs::write(scratch.path().join("serve.toml"), settings).unwrap();
+        let mut check = bare("config check --dir log --backup-to backup --config serve.toml");
+        check.current_dir(scratch.path());
+        check
+    };
+    assert_eq!(said(check("retain_seconds = 30\nbackup_keep_for = 2592000"), 0), "");
+    assert_says(check("backup_keep_for = 30"), 2, "write 30d for days");
+    let mut with_variable = check("");
+    with_variable.env("CAIRNLOG_KAFKA_KEEP_FOR", "7");
+    assert_says(with_variable, 2, "write 7d for days");
+}
+
+#[test]
+fn a_server_refuses_a_misspelled_variable() {
+    let scratch = Scratch::new();
+    for words in ["serve", "config check"] {
+        let mut command = cairnlog(words, &scratch.log());
+        command.env("CAIRNLOG_TOKENS_FILE", "tokens.toml");
+        assert_says(command, 2, "CAIRNLOG_TOKENS_FILE: rename it to CAIRNLOG_TOKEN_FILE");
+    }
+    assert!(!scratch.log().exists());
+    let mut in_kubernetes = cairnlog("config check", &scratch.log());
+    in_kubernetes.env("CAIRNLOG_BACKUP_PORT", "tcp://127.0.0.1:9000");
+    assert_eq!(said(in_kubernetes, 0), "");
 }

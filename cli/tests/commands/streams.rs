@@ -369,7 +369,7 @@ fn a_server_warns_of_records_that_are_removed_early() {
     // Retention removes only sealed segments.
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT).args(limits));
     let place = ["--server", &*node.quic];
-    for (name, seconds) in [("short", "59"), ("books", "2d")] {
+    for (name, seconds) in [("short", "59s"), ("books", "2d")] {
         stdout_of(&mut stream("create", name, &[&place[..], &["--keep-for", seconds]].concat()));
     }
     text(feed(on("append", &place).args(["--stream", "short"]), b"a\nb\nc\n"));

@@ -42,7 +42,7 @@ fn times(node: &Node, stream: &str) -> Option<(u64, u64)> {
 #[test]
 fn the_option_keys_follows_the_policy_also_without_the_flag() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &["--kafka-keep-for", "100"]);
+    let node = start(&scratch, &["--kafka-keep-for", "100s"]);
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 2, &[COMPACT, ("min.compaction.lag.ms", "7200000")]), 0);
     assert_eq!(kafka.create("both", 1, &[BOTH]), 0);
@@ -67,7 +67,7 @@ fn the_option_keys_of_one_partition_is_reported_and_spreads_only_on_request() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     assert_eq!(Connection::to(&node).create("a", 2, &[]), 0);
-    run(&node, "stream set a~1 --keep-last-per-key --key-lag 5", &[]);
+    run(&node, "stream set a~1 --keep-last-per-key --key-lag 5s", &[]);
     let all = || ["a", "a~1"].map(|name| times(&node, name));
     for command in ["topic set a --set segment.ms=1", "topic set a --set segment.ms=2"] {
         let topic = json_of(node.client(command));

@@ -105,7 +105,7 @@ fn a_topic_command_covers_all_partitions() {
 #[test]
 fn creating_the_topic_of_a_stream_lists_it() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &["--kafka-keep-for", "100", "--kafka-partitions", "3"]);
+    let node = start(&scratch, &["--kafka-keep-for", "100s", "--kafka-partitions", "3"]);
     let mut kafka = Connection::to(&node);
     assert_code(&feed(&mut node.client("append --create --stream a/b"), b"one\n"), 0);
     assert!(kafka.metadata(None).topics.is_empty());
@@ -122,23 +122,23 @@ fn creating_the_topic_of_a_stream_lists_it() {
 #[test]
 fn a_change_shortens_no_retention_by_the_way() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &["--kafka-keep-for", "100"]);
+    let node = start(&scratch, &["--kafka-keep-for", "100s"]);
     let ages = |command: &str| each(&node, command, "retain_seconds");
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 2, &[("retention.ms", "300000")]), 0);
-    assert_says(node.client("stream set a --keep-for 900"), 0, "`cairnlog topic set a`");
+    assert_says(node.client("stream set a --keep-for 900s"), 0, "`cairnlog topic set a`");
     assert_eq!(reported(&mut kafka, TOPIC, "a", "retention.ms"), ("300000".to_owned(), TYPE_LONG));
 
     replace_settings(&mut kafka, "a", &[("retention.ms", "300000"), ("segment.ms", "1")]);
     replace_settings(&mut kafka, "a", &[("flush.ms", "1")]);
     node.wait_for_log(&["warning", "segment.ms is stored, but ignored"]);
-    assert_says(node.client("topic set a --keep-for 300"), 0, "--force");
+    assert_says(node.client("topic set a --keep-for 300s"), 0, "--force");
     assert_eq!(ages("topic set a --keep-bytes 1MB"), json!([900, 300]));
-    assert_eq!(ages("topic set a --keep-for 300 --force"), json!([300, 300]));
+    assert_eq!(ages("topic set a --keep-for 300s --force"), json!([300, 300]));
     assert_eq!(ages("topic set a --unset retention.ms"), json!([100, 100]));
 
     assert_eq!(kafka.create("b", 2, &[("cleanup.policy", "compact")]), 0);
-    run(&node, "stream set b --keep-for 500", &[]);
+    run(&node, "stream set b --keep-for 500s", &[]);
     assert_eq!(ages("topic set b --set segment.ms=1"), json!([500, null]));
     assert_says(node.client("topic set b --keep-for 1h"), 0, "retention.ms is ignored");
 }

@@ -211,7 +211,7 @@ fn signals_end_the_server_cleanly() {
 fn every_line_has_a_time_and_a_node() {
     let scratch = Scratch::new();
     let mut command = cairnlog("serve", &scratch.log());
-    command.args(ANY_PORTS).args(["--node-id", "3"]).env("CAIRNLOG_RETAIN_BYTE", "1");
+    command.args(ANY_PORTS).args(["--node-id", "3"]).env("CAIRNLOG_XYZ", "1");
     let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
     let mut said: Vec<String> = Vec::new();
@@ -224,7 +224,7 @@ fn every_line_has_a_time_and_a_node() {
     let names_node = |line: &String| line.contains("node 3, ") || line.ends_with(" node_id=3");
     assert!(said.iter().all(|line| has_time(line) && names_node(line)), "{said:#?}");
     said.retain(|line| !warns_of_open_files(line));
-    assert!(said[0].contains("CAIRNLOG_RETAIN_BYTES"), "{said:#?}");
+    assert!(said[0].contains("CAIRNLOG_XYZ is ignored"), "{said:#?}");
     let version = format!(" info starting: cairnlog {}, node 3, ", env!("CARGO_PKG_VERSION"));
     assert!(said[1].contains(&version), "{said:#?}");
     assert!(said.last().unwrap().contains(" info stopped: "), "{said:#?}");
