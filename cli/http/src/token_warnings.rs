@@ -8,14 +8,6 @@ use cairnlog_replication::frontend::{NameSet, Operation, Permissions, ROOT_BASIN
 
 /// The permissions for groups and transactional ids are stored as prefixes that begin with this.
 const RESERVED_PREFIX: &str = "__cairnlog/";
-/// The operations that need no stream in the scope.
-const BASIN_OPERATIONS: [Operation; 5] = [
-    Operation::ListBasins,
-    Operation::CreateBasin,
-    Operation::DeleteBasin,
-    Operation::ReconfigureBasin,
-    Operation::GetBasinConfig,
-];
 
 /// The warnings about an entry of a token file.
 pub fn token_warnings(token: &Token) -> Vec<String> {
@@ -44,17 +36,9 @@ pub(crate) fn scope_warnings(id: &str, scope: &Scope, issuer: &Permissions) -> V
     let own_prefixes = issuer_prefixes(issuer);
     let streams = scope.streams.as_ref().filter(|streams| !is_empty(streams));
     let root = NameSet::Exact(ROOT_BASIN.to_owned());
-    let gets_root = streams.is_some() && own_prefixes.iter().any(String::is_empty);
-    let basins = scope.basins.as_ref().or(gets_root.then_some(&root));
+    let basins = scope.basins.as_ref().or(streams.and(Some(&root)));
     let operations = operations_of(scope);
 
-    let needs_streams = !operations.iter().any(|operation| BASIN_OPERATIONS.contains(operation));
-    if streams.is_none() && needs_streams {
-        return vec![format!(
-            "the token {id:?} matches no stream: set `scope.streams`, in which the prefix \"\" \
-             matches all"
-        )];
-    }
     let Some(basins) = basins.filter(|basins| !is_empty(basins)) else {
         return vec![format!(
             "the token {id:?} matches no basin: set `scope.basins`, in which the exact name \

@@ -114,6 +114,10 @@ impl NameSet {
         }
     }
 
+    fn is_empty(&self) -> bool {
+        matches!(self, NameSet::Exact(name) if name.is_empty())
+    }
+
     pub(super) fn text(&self) -> &str {
         match self {
             NameSet::Exact(text) | NameSet::Prefix(text) => text,
@@ -235,6 +239,19 @@ impl Scope {
     pub(super) fn writes(&self) -> bool {
         self.ops.iter().flatten().any(|operation| operation.is_write())
             || self.op_groups.unwrap_or_default().all().any(|group| group.write == Some(true))
+    }
+
+    /// Whether the scope has an operation on basins, or a stream for its other operations.
+    pub(super) fn has_object(&self) -> bool {
+        let basin_operations = [
+            Operation::ListBasins,
+            Operation::CreateBasin,
+            Operation::DeleteBasin,
+            Operation::ReconfigureBasin,
+            Operation::GetBasinConfig,
+        ];
+        let has_streams = self.streams.as_ref().is_some_and(|streams| !streams.is_empty());
+        has_streams || basin_operations.into_iter().any(|operation| self.has_operation(operation))
     }
 
     /// Whether the scope includes a basin as the object of an operation. A scope that names only

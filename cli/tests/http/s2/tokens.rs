@@ -187,6 +187,7 @@ fn a_wrong_request_names_its_mistake() {
         (request("a", &[]), "would allow nothing"),
         (request("a", &["fly"]), "unknown variant `fly`"),
         (with("scope", json!({"ops": ["read"], "stream": {"exact": "a"}})), "unknown field"),
+        (with("scope", json!({"ops": ["read"]})), "match no stream"),
         (with("scope", json!({"ops": ["read"], "basins": {"prefix": "a/"}})), "first /"),
         (with("scope", json!({"ops": ["read"], "streams": {"exact": "a".repeat(513)}})), "of 512"),
         (auto_prefix, "requires a `prefix`"),
@@ -653,7 +654,7 @@ fn a_node_without_a_leader_accepts_no_token() {
 }
 
 #[test]
-fn a_scope_without_basins_gets_the_root_basin_of_its_issuer() {
+fn a_scope_without_basins_gets_the_root_basin() {
     let scratch = Scratch::new();
     let narrow = add_token(&token_file(&scratch), "narrow", &["--read", "orders", "--issue"]);
     let (node, secret) = serve_with_issuer(&scratch);
@@ -668,8 +669,10 @@ fn a_scope_without_basins_gets_the_root_basin_of_its_issuer() {
     let (_, list) = root.get("access-tokens");
     assert_eq!(list["access_tokens"][0]["scope"]["basins"], json!({"exact": "cairnlog"}));
 
-    let without_basin = Client::new(&node, &narrow).issue(&json!({"id": "b", "scope": scope}));
-    assert_eq!(Client::new(&node, &without_basin).read("orders"), 403);
+    let everything = json!({"ops": ["read"], "streams": {"prefix": ""}});
+    let limited = Client::new(&node, &narrow).issue(&json!({"id": "b", "scope": everything}));
+    assert_eq!(Client::new(&node, &limited).read("orders"), 200);
+    assert_eq!(Client::new(&node, &limited).read("shop%2Forders"), 403);
 }
 
 #[test]
@@ -706,10 +709,10 @@ fn a_scope_that_matches_nothing_gets_a_warning() {
         (&root, json!({"ops": ["list-basins"], "basins": {"prefix": ""}}), None),
         (&narrow, in_shop("read", json!({"prefix": ""})), None),
         (&narrow, in_shop("read", json!({"exact": "eu/1"})), None),
-        (&root, json!({"ops": ["read"]}), Some("matches no stream")),
+        (&narrow, reading("shop/eu/"), None),
+        (&root, json!({"ops": ["list-basins"]}), Some("matches no basin")),
         (&root, reading("orders/*"), Some("not a wildcard")),
         (&root, reading("orders.eu"), Some("matches no Kafka topic")),
-        (&narrow, reading("shop/eu/"), Some("matches no basin")),
         (&narrow, in_shop("read", json!({"prefix": "us/"})), Some("allows nothing")),
         (&narrow, in_shop("read", json!({"exact": "eu"})), Some("allows nothing")),
         (&narrow, in_shop("append", json!({"prefix": "eu/"})), Some("allows nothing")),

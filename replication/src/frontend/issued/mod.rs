@@ -25,7 +25,7 @@ pub use self::error::TokenError;
 use super::NodeStreams;
 use super::access::{AccessError, AccessPolicy, Caller};
 use super::notes::Note;
-use super::permissions::{Permission, Permissions};
+use super::permissions::Permissions;
 use super::scope::{NameSet, ROOT_BASIN};
 use super::tokens::hash_of;
 use super::tokens::issued::{IssuedToken, TokenRequest, generate_secret, id_in_secret};
@@ -93,7 +93,7 @@ impl NodeStreams {
         let expires_ms = request.check(issued_ms).map_err(TokenError::Invalid)?;
         let TokenRequest { id, mut scope, auto_prefix_streams, .. } = request;
         // The default is stored with the token, so that older tokens gain nothing by it.
-        if scope.streams.is_some() && scope.basins.is_none() && has_root_basin(permissions) {
+        if scope.streams.is_some() && scope.basins.is_none() {
             scope.basins = Some(NameSet::Exact(ROOT_BASIN.to_owned()));
         }
         let secret = generate_secret(&id)?;
@@ -265,12 +265,6 @@ fn issuer_hash(permissions: &Permissions) -> Result<String, TokenError> {
         Some(token) if token.issue => Ok(token.sha256.clone()),
         _ => Err(TokenError::NotIssuer),
     }
-}
-
-/// Whether an issuer has a permission for all streams, for which [`ROOT_BASIN`] stands.
-fn has_root_basin(issuer: &Permissions) -> bool {
-    let permissions = [Permission::Read, Permission::Append, Permission::Manage];
-    permissions.into_iter().any(|permission| issuer.allows(permission, ""))
 }
 
 /// The token in a note. `None` if it belongs to another lineage (ISSUED-2), or cannot be parsed.

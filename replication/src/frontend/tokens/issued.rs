@@ -62,6 +62,10 @@ impl TokenRequest {
         if self.auto_prefix_streams && !matches!(scope.streams, Some(NameSet::Prefix(_))) {
             return Err("auto_prefix_streams requires a `prefix` in scope.streams".to_owned());
         }
+        if !scope.has_object() {
+            let advice = "set `streams`, in which the prefix \"\" matches all";
+            return Err(format!("scope: the token would match no stream: {advice}"));
+        }
 
         let latest_ms = now_ms.saturating_add(LIFETIME_MAX_MS);
         match self.expires_ms {
@@ -191,7 +195,8 @@ mod tests {
 
     #[test]
     fn a_longer_life_is_refused_and_not_shortened() {
-        let mut request = TokenRequest::new("a", from_value(json!({"ops": ["read"]})).unwrap());
+        let scope = json!({"ops": ["read"], "streams": {"exact": "a"}});
+        let mut request = TokenRequest::new("a", from_value(scope).unwrap());
         let latest_ms = 1000 + LIFETIME_MAX_MS;
         assert_eq!(request.check(1000), Ok(latest_ms));
         request.expires_ms = Some(latest_ms);
