@@ -178,7 +178,7 @@ pub mod answers {
 /// `layout!` and `setters!`, and the submodules of [`mod@format`].
 pub mod internals {
     pub use crate::checkpoint::CheckpointSchedule;
-    pub use crate::directory::file_names::leaves_directory_empty;
+    pub use crate::directory::file_names::{SECRET_FILE_NAME, leaves_directory_empty};
     pub use crate::disk::heap::{keep_heap_for_append, limit_arenas, trim_heap};
     pub use crate::disk::os::{disk_space, free_bytes, sync_directory};
     pub use crate::disk::priority::set_thread_nice;

@@ -8,7 +8,7 @@
 //!  Q5. The released enums decode and refuse as a node does, except for kinds that they lack.
 
 use cairnlog_replication::internals::{
-    normalize_json_request, reencode_request, reencode_response,
+    normalize_json_request, reencode_login, reencode_request, reencode_response,
 };
 use cairnlog_replication::wire::frame::{Fault, LENGTH_BYTES, length};
 use cairnlog_replication::wire::request_codec::{
@@ -20,7 +20,7 @@ pub fn check(bytes: &[u8]) {
     let request = reencode_request(bytes);
     let response = reencode_response(bytes);
     assert!(request.is_err() || response.is_err(), "Q3");
-    for frame in request.iter().chain(&response) {
+    for frame in request.iter().chain(&response).chain(&reencode_login(bytes)) {
         check_same(frame, bytes);
     }
 

@@ -53,7 +53,9 @@ pub use crate::wire::compressed::decompress_log_data;
 #[doc(inline)]
 pub use crate::wire::frame::{FRAME_BYTES_MAX, MEMBERS_MAX};
 #[doc(inline)]
-pub use crate::wire::fuzzing::{normalize_json_request, reencode_request, reencode_response};
+pub use crate::wire::fuzzing::{
+    normalize_json_request, reencode_login, reencode_request, reencode_response,
+};
 #[doc(inline)]
 pub use crate::wire::request::RECORDS_MAX;
 #[doc(inline)]

@@ -67,6 +67,9 @@ pub(crate) struct Cluster {
     /// it in a shell that also starts servers.
     #[arg(long, value_name = "DIR", env = tls_variable())]
     pub(crate) tls_dir: Option<PathBuf>,
+    /// The `secret_file` of a profile.
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(crate) secret_file: Option<PathBuf>,
     /// Longest round-trip time to --server, 1 to 60000. Connection timeouts are derived from it, so
     /// set it if a round trip takes more than 300 ms. [default: 20]
     #[arg(long, value_name = "MILLISECONDS", value_parser = milliseconds(1..=60_000),
@@ -81,7 +84,7 @@ pub(crate) struct Cluster {
 }
 
 /// The flag `--profile`. It needs no field, because `profile` replaces it with other flags.
-fn profile_flag() -> Arg {
+pub(super) fn profile_flag() -> Arg {
     let help = "Profile of the cluster, in place of --server and --tls-dir. It is a TOML file with \
                 the keys `server` and `tls_dir`, or the settings of a node. A name without `/` or \
                 `.toml` means NAME.toml in ~/.config/cairnlog, or else in /etc/cairnlog";
@@ -342,6 +345,7 @@ mod tests {
             let expected = Cluster {
                 servers: vec!["a:1".to_owned(), "b:2".to_owned()],
                 tls_dir: Some("t".into()),
+                secret_file: None,
                 round_trip_ms: None,
                 log: None,
                 is_guess: false,

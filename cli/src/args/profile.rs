@@ -1,7 +1,7 @@
 //! Profiles: files that name the servers and the certificate of a cluster for client commands.
 //!
 //! A profile is turned into the flags `--server` and `--tls-dir` before the arguments are parsed.
-//! So every rule for those flags also holds for it.
+//! So every rule for those flags also holds for it. For `ready`, it is turned into `--http`.
 //!
 //! Invariants
 //!  PROFILE-1. A command never guesses between a profile and other servers: a flag wins over a
@@ -18,12 +18,16 @@ use toml::{Table, Value};
 
 use super::location::{DEFAULT_ADDRESS, PROFILE_VARIABLE, parse_address};
 use super::peers::parse_peers;
+use super::ready::DEFAULT_HTTP_ADDRESS;
 use super::settings::{describe_toml_error, read_file};
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
 /// The folder of profiles for all users. It also has the `serve.toml` of a packaged node.
 const SYSTEM_FOLDER: &str = "/etc/cairnlog";
+
+/// The keys of a profile that is not the settings of a node.
+const KEYS: [&str; 3] = ["server", "tls_dir", "secret_file"];
 
 /// The commands that can delete data or change the cluster, by their last word.
 const DESTRUCTIVE: [&str; 19] = [
@@ -53,6 +57,9 @@ const DESTRUCTIVE: [&str; 19] = [
 struct Profile {
     servers: Vec<String>,
     tls_dir: Option<PathBuf>,
+    secret_file: Option<PathBuf>,
+    /// The HTTP address. Only the settings of a node have one.
+    http: Option<String>,
 }
 
 /// The arguments of this process, with the flags that its profile stands for.
@@ -78,16 +85,11 @@ pub(super) fn expanded_arguments(root: impl Fn() -> Command) -> Result<Vec<OsStr
 
     let path = find(&name)?;
     let profile = Profile::parse(&read_file(&path)?, &path).context(path.display())?;
-    let servers = profile.servers.join(",");
     if DESTRUCTIVE.contains(&command.get_name()) {
+        let servers = profile.servers.join(",");
         print_message(format_args!("using the profile {} ({servers})", name.display()));
     }
-    let mut flags: Vec<OsString> = vec!["--server".into(), servers.into()];
-    if let Some(tls_dir) = profile.tls_dir
-        && source_of("tls_dir", &command, &matches) != Some(ValueSource::CommandLine)
-    {
-        flags.extend(["--tls-dir".into(), tls_dir.into()]);
-    }
+    let flags = profile.into_flags(&command, &matches).context(path.display())?;
     // The words of the command come first, after the name of the program.
     let rest = arguments.split_off((depth + 1).min(arguments.len()));
     Ok([arguments, flags, rest].concat())
@@ -110,6 +112,11 @@ fn chosen_profile(command: &Command, matches: &ArgMatches) -> Result<Option<Path
         return Ok(None);
     };
     let is_variable = source == ValueSource::EnvVariable;
+    if command.get_name() == "ready" {
+        // As for `serve`, CAIRNLOG_HTTP wins over the file, unless a flag has named that file.
+        let is_overridden = source_of("http", command, matches).is_some_and(|http| http >= source);
+        return Ok((!is_overridden).then(|| name.into()));
+    }
     // A command that ignores CAIRNLOG_SERVER also ignores CAIRNLOG_PROFILE.
     if is_variable && argument("servers", command).and_then(Arg::get_env).is_none() {
         return Ok(None);
@@ -162,22 +169,45 @@ pub(crate) fn user_folder(variable: &str, in_home: &str) -> Option<PathBuf> {
 }
 
 impl Profile {
+    /// The flags that the profile stands for in this command.
+    fn into_flags(self, command: &Command, matches: &ArgMatches) -> Result<Vec<OsString>, String> {
+        if command.get_name() == "ready" {
+            let text = "`ready` checks one node, but this profile has no HTTP address: use --http \
+                        ADDR, or the settings of the node as the profile";
+            return Ok(vec!["--http".into(), self.http.ok_or(text)?.into()]);
+        }
+        let mut flags: Vec<OsString> = vec!["--server".into(), self.servers.join(",").into()];
+        if let Some(tls_dir) = self.tls_dir
+            && source_of("tls_dir", command, matches) != Some(ValueSource::CommandLine)
+        {
+            flags.extend(["--tls-dir".into(), tls_dir.into()]);
+        }
+        if let Some(secret_file) = self.secret_file {
+            flags.extend(["--secret-file".into(), secret_file.into()]);
+        }
+        Ok(flags)
+    }
+
     fn parse(text: &str, path: &Path) -> Result<Profile, String> {
         let table: Table = text.parse().map_err(|error| describe_toml_error(text, &error))?;
         let tls_dir = strings_of("tls_dir", &table)?.pop().map(PathBuf::from);
         if !table.contains_key("server") {
             // As for `serve`, a relative path begins at the current directory.
-            return Ok(Profile { servers: servers_of_node(&table)?, tls_dir });
+            let servers = servers_of_node(&table)?;
+            let http = local_address("http", DEFAULT_HTTP_ADDRESS, &table)?;
+            return Ok(Profile { servers, tls_dir, secret_file: None, http: Some(http) });
         }
-        if let Some(key) = table.keys().find(|key| *key != "server" && *key != "tls_dir") {
-            return Err(format!("unknown key `{key}`: a profile has `server` and `tls_dir`"));
+        if let Some(key) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
+            return Err(format!("unknown key `{key}`: a profile has `{}`", KEYS.join("`, `")));
         }
         let mut servers = Vec::new();
         for address in strings_of("server", &table)?.join(",").split(',') {
             servers.push(parse_address(address).map_err(|error| format!("`server`: {error}"))?);
         }
         let folder = path.parent().unwrap_or(Path::new(""));
-        Ok(Profile { servers, tls_dir: tls_dir.map(|tls_dir| folder.join(tls_dir)) })
+        let tls_dir = tls_dir.map(|tls_dir| folder.join(tls_dir));
+        let secret_file = strings_of("secret_file", &table)?.pop().map(|file| folder.join(file));
+        Ok(Profile { servers, tls_dir, secret_file, http: None })
     }
 }
 
@@ -195,14 +225,19 @@ fn servers_of_node(table: &Table) -> Result<Vec<String>, String> {
     if !servers.is_empty() {
         return Ok(servers);
     }
-    let listen = strings_of("listen", table)?.pop().unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
-    let Ok(mut address) = listen.parse::<SocketAddr>() else { return Ok(vec![listen]) };
+    Ok(vec![local_address("listen", DEFAULT_ADDRESS, table)?])
+}
+
+/// The address at which this machine reaches the listener that `key` configures.
+fn local_address(key: &str, default: &str, table: &Table) -> Result<String, String> {
+    let listen = strings_of(key, table)?.pop().unwrap_or_else(|| default.to_owned());
+    let Ok(mut address) = listen.parse::<SocketAddr>() else { return Ok(listen) };
     if address.ip().is_unspecified() {
         let loopback =
             if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
         address.set_ip(loopback);
     }
-    Ok(vec![address.to_string()])
+    Ok(address.to_string())
 }
 
 /// The value of a key that has a string, or a list of them. Empty if the key is missing.
@@ -233,8 +268,9 @@ mod tests {
             ("dir = 'log'\nlisten = '0.0.0.0:7500'", "127.0.0.1:7500", None),
             ("dir = 'log'", DEFAULT_ADDRESS, None),
         ] {
-            let servers = servers.split(' ').map(str::to_owned).collect();
-            assert_eq!(parse(text), Ok(Profile { servers, tls_dir: tls_dir.map(PathBuf::from) }));
+            let servers: Vec<String> = servers.split(' ').map(str::to_owned).collect();
+            let profile = parse(text).unwrap();
+            assert_eq!((profile.servers, profile.tls_dir), (servers, tls_dir.map(PathBuf::from)));
         }
     }
 

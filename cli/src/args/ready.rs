@@ -3,7 +3,13 @@
 use clap::Args as ClapArgs;
 
 use super::examples;
-use super::location::parse_address;
+use super::location::{parse_address, profile_flag};
+
+/// The default of `serve --http`.
+pub(super) const DEFAULT_HTTP_ADDRESS: &str = "127.0.0.1:7480";
+
+const PROFILE_HELP: &str = "Settings of a node, whose `http` is used unless --http is set. A name \
+    without `/` or `.toml` means NAME.toml in ~/.config/cairnlog, or else in /etc/cairnlog";
 
 /// Check whether a server is ready for clients (health check).
 ///
@@ -14,9 +20,10 @@ use super::location::parse_address;
 /// 5 s.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::READY)]
+#[command(arg = profile_flag().help(PROFILE_HELP))]
 pub(crate) struct ReadyArgs {
     /// HTTP address of the server, as set with `serve --http`.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7480",
+    #[arg(long, value_name = "ADDR", default_value = DEFAULT_HTTP_ADDRESS,
           value_parser = parse_address, env = "CAIRNLOG_HTTP")]
     pub(crate) http: String,
     /// Succeed only if every log is ready on this server. Do not use this for a load balancer: one

@@ -118,7 +118,8 @@ pub(crate) struct ServeArgs {
     pub(crate) client_ca: Option<PathBuf>,
     /// File with the access tokens for the HTTP API, the web UI and Kafka clients, created by
     /// `cairnlog token`. Changes take effect within 5 s. Without it, only programs on this machine
-    /// and in --trust-network have access.
+    /// and in --trust-network have access. With it and without --tls-dir, the other commands must
+    /// be able to read the file `secret` in --dir.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Treat HTTP and Kafka clients in this network like programs on this machine, for example the containers

@@ -1,6 +1,6 @@
 //! Connects to servers, and runs the asynchronous client inside a synchronous command.
 
-mod advice;
+pub(super) mod advice;
 pub(super) mod outage;
 
 use std::collections::BTreeSet;
@@ -74,6 +74,7 @@ pub(super) fn client_config(cluster: &Cluster) -> ClientConfig {
     }
     let mut config = ClientConfig::new(&cluster.servers).on_slow_connect(print_slow_connect);
     config.tls_folder.clone_from(&cluster.tls_dir);
+    config.secret_file.clone_from(&cluster.secret_file);
     config.log = cluster.log.unwrap_or(1);
     if let Some(round_trip_ms) = cluster.round_trip_ms {
         config.round_trip = Duration::from_millis(round_trip_ms);
@@ -91,11 +92,19 @@ pub(super) fn certificate_warnings(folder: &Path) -> Vec<String> {
 
 /// Reports a slow connection only once for each server, because some commands connect repeatedly.
 pub(super) fn print_slow_connect(slow: &SlowConnect) {
-    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if PRINTED.lock().insert(slow.server.clone()) {
-        print_message(slow);
+    if print_once(slow) {
         advice::print_for_slow(&slow.server);
     }
+}
+
+/// Returns whether this is the first report about that server.
+fn print_once(slow: &SlowConnect) -> bool {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let is_first = PRINTED.lock().insert(slow.server.clone());
+    if is_first {
+        print_message(slow);
+    }
+    is_first
 }
 
 pub(super) async fn connect(cluster: &Cluster) -> Result<Client, Failure> {
@@ -134,7 +143,9 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
     let client_dir = client_dir.filter(|folder| folder.join("ca.pem").exists());
     let servers = config.servers.clone();
     advice::watch_ports(&servers, Client::connect(config)).await.map_err(|error| {
-        let is_refused = matches!(error, ClientError::Unreachable { is_refused: true, .. });
+        // A server that demands a login has no certificates.
+        let is_refused = matches!(&error, ClientError::Unreachable { is_refused: true, text, .. }
+            if !text.contains("login refused"));
         let failure = match error {
             // The reason already tells the user what to correct.
             ClientError::Final(reason) => reason.text.into(),
@@ -169,6 +180,11 @@ pub(super) async fn connect_to(
     if !cluster.servers.iter().any(|given| given == server) {
         // The server was discovered, not specified by the user, so do not report it as slow.
         config = config.on_slow_connect(|_| ());
+    } else if cluster.servers.len() > 1 {
+        // One silent server of several is a node that is down, so the address needs no advice.
+        config = config.on_slow_connect(|slow| {
+            print_once(slow);
+        });
     }
     connect_with(config).await
 }

@@ -40,6 +40,9 @@ use crate::output::{self, print_message};
 /// The timeout for servers that were discovered, not specified by the user.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The failure of a server that has sent nothing.
+const SILENT: &str = "does not answer";
+
 /// The format level from which records may have keys, headers and timestamps.
 pub(super) const LEVEL_ENVELOPES: u64 = 5;
 
@@ -63,6 +66,10 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     }
     let mut responses = query_each(&args.cluster, &args.cluster.servers, REQUEST_TIMEOUT)?;
     print_failures(&responses);
+    let is_silent = |response: &Response| response.status.as_ref().is_err_and(|why| why == SILENT);
+    if responses.len() > 1 && responses.iter().all(is_silent) {
+        connecting::advice::print_for_wrong_address();
+    }
     let have_all_responded = responses.iter().all(|response| response.status.is_ok());
     match args.format {
         Format::Json => {
@@ -300,7 +307,7 @@ fn query_each(
 fn describe_failure(server: &str, failure: Failure) -> String {
     let text = failure.message.unwrap_or_default();
     if text.ends_with("did not answer in time") {
-        return "does not answer".to_owned();
+        return SILENT.to_owned();
     }
     text.trim_start_matches(&format!("cannot reach {server}: ")).to_owned()
 }

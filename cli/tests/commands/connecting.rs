@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
+use crate::common::serving::serve;
 use crate::common::{Scratch, assert_code, bare, complaint};
 
 /// Every command says after a second that a server does not respond, and goes on.
@@ -71,4 +72,16 @@ fn the_port_of_another_protocol_gets_advice() {
             assert!(said.contains(part), "{command}: {said}");
         }
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_is_down_is_no_wrong_address() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let servers = format!("{},{}", node.quic, silent.local_addr().unwrap());
+    let output = bare("status").args(["--server", &servers]).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("does not answer") && !said.contains("--server"), "{said}");
 }

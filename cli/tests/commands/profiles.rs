@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use crate::common::{Scratch, append, assert_code, bare, cairnlog};
+use crate::common::serving::serve;
+use crate::common::{Scratch, append, assert_code, bare, cairnlog, complaint};
 
 /// No certificate exists, so each error shows which one the command has chosen.
 #[test]
@@ -44,4 +45,23 @@ fn a_profile_names_the_cluster() {
     append(&scratch.log(), "one\n");
     let output = cairnlog("read", &scratch.log()).env("CAIRNLOG_PROFILE", "absent").output();
     assert_eq!(output.unwrap().stdout, b"one\n");
+}
+
+#[test]
+fn ready_checks_the_node_of_the_profile() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let file = scratch.path().join("serve.toml");
+    let ready = |settings: &str| {
+        fs::write(&file, settings).unwrap();
+        let mut command = bare("ready");
+        command.env("CAIRNLOG_PROFILE", &file);
+        command
+    };
+    let on_all_addresses = node.http.replace("127.0.0.1", "0.0.0.0");
+    assert_code(&ready(&format!("dir = 'log'\nhttp = '{on_all_addresses}'")).output().unwrap(), 0);
+
+    let mut of_client = ready(&format!("server = '{}'", node.quic));
+    assert!(complaint(&of_client.output().unwrap()).contains("use --http ADDR"));
+    assert_code(&of_client.env("CAIRNLOG_HTTP", &node.http).output().unwrap(), 0);
 }

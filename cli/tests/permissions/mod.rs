@@ -9,6 +9,7 @@ mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod routes;
+mod secret;
 
 use std::collections::BTreeMap;
 

@@ -62,6 +62,8 @@ pub(super) const FENCE_FILE_NAME: &str = "fence";
 const LIMITS_FILE_NAME: &str = "limits";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
+/// The file that the local clients of a server with tokens and without certificates must read.
+pub const SECRET_FILE_NAME: &str = "secret";
 const TRANSFER_SUFFIX: &str = ".transfer";
 const HORIZON_SUFFIX: &str = ".horizon";
 const SPARE_SUFFIX: &str = ".spare";
@@ -129,6 +131,7 @@ pub(crate) fn is_unknown(name: &str) -> bool {
         && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME, PACKING_FILE_NAME, LIMITS_FILE_NAME]
             .contains(&finished_name)
         && !is_backup_list(name)
+        && !is_secret(name)
         && ![FENCE_FILE_NAME, FINDER_FILE_NAME].contains(&name)
 }
 
@@ -136,7 +139,7 @@ pub(crate) fn is_unknown(name: &str) -> bool {
 ///
 /// `lost+found` belongs to the file system, and `.DS_Store` to the Finder of macOS. The list of
 /// backups is ignored because a running server recreates it, even while an operator is emptying the
-/// directory. The same holds for the position of the scrub, and for the surveyed segments.
+/// directory. The same holds for the position of the scrub, the surveyed segments and the secret.
 #[must_use]
 pub fn leaves_directory_empty(name: &str) -> bool {
     name == "lost+found"
@@ -144,6 +147,12 @@ pub fn leaves_directory_empty(name: &str) -> bool {
         || name == SURVEYED_FILE_NAME
         || name == FINDER_FILE_NAME
         || is_backup_list(name)
+        || is_secret(name)
+}
+
+/// Whether this is the secret of a server, or an unfinished version of it.
+fn is_secret(name: &str) -> bool {
+    name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == SECRET_FILE_NAME
 }
 
 /// Whether this is the list of a server's backups, or an unfinished version of it.

@@ -99,7 +99,8 @@ pub enum ClientError {
         servers: Vec<String>,
         /// How the last attempt failed.
         text: String,
-        /// The servers refuse this client because of its certificates. Trying again does not help.
+        /// The servers refuse this client because of its certificates, or because it lacks their
+        /// secret. Trying again does not help.
         is_refused: bool,
     },
     /// A stream rejected the request, for example because the stream is closed. Nothing was done,

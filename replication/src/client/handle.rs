@@ -61,6 +61,7 @@ impl Client {
         let endpoint = security.and_then(|security| Endpoint::client(&security, &limits));
         let endpoint = endpoint.map_err(|error| ClientError::permanent(error.to_string()))?;
         let endpoint = endpoint.calling_as(config.caller);
+        let endpoint = endpoint.with_secret_file(config.secret_file.as_deref());
 
         let dial =
             Quic { endpoint: endpoint.for_log(config.log), tls_folder: config.tls_folder.clone() };

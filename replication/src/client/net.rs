@@ -39,7 +39,8 @@ pub(super) struct ConnectError {
 pub(super) enum Cause {
     /// Another attempt can succeed.
     Temporary,
-    /// This client has no certificates, but the server requires them or is on another machine.
+    /// This client has no certificates, but the server requires them or is on another machine. Or
+    /// the client lacks the secret that the server demands.
     Refused,
     /// The name of the server does not exist.
     UnknownName,
@@ -196,12 +197,13 @@ pub(super) struct Quic {
 
 impl Quic {
     fn connect_error(&self, address: &str, error: transport::TransportError) -> ConnectError {
-        use transport::TransportError::{Connect, NotLoopback, UnknownName, Untrusted};
+        use transport::TransportError::{Connect, Login, NotLoopback, UnknownName, Untrusted};
         let cause = match &error {
             UnknownName(_) => Cause::UnknownName,
             // With certificates, a refusal may be temporary: either side may be about to
             // renew them.
             NotLoopback(_) | Untrusted(_) if self.tls_folder.is_none() => Cause::Refused,
+            Login(_) => Cause::Refused,
             _ => Cause::Temporary,
         };
         let text = match error {

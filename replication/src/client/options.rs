@@ -25,6 +25,9 @@ pub struct ClientConfig {
     /// The folder with this client's certificates: `ca.pem`, `cert.pem` and `key.pem`. Default:
     /// `None`. The client then reaches only servers on this machine that run without certificates.
     pub tls_folder: Option<PathBuf>,
+    /// The file `secret` of a server that has tokens and no certificates. Default: `None`, the
+    /// client reads it at the path that the server names.
+    pub secret_file: Option<PathBuf>,
     /// The time limit of each call, retries included. Default: 30 s. An
     /// [`Appender`](crate::Appender) fails if no append was acknowledged for this long. The limit
     /// starts again when the process resumes after a suspension, for example of a laptop.
@@ -76,6 +79,7 @@ impl ClientConfig {
         ClientConfig {
             servers: servers.into_iter().map(|server| server.to_string()).collect(),
             tls_folder: None,
+            secret_file: None,
             deadline: Duration::from_secs(30),
             round_trip: Duration::from_millis(20),
             log: 1,
@@ -130,6 +134,7 @@ impl ClientConfig {
 
     setters! {
         with_tls_folder(tls_folder: impl Into<PathBuf> => Some(tls_folder.into())),
+        with_secret_file(secret_file: impl Into<PathBuf> => Some(secret_file.into())),
         with_deadline(deadline: Duration),
         with_round_trip(round_trip: Duration),
         with_log(log: u32),

@@ -15,7 +15,7 @@ use crate::events::queue::EventSender;
 use crate::protocol::node_id::NodeId;
 use crate::setters::setters;
 use crate::transport::{
-    CongestionControl, Limits, ListenerTls, Security, ServerNeeds, TransportError,
+    CongestionControl, Gate, Limits, ListenerTls, Security, ServerNeeds, TransportError,
 };
 
 /// The smallest `window_bytes`.
@@ -137,6 +137,10 @@ pub struct ServerConfig {
     /// The certificates of the front ends, which the server then reloads and reports.
     #[doc(hidden)]
     pub listener_tls: Option<Arc<ListenerTls>>,
+    /// Whether clients must prove that they can read a secret in the directory, unless the server
+    /// has a `tls_folder`.
+    #[doc(hidden)]
+    pub demands_secret: bool,
     /// With several logs, the leaders are spread over the nodes. A node can be handed the
     /// leadership of a log once it has been fully caught up with that log for this long.
     pub(crate) spreads_after: Duration,
@@ -153,6 +157,7 @@ impl ServerConfig {
             peers: BTreeMap::new(),
             tls_folder: None,
             listener_tls: None,
+            demands_secret: false,
             connection_lifetime: Duration::from_secs(24 * 3600),
             witness: None,
             adopts: false,
@@ -252,6 +257,11 @@ impl ServerConfig {
         }
     }
 
+    /// Whether callers over QUIC must pass a [`Gate`].
+    pub(crate) fn has_gate(&self) -> bool {
+        self.demands_secret && self.tls_folder.is_none()
+    }
+
     pub(crate) fn is_witness(&self) -> bool {
         self.witness == Some(self.node)
     }
@@ -295,6 +305,13 @@ impl ServerConfig {
         }
         self.engine.check().map_err(OpenError::from)?;
         self.check_peers()?;
+        if self.has_gate() && self.peers.len() > 1 && !Gate::can_check_nodes() {
+            return invalid(
+                "a cluster with `token_file` needs `tls_dir` on this system, because without \
+                 /proc/net/udp a node cannot keep other users out: run `cairnlog cert create`"
+                    .to_owned(),
+            );
+        }
         self.security().map(drop)
     }
 

@@ -32,7 +32,7 @@ use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::traffic::changes::ChangeLog;
 use crate::traffic::{ListenerKind, Traffic};
-use crate::transport::{Endpoint, FailureHandler, TransportError};
+use crate::transport::{Endpoint, FailureHandler, Gate, TransportError};
 
 /// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
 /// together. The memory for clients runs out long before, so they leave lanes for nodes.
@@ -83,6 +83,7 @@ impl Server {
                 let open = || open_or_create_if_alone(&config, &event_sink, true);
                 retry_while_in_use(open, is_in_use).await?
             };
+            endpoint.store_secret().await;
             endpoint.let_in(true);
             Server::run(config, endpoint, event_sink, storage)
         })
@@ -215,7 +216,9 @@ fn bind(config: &ServerConfig) -> Result<Endpoint, ServerError> {
     let mut limits = config.limits();
     limits.connections_max = ClientMemory::clients_max(config.client_memory_bytes);
     let control = config.congestion_control;
-    let endpoint = Endpoint::bind_with(config.listen, &security, &limits, control)?;
+    let gate = config.has_gate().then(|| Gate::new(&config.directory).map(Arc::new));
+    let gate = gate.transpose().map_err(TransportError::from)?;
+    let endpoint = Endpoint::bind_with(config.listen, &security, &limits, control, gate)?;
     endpoint.answer_as(config.node);
     Ok(endpoint)
 }

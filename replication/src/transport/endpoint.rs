@@ -18,7 +18,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -37,6 +37,7 @@ use super::error::{TransportError, connect_error, crypto_error};
 use super::greeting::{self, Acceptor};
 use super::handshake::FailureHandler;
 use super::limits::{Limits, PACKET_BYTES_MAX};
+use super::login::{Entrance, Gate};
 use super::names::{NameError, Names};
 use super::peer::PeerConnection;
 use super::reload::{Reloaded, ServerNeeds};
@@ -77,6 +78,8 @@ pub struct Endpoint {
     log: u32,
     /// As whom this handle connects with the client protocol.
     caller: Caller,
+    /// The secret for logins, in place of the file that a server names.
+    secret_file: Option<Arc<Path>>,
 }
 
 #[derive(Debug)]
@@ -84,6 +87,8 @@ struct Inner {
     quinn: quinn::Endpoint,
     /// `None` if the other side is not verified.
     authorizer: Option<Arc<Authorizer>>,
+    /// `None` unless this is a server that demands a secret.
+    entrance: Option<Entrance>,
     failure_handler: OnceLock<FailureHandler>,
     local_addr: SocketAddr,
     warnings: Vec<String>,
@@ -122,21 +127,23 @@ impl Endpoint {
         security: &Security,
         limits: &Limits,
     ) -> Result<Endpoint, TransportError> {
-        Endpoint::bind_with(listen, security, limits, CongestionControl::default())
+        Endpoint::bind_with(listen, security, limits, CongestionControl::default(), None)
     }
 
-    /// Like [`Endpoint::bind`], with this congestion control for all its connections.
+    /// Like [`Endpoint::bind`], with this congestion control for all its connections. With a
+    /// `gate`, callers must pass it.
     pub(crate) fn bind_with(
         listen: SocketAddr,
         security: &Security,
         limits: &Limits,
         control: CongestionControl,
+        gate: Option<Arc<Gate>>,
     ) -> Result<Endpoint, TransportError> {
         if security.is_throw_away() && !is_loopback(listen) {
             return Err(TransportError::NotLoopback(listen));
         }
-        let server = incoming_settings(security, limits, control)?;
-        Endpoint::open(listen, security, limits, control, Some(server))
+        let server = incoming_settings(security, limits, control, gate.as_deref())?;
+        Endpoint::open(listen, security, limits, control, Some(server), gate)
     }
 
     /// An endpoint for outgoing connections only, on a free port. Requires a tokio runtime.
@@ -146,10 +153,10 @@ impl Endpoint {
     pub fn client(security: &Security, limits: &Limits) -> Result<Endpoint, TransportError> {
         let control = CongestionControl::default();
         let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        Endpoint::open(wildcard, security, limits, control, None).or_else(|_| {
+        Endpoint::open(wildcard, security, limits, control, None, None).or_else(|_| {
             // For machines without IPv6.
             let wildcard = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-            Endpoint::open(wildcard, security, limits, control, None)
+            Endpoint::open(wildcard, security, limits, control, None, None)
         })
     }
 
@@ -159,6 +166,7 @@ impl Endpoint {
         limits: &Limits,
         control: CongestionControl,
         server: Option<ServerConfig>,
+        gate: Option<Arc<Gate>>,
     ) -> Result<Endpoint, TransportError> {
         let bind_error = |source| TransportError::Bind { address, source };
         Handle::try_current().map_err(|error| bind_error(io::Error::other(error)))?;
@@ -179,12 +187,14 @@ impl Endpoint {
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)
             .map_err(bind_error)?;
 
+        let local_addr = quinn.local_addr().map_err(bind_error)?;
         let outgoing = outgoing_settings(security, limits, control, 1, Caller::Client)?;
         let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
         let inner = Arc::new(Inner {
             authorizer: security.trust().map(Authorizer::new).map(Arc::new),
             failure_handler: OnceLock::new(),
-            local_addr: quinn.local_addr().map_err(bind_error)?,
+            local_addr,
+            entrance: gate.map(|gate| Entrance { gate, own: local_addr }),
             warnings,
             limits: limits.clone(),
             congestion_control: control,
@@ -202,7 +212,7 @@ impl Endpoint {
             let accepting = accept(inner.quinn.clone(), Arc::downgrade(&inner), sender);
             inner.acceptor.get_or_init(|| tokio::spawn(accepting).abort_handle());
         }
-        Ok(Endpoint { inner, log: 1, caller: Caller::Client })
+        Ok(Endpoint { inner, log: 1, caller: Caller::Client, secret_file: None })
     }
 
     /// A handle to this socket whose outgoing connections are for `log`. Also raises the connection
@@ -215,6 +225,18 @@ impl Endpoint {
     /// A handle to this socket that connects to servers as `caller`.
     pub(crate) fn calling_as(&self, caller: Caller) -> Endpoint {
         Endpoint { caller, ..self.clone() }
+    }
+
+    /// A handle to this socket that logs in with the secret in `file`, if there is one.
+    pub(crate) fn with_secret_file(self, file: Option<&Path>) -> Endpoint {
+        Endpoint { secret_file: file.map(Arc::from), ..self }
+    }
+
+    /// Stores the secret that this server demands, if any. Each login tries that again.
+    pub(crate) async fn store_secret(&self) {
+        if let Some(entrance) = &self.inner.entrance {
+            let _ = entrance.gate.read_secret().await;
+        }
     }
 
     /// Sets the handler for callers that get no slot, unless there is one.
@@ -280,7 +302,8 @@ impl Endpoint {
             authorizer.replace_trust(trust);
         }
         if self.is_server() {
-            quinn.set_server_config(Some(incoming_settings(security, limits, *control)?));
+            let gate = self.inner.entrance.as_ref().map(|entrance| &*entrance.gate);
+            quinn.set_server_config(Some(incoming_settings(security, limits, *control, gate)?));
         }
         Ok(true)
     }
@@ -403,7 +426,9 @@ impl Endpoint {
             };
             let handshake = with_handshake_timeout(time_per_target, target, async {
                 let connection = self.dial(self.outgoing()?.servers, target).await?;
-                greeting::call_server(connection, self.inner.authorizer.as_deref()).await
+                let authorizer = self.inner.authorizer.as_deref();
+                let secret_file = self.secret_file.as_deref();
+                greeting::call_server(connection, authorizer, self.caller, secret_file).await
             });
             // Mark the address as unresponsive in advance, because the caller may drop this future
             // before the handshake times out.
@@ -455,7 +480,11 @@ impl Endpoint {
     ) -> Result<quinn::Connection, TransportError> {
         let connecting = self.inner.quinn.connect_with(config, target, PLACEHOLDER_SERVER_NAME);
         let connecting = connecting.map_err(|error| connect_error(target, error))?;
-        connecting.await.map_err(TransportError::of_connection)
+        let connection = connecting.await.map_err(TransportError::of_connection)?;
+        if let Some(entrance) = &self.inner.entrance {
+            entrance.check_node(&connection, target).await?;
+        }
+        Ok(connection)
     }
 
     /// Closes all connections and the endpoint, and waits briefly for the other sides to notice.
@@ -476,8 +505,9 @@ pub fn bare_endpoint(port: u16, limits: &Limits) -> Result<quinn::Endpoint, Tran
     let security = Security::throw_away()?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let control = CongestionControl::default();
-    let mut bare = Endpoint::open(address, &security, limits, control, None)?.inner.quinn.clone();
-    bare.set_server_config(Some(incoming_settings(&security, limits, control)?));
+    let endpoint = Endpoint::open(address, &security, limits, control, None, None)?;
+    let mut bare = endpoint.inner.quinn.clone();
+    bare.set_server_config(Some(incoming_settings(&security, limits, control, None)?));
     let outgoing = outgoing_settings(&security, limits, control, 1, Caller::Client)?;
     bare.set_default_client_config(outgoing.peers);
     Ok(bare)
@@ -525,6 +555,7 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
 
         let acceptor = Acceptor {
             authorizer: endpoint.authorizer.clone(),
+            entrance: endpoint.entrance.clone(),
             failure_handler: endpoint.failure_handler.get().cloned(),
             own: endpoint.own.get().copied(),
             peer_window_bytes: limits.connection_window_bytes(),

@@ -20,7 +20,7 @@ const FIRST_ALERT_CODE: u64 = 0x100;
 /// protocol, have nothing to do with certificates.
 const CERTIFICATE_ALERTS: [u8; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 const REFUSAL_START: &str = "Other(OtherError(";
-/// Error code for closing a connection because of the names in the other side's certificate.
+/// Error code for closing a connection because of the other side's names or login.
 pub(super) const NOT_PERMITTED: VarInt = VarInt::from_u32(4);
 
 /// Why a connection failed or could not be made.
@@ -68,6 +68,10 @@ pub enum TransportError {
     /// the same CA on both sides, with names that `names.toml` permits.
     #[error("certificate not accepted: {0}")]
     Untrusted(String),
+    /// The server has tokens and no certificates, and the client cannot read the secret in its
+    /// directory. Run the client as the server's user, or in its group.
+    #[error("login refused: {0}")]
+    Login(String),
     /// Another node responded. Correct the addresses.
     #[error("expected node {wanted} at this address, but {} responded",
         found.map_or_else(|| "a process that is not a \

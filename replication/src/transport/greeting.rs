@@ -16,6 +16,7 @@
 //! identifies a node.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use quinn::crypto::rustls::HandshakeData;
@@ -27,8 +28,9 @@ use super::client::{ClientConnection, ClientPermits};
 use super::endpoint::Accepted;
 use super::error::TransportError;
 use super::handshake::{FailureHandler, HandshakeFailure, HandshakeFault};
+use super::login::{Entrance, SentLogin};
 use super::peer::PeerConnection;
-use super::security::{PEER_PROTOCOL, split_protocol};
+use super::security::{LOGIN_PROTOCOL, PEER_PROTOCOL, split_protocol};
 use super::slots::{Caller, Certified, ConnectionSlots};
 use crate::layout::{Decoder, encode};
 use crate::protocol::node_id::NodeId;
@@ -56,6 +58,8 @@ struct Greeting {
 pub(super) struct Acceptor {
     /// `None` if this node has a throw-away certificate.
     pub(super) authorizer: Option<Arc<Authorizer>>,
+    /// `None` if this node demands no secret.
+    pub(super) entrance: Option<Entrance>,
     pub(super) failure_handler: Option<FailureHandler>,
     /// The number of this node, if it is known.
     pub(super) own: Option<NodeId>,
@@ -72,6 +76,22 @@ impl Acceptor {
         if let (Some(handler), Some(failure)) = (&self.failure_handler, failure) {
             (handler.0)(address, failure);
         }
+    }
+
+    /// Who the caller says it is, if it has logged in.
+    async fn admit(
+        &self,
+        connection: &Connection,
+        protocol: &[u8],
+        address: SocketAddr,
+    ) -> Result<Option<Caller>, TransportError> {
+        let Some(entrance) = &self.entrance else { return Ok(None) };
+        entrance.admit(connection, protocol, address).await.inspect_err(|error| {
+            if matches!(error, TransportError::Login(_)) {
+                let fault = HandshakeFault::NoCertificate;
+                self.report(address, Some(HandshakeFailure { fault, detail: error.to_string() }));
+            }
+        })
     }
 }
 
@@ -155,13 +175,22 @@ pub(super) async fn call_peer(
     Ok(PeerConnection::new(connection, wanted, version, send, receive, authorized, None))
 }
 
-/// Waits for the greeting on a connection that this client has made.
+/// Logs in if the server demands that, and waits for its greeting.
 pub(super) async fn call_server(
     connection: Connection,
     authorizer: Option<&Authorizer>,
+    caller: Caller,
+    secret_file: Option<&Path>,
 ) -> Result<ClientConnection, TransportError> {
     let authorized = authorize(&connection, authorizer, Required::Node)?;
-    let mut stream = connection.accept_uni().await.map_err(TransportError::of_connection)?;
+    let mut login = None;
+    if protocol_of(&connection).is_some_and(|(protocol, _)| protocol == LOGIN_PROTOCOL) {
+        login = Some(SentLogin::send(&connection, caller, secret_file).await?);
+    }
+    let mut stream = connection.accept_uni().await.map_err(|error| {
+        let refusal = login.and_then(|login| login.refusal(&error));
+        refusal.unwrap_or_else(|| TransportError::of_connection(error))
+    })?;
     let Greeting { version, .. } = read_greeting(&mut stream).await?;
     Ok(ClientConnection::new(connection, version, authorized, None))
 }
@@ -185,13 +214,15 @@ pub(super) async fn accept(
         acceptor.report(address, Some(HandshakeFailure { fault, detail: error.to_string() }));
     })?;
 
+    let logged_in = acceptor.admit(&connection, &protocol, address).await?;
+
     let Acceptor { own, peer_window_bytes, permit, slots, .. } = acceptor;
     if is_peer {
         let window = VarInt::from_u64(peer_window_bytes).unwrap_or(VarInt::MAX);
         connection.set_receive_window(window);
         return accept_peer(connection, authorized, own, permit).await;
     }
-    let Some(claimed) = Caller::of_protocol(&protocol) else {
+    let Some(claimed) = logged_in.or(Caller::of_protocol(&protocol)) else {
         return Err(refuse(
             &connection,
             "the connection uses neither Cairnlog's node protocol nor its client protocol",

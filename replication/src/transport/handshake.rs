@@ -22,7 +22,7 @@ pub enum HandshakeFault {
     ServerNotTrusted,
     /// The server has no certificate.
     NoServerCertificate,
-    /// The client has sent no certificate.
+    /// The client has sent no certificate, or lacks the secret of a server that demands it.
     NoCertificate,
     /// No CA of the server has signed the client's certificate.
     UnknownCa,

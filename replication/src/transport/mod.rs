@@ -8,6 +8,7 @@
 //! - `trust` ends a connection with the access of its certificate, and `reload` checks new files.
 //! - `listeners` has the TLS settings of a server's TCP listeners.
 //! - [`certificates_in`] reports when certificates expire.
+//! - `login` protects a server that has tokens, but no certificates.
 //! - [`Limits`] bounds memory and time.
 //!
 //! Early data (0-RTT) and resumed sessions are never used, because a third party could replay them.
@@ -31,14 +32,17 @@ mod limits;
 #[cfg(feature = "server")]
 mod listeners;
 mod log_data;
+mod login;
 mod names;
 mod peer;
 mod pem;
 mod permitted;
 mod reload;
+mod secret;
 mod security;
 mod settings;
 mod slots;
+mod socket_users;
 mod subject;
 mod trust;
 mod udp;
@@ -62,6 +66,7 @@ pub(crate) use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
 #[cfg(feature = "server")]
 pub use listeners::{ClientCertificate, ListenerTls, https_settings};
+pub(crate) use login::Gate;
 #[cfg(feature = "etcd")]
 pub(crate) use names::Names;
 #[cfg(feature = "server")]

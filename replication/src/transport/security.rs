@@ -52,6 +52,8 @@ pub(super) const CLIENT_PROTOCOL: &[u8] = b"cairnlog-client/1";
 pub(super) const OPERATOR_PROTOCOL: &[u8] = b"cairnlog-client/1/operator";
 /// The client protocol, from another node.
 pub(super) const NODE_CLIENT_PROTOCOL: &[u8] = b"cairnlog-client/1/node";
+/// The client protocol, with a login before the greeting.
+pub(super) const LOGIN_PROTOCOL: &[u8] = b"cairnlog-client/1/login";
 /// Of the protocols that a caller offers, a node chooses the first in this list.
 const PROTOCOLS: [&[u8]; 4] =
     [PEER_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL, CLIENT_PROTOCOL];
@@ -62,7 +64,7 @@ const LOG_SEPARATOR: &str = "/log-";
 pub(crate) const LOG_MAX: u32 = 24;
 
 /// The ALPN name that selects `protocol` and `log`.
-fn protocol_of(protocol: &[u8], log: u32) -> Vec<u8> {
+pub(super) fn protocol_of(protocol: &[u8], log: u32) -> Vec<u8> {
     let suffix = if log > 1 { format!("{LOG_SEPARATOR}{log}") } else { String::new() };
     [protocol, suffix.as_bytes()].concat()
 }

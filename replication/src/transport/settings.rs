@@ -9,7 +9,8 @@ use quinn::{ClientConfig, ConnectionId, ConnectionIdGenerator, ServerConfig};
 use super::congestion::CongestionControl;
 use super::error::{TransportError, crypto_error};
 use super::limits::Limits;
-use super::security::{PEER_PROTOCOL, Security};
+use super::login::Gate;
+use super::security::{LOG_MAX, LOGIN_PROTOCOL, PEER_PROTOCOL, Security, protocol_of};
 use super::slots::{Caller, NODE_SLOTS, OPERATOR_SLOTS};
 
 /// Peer connections of one log. Each peer needs two while a new connection replaces an old one.
@@ -31,8 +32,15 @@ pub(super) fn incoming_settings(
     security: &Security,
     limits: &Limits,
     control: CongestionControl,
+    gate: Option<&Gate>,
 ) -> Result<ServerConfig, TransportError> {
-    let crypto = QuicServerConfig::try_from(security.server_config()?).map_err(crypto_error)?;
+    let mut tls = security.server_config()?;
+    if gate.is_some() {
+        // Of the protocols that a caller offers, the node chooses the first in this list.
+        let logins = (1..=LOG_MAX).map(|log| protocol_of(LOGIN_PROTOCOL, log));
+        tls.alpn_protocols = logins.chain(tls.alpn_protocols).collect();
+    }
+    let crypto = QuicServerConfig::try_from(tls).map_err(crypto_error)?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(limits.server_config(control));
     // Limits the backlog of connection attempts. The backlog is normally short, because `accept`

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::security::{CLIENT_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL};
+use super::security::{CLIENT_PROTOCOL, LOGIN_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL};
 
 /// Enough for a command that connects to every log, and some others beside it.
 pub(crate) const OPERATOR_SLOTS: usize = 16;
@@ -38,8 +38,8 @@ impl Caller {
     /// The protocols that this caller offers.
     pub(super) fn protocols(self) -> &'static [&'static [u8]] {
         match self {
-            Caller::Client => &[CLIENT_PROTOCOL],
-            Caller::Operator => &[OPERATOR_PROTOCOL, CLIENT_PROTOCOL],
+            Caller::Client => &[CLIENT_PROTOCOL, LOGIN_PROTOCOL],
+            Caller::Operator => &[OPERATOR_PROTOCOL, CLIENT_PROTOCOL, LOGIN_PROTOCOL],
             Caller::Node => &[NODE_CLIENT_PROTOCOL, CLIENT_PROTOCOL],
         }
     }

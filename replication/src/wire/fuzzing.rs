@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::frame::Fault;
+use super::login::{self, Challenge, Login};
 use super::messages::{Request, Response};
 
 /// Decodes a request as a node does, and encodes it again.
@@ -20,6 +21,13 @@ pub fn reencode_request(frame: &[u8]) -> Result<Vec<u8>, Fault> {
 /// The frame is malformed.
 pub fn reencode_response(frame: &[u8]) -> Result<Vec<u8>, Fault> {
     Ok(Response::decode(&Bytes::copy_from_slice(frame))?.encode())
+}
+
+/// Decodes either frame of a login, and encodes it again. `None` if it is malformed.
+#[must_use]
+pub fn reencode_login(frame: &[u8]) -> Option<Vec<u8>> {
+    let challenge = login::decode::<Challenge>(frame).map(|challenge| login::encode(&challenge));
+    challenge.or_else(|_| login::decode::<Login>(frame).map(|sent| login::encode(&sent))).ok()
 }
 
 /// Decodes a JSON request, and encodes the parsed value instead of the received text. `None` for

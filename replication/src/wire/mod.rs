@@ -18,6 +18,7 @@ pub(crate) mod gaps;
 pub(crate) mod history;
 pub(crate) mod json;
 pub(crate) mod listing;
+pub(crate) mod login;
 pub(crate) mod messages;
 pub(crate) mod prefix;
 pub mod request;

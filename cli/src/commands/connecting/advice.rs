@@ -40,15 +40,19 @@ pub(super) async fn watch_ports<T>(servers: &[String], connecting: impl Future<O
 
 /// Prints advice for an address that the user has chosen, unless [`watch_ports`] has a better one.
 pub(super) fn print_for_slow(server: &str) {
-    static ONCE: Once = Once::new();
-
     if server == DEFAULT_ADDRESS {
         print_message(format_args!(
             "{server} is the default address. If the server runs elsewhere, {RIGHT_ADDRESS}"
         ));
     } else if for_port_of(server).is_none() {
-        ONCE.call_once(|| print_message(format_args!("if the address is wrong, {RIGHT_ADDRESS}")));
+        print_for_wrong_address();
     }
+}
+
+pub(in crate::commands) fn print_for_wrong_address() {
+    static ONCE: Once = Once::new();
+
+    ONCE.call_once(|| print_message(format_args!("if the address is wrong, {RIGHT_ADDRESS}")));
 }
 
 fn for_port_of(server: &str) -> Option<String> {

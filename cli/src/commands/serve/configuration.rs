@@ -62,6 +62,7 @@ pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     config.is_from_snapshot = args.from_snapshot;
     config.coordination = coordination(args)?;
     config.tls_folder.clone_from(&args.tls_dir);
+    config.demands_secret = args.token_file.is_some();
     config.backup.clone_from(&args.backup_to);
     config.backup_keep_for = args.backup_keep_for.map(Duration::from_secs);
     config.backup_verify_interval = args.backup_verify_interval_seconds.map(Duration::from_secs);

@@ -1,0 +1,310 @@
+//! Keeps the other users of a machine out of a server that has tokens, but no certificates.
+//!
+//! A client logs in with the secret of the server's directory. The nodes of a cluster share no
+//! secret, so another node must run as the same Unix user. That check needs no message, and so
+//! also admits the nodes of older versions.
+//!
+//! Invariants, with their tests in cli/tests/permissions/secret.rs
+//!  LOGIN-1. A client gets no connection slot before its login has succeeded.
+//!      Test: `another_user_gets_nothing`.
+//!  LOGIN-2. A node exchanges nothing with a node of another user, whichever side has called.
+//!      Test: `a_node_of_another_user_gets_no_records`.
+//!  LOGIN-3. Callers that wait never keep a new one out: the oldest of them is dismissed.
+//!      Test: `silent_callers_keep_nobody_out` in this module.
+//!
+//! Bounds: [`WAITING_MAX`] callers wait, each for at most [`LOGIN_TIMEOUT`].
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairnlog_engine::internals::SECRET_FILE_NAME;
+use parking_lot::Mutex;
+use quinn::{Connection, ConnectionError, ReadToEndError, VarInt};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::error::{NOT_PERMITTED, TransportError, crypto_error};
+use super::secret::Secret;
+use super::security::LOGIN_PROTOCOL;
+use super::slots::Caller;
+use super::socket_users::SocketUsers;
+use crate::layout::Layout;
+use crate::wire::frame::{self, Fault};
+use crate::wire::login::{self, Challenge, Credential, LOGIN_BYTES_MAX, Login};
+
+const WAITING_MAX: usize = 64;
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// After this time, a login uses the secret that was read before, because the disk has stalled.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+/// The label of the keying material for a proof (RFC 5705).
+const BINDING_LABEL: &[u8] = b"EXPORTER-cairnlog-login";
+/// Error code for closing the connection of a caller that may try again.
+const DISMISSED: VarInt = VarInt::from_u32(1);
+
+const NEEDS_SECRET: &str = "the server has a token file, so clients need the secret in its \
+    directory: run the command as the server's user or in its group, with --profile and the \
+    server's file, or set `secret_file` in a profile";
+const NEEDS_LOGIN: &str = "the server has a token file, so clients need the secret in its \
+    directory: use version 0.1.6 or later, as the server's user or in its group";
+const NEEDS_SAME_USER: &str = "a node with a token file and without certificates accepts only \
+    nodes of its own Unix user: run all nodes as one user, or set `tls_dir` on all";
+
+/// Decides who gets into a server that demands a secret.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    file: PathBuf,
+    /// The secret, or why it cannot be stored.
+    secret: Mutex<Result<Secret, String>>,
+    /// Held while the file is read or written.
+    reading: Arc<tokio::sync::Mutex<()>>,
+    /// The callers that are being checked, oldest first.
+    waiting: Mutex<VecDeque<Weak<Connection>>>,
+}
+
+/// A [`Gate`] at the socket of a server.
+#[derive(Clone, Debug)]
+pub(super) struct Entrance {
+    pub(super) gate: Arc<Gate>,
+    pub(super) own: SocketAddr,
+}
+
+impl Gate {
+    /// A gate for the server in `directory`. Touches no file.
+    pub(crate) fn new(directory: &Path) -> io::Result<Gate> {
+        Ok(Gate {
+            file: std::path::absolute(directory)?.join(SECRET_FILE_NAME),
+            secret: Mutex::new(Err("the disk does not respond".to_owned())),
+            reading: Arc::default(),
+            waiting: Mutex::default(),
+        })
+    }
+
+    /// Whether this system tells a node the user of another node.
+    pub(crate) fn can_check_nodes() -> bool {
+        SocketUsers::read().is_ok()
+    }
+
+    /// Reads the secret, and stores one if necessary. The error says why there is none.
+    pub(super) async fn read_secret(self: &Arc<Gate>) -> Result<Secret, String> {
+        let reading = async {
+            // A stalled disk occupies only one thread.
+            let turn = Arc::clone(&self.reading).lock_owned().await;
+            let gate = Arc::clone(self);
+            let task = spawn_blocking(move || {
+                let secret = Secret::read_or_create(&gate.file);
+                *gate.secret.lock() = secret.map_err(|error| error.to_string());
+                drop(turn);
+            });
+            task.await
+        };
+        let _ = timeout(READ_TIMEOUT, reading).await;
+        self.secret.lock().clone().map_err(|error| {
+            format!(
+                "the server cannot store its secret ({error}), so only its own user and root can \
+                 connect"
+            )
+        })
+    }
+
+    /// Counts a caller as waiting until the result is dropped (LOGIN-3).
+    fn enqueue(&self, connection: &Connection) -> Arc<Connection> {
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|caller| caller.strong_count() > 0);
+        if waiting.len() >= WAITING_MAX
+            && let Some(oldest) = waiting.pop_front().and_then(|caller| caller.upgrade())
+        {
+            oldest.close(DISMISSED, b"too many logins are waiting: try again");
+        }
+        let place = Arc::new(connection.clone());
+        waiting.push_back(Arc::downgrade(&place));
+        place
+    }
+}
+
+impl Entrance {
+    /// Checks a caller that has chosen `protocol`, and closes its connection if it is refused.
+    /// `address` is that of the handshake: a later one may be forged. Returns who a client that has
+    /// logged in says it is.
+    pub(super) async fn admit(
+        &self,
+        connection: &Connection,
+        protocol: &[u8],
+        address: SocketAddr,
+    ) -> Result<Option<Caller>, TransportError> {
+        let _place = self.gate.enqueue(connection);
+        if protocol == LOGIN_PROTOCOL {
+            let login = timeout(LOGIN_TIMEOUT, self.check_login(connection, address)).await;
+            let late = |_| close(connection, DISMISSED, "the login took too long");
+            return login.map_err(late)?.map(Some);
+        }
+        if let Some(Caller::Client | Caller::Operator) = Caller::of_protocol(protocol) {
+            return Err(close(connection, NOT_PERMITTED, NEEDS_LOGIN));
+        }
+        self.check_node(connection, address).await?;
+        Ok(None)
+    }
+
+    /// Closes the connection unless the socket at `address` is of this node's user (LOGIN-2).
+    pub(super) async fn check_node(
+        &self,
+        connection: &Connection,
+        address: SocketAddr,
+    ) -> Result<(), TransportError> {
+        if address == self.own || socket_users().await?.have_same_user(self.own, address) {
+            return Ok(());
+        }
+        // The other node may just have stopped, so this is no final refusal.
+        Err(close(connection, DISMISSED, NEEDS_SAME_USER))
+    }
+
+    async fn check_login(
+        &self,
+        connection: &Connection,
+        address: SocketAddr,
+    ) -> Result<Caller, TransportError> {
+        // The file may have been deleted to revoke the secret, or the directory replaced.
+        let secret = self.gate.read_secret().await;
+        let file = self.gate.file.to_string_lossy().into_owned();
+        send(connection, &Challenge::Secret { file }).await?;
+        let Login::Login { is_operator, credential } = receive(connection).await?;
+
+        match (secret, credential) {
+            (Ok(secret), Credential::Secret { proof })
+                if secret.is_proven_by(&proof, &binding_of(connection)?) => {}
+            (Ok(_), _) => return Err(close(connection, NOT_PERMITTED, NEEDS_SECRET)),
+            // An operator needs commands to free a disk that has no space for the secret.
+            (Err(reason), _) => {
+                if !socket_users().await?.is_owner_or_root(self.own, address) {
+                    return Err(close(connection, NOT_PERMITTED, &reason));
+                }
+            }
+        }
+        Ok(if is_operator { Caller::Operator } else { Caller::Client })
+    }
+}
+
+/// The login of a client.
+pub(super) struct SentLogin {
+    /// What is wrong if the server refuses the login.
+    fault: String,
+}
+
+impl SentLogin {
+    /// Responds to the server's challenge, with the secret in `secret_file`, or else in the file
+    /// that the server names.
+    pub(super) async fn send(
+        connection: &Connection,
+        caller: Caller,
+        secret_file: Option<&Path>,
+    ) -> Result<SentLogin, TransportError> {
+        let Challenge::Secret { file: named } = receive(connection).await?;
+        let file = secret_file.map_or_else(|| PathBuf::from(named), Path::to_owned);
+        let name = file.display().to_string();
+        let secret = spawn_blocking(move || Secret::read(&file)).await.map_err(io::Error::other)?;
+        let (credential, fault) = match secret {
+            Ok(secret) => (
+                Credential::Secret { proof: secret.prove(&binding_of(connection)?) },
+                format!("{name} is not the secret of this server"),
+            ),
+            Err(error) => (Credential::Absent, format!("cannot read {name}: {error}")),
+        };
+        let is_operator = caller == Caller::Operator;
+        send(connection, &Login::Login { is_operator, credential }).await?;
+        Ok(SentLogin { fault })
+    }
+
+    /// The error to report, if the server has closed the connection because of this login.
+    pub(super) fn refusal(&self, error: &ConnectionError) -> Option<TransportError> {
+        match error {
+            ConnectionError::ApplicationClosed(close) if close.error_code == NOT_PERMITTED => {
+                let reason = String::from_utf8_lossy(&close.reason);
+                Some(TransportError::Login(format!("{}; {reason}", self.fault)))
+            }
+            _ => None,
+        }
+    }
+}
+
+async fn socket_users() -> io::Result<SocketUsers> {
+    spawn_blocking(SocketUsers::read).await.map_err(io::Error::other)?
+}
+
+/// Bytes that both ends of this connection know, and no other connection has.
+fn binding_of(connection: &Connection) -> Result<[u8; 32], TransportError> {
+    let mut binding = [0; 32];
+    let exported = connection.export_keying_material(&mut binding, BINDING_LABEL, b"");
+    exported.map_err(|_| crypto_error("TLS exports no keying material"))?;
+    Ok(binding)
+}
+
+fn close(connection: &Connection, code: VarInt, reason: &str) -> TransportError {
+    connection.close(code, reason.as_bytes());
+    if code == NOT_PERMITTED {
+        TransportError::Login(reason.to_owned())
+    } else {
+        TransportError::Closed(reason.to_owned())
+    }
+}
+
+/// Sends a frame on a unidirectional stream of its own.
+async fn send(connection: &Connection, message: &impl Layout) -> Result<(), TransportError> {
+    let mut stream = connection.open_uni().await.map_err(TransportError::of_connection)?;
+    stream.write_all(&login::encode(message)).await.map_err(TransportError::of_write)?;
+    // Fails only if the other side does not read the frame.
+    let _ = stream.finish();
+    Ok(())
+}
+
+async fn receive<T: Layout>(connection: &Connection) -> Result<T, TransportError> {
+    let mut stream = connection.accept_uni().await.map_err(TransportError::of_connection)?;
+    let bytes = stream.read_to_end(LOGIN_BYTES_MAX).await.map_err(|error| match error {
+        ReadToEndError::Read(error) => TransportError::of_read(error),
+        ReadToEndError::TooLong => TransportError::Frame(Fault::Long),
+    })?;
+    let (prefix, body) = bytes.split_first_chunk().ok_or(Fault::Short)?;
+    if frame::length(*prefix)? != body.len() {
+        return Err(Fault::Field.into());
+    }
+    Ok(login::decode(body)?)
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::transport::settings::outgoing_settings;
+    use crate::transport::{CongestionControl, Endpoint, Limits, Security};
+
+    /// LOGIN-3.
+    #[tokio::test]
+    async fn silent_callers_keep_nobody_out() {
+        let scratch = tempfile::tempdir().unwrap();
+        let limits = Limits { connections_max: 1, round_trip_ms: 1000, ..Limits::default() };
+        let gate = Some(Arc::new(Gate::new(scratch.path()).unwrap()));
+        let security = Security::throw_away().unwrap();
+        let control = CongestionControl::default();
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let server = Endpoint::bind_with(loopback, &security, &limits, control, gate).unwrap();
+
+        let plain = Security::without_certificate();
+        let settings = outgoing_settings(&plain, &limits, control, 1, Caller::Operator).unwrap();
+        let strangers = quinn::Endpoint::client(loopback).unwrap();
+        let mut silent = Vec::new();
+        for _ in 0..=WAITING_MAX {
+            let call = strangers.connect_with(settings.servers.clone(), server.local_addr(), "a");
+            let connection = call.unwrap().await.unwrap();
+            receive::<Challenge>(&connection).await.unwrap();
+            silent.push(connection);
+        }
+        silent[0].closed().await;
+
+        // The only slot for clients is still free.
+        let client = Endpoint::client(&plain, &limits).unwrap();
+        client.connect_server(&server.local_addr().to_string()).await.unwrap();
+    }
+}

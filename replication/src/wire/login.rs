@@ -1,0 +1,91 @@
+//! The two frames of a login, which precede the greeting on a connection with the login protocol.
+//! The node sends a [`Challenge`], and the client responds with a [`Login`].
+//!
+//! Invariants
+//!  LOGINFRAME-1. No input causes a panic, and every decoded frame encodes to the same bytes.
+//!      Tests: `login_bytes_stay`, and fuzzing.
+//!
+//! Bounds: [`LOGIN_BYTES_MAX`].
+
+use super::frame::{self, Fault};
+use crate::layout::{Decoder, Layout, Text, layout};
+
+/// The longest frame of a login, with its length prefix.
+pub(crate) const LOGIN_BYTES_MAX: usize = 4 << 10;
+/// The longest path in a [`Challenge`].
+const PATH_BYTES_MAX: usize = 4000;
+/// The length of an HMAC-SHA256.
+pub(crate) const PROOF_BYTES: usize = 32;
+
+layout! {
+    /// What a node asks of a client.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(crate) enum Challenge: u32 {
+        /// Prove that you can read the secret of the node's directory.
+        96 => Secret {
+            /// The absolute path of the secret.
+            file: String as Text<PATH_BYTES_MAX>,
+        },
+    }
+
+    /// The first frame of a client.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(crate) enum Login: u32 {
+        /// Asks for a connection slot.
+        97 => Login {
+            /// Whether the client may take one of the slots for operators' commands.
+            is_operator: bool,
+            /// Why the node should admit the client.
+            credential: Credential,
+        },
+    }
+
+    /// What a client logs in with.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(crate) enum Credential: u8 {
+        /// The client cannot read the secret.
+        0 => Absent,
+        /// The client knows the secret.
+        1 => Secret {
+            /// Valid only on this connection, and does not reveal the secret.
+            proof: [u8; PROOF_BYTES],
+        },
+    }
+}
+
+/// Encodes a [`Challenge`] or a [`Login`] as a frame, including the length prefix.
+pub(crate) fn encode<T: Layout>(message: &T) -> Vec<u8> {
+    frame::finish(frame::begin(message, 0))
+}
+
+/// Decodes a [`Challenge`] or a [`Login`]. `frame` excludes the length prefix.
+pub(crate) fn decode<T: Layout>(frame: &[u8]) -> Result<T, Fault> {
+    let mut decoder = Decoder::new(frame);
+    let message = decoder.take()?;
+    decoder.end()?;
+    Ok(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::assert_kept;
+    use crate::wire::frame::LENGTH_BYTES;
+
+    /// LOGINFRAME-1.
+    #[test]
+    fn login_bytes_stay() {
+        let challenge = Challenge::Secret { file: "/log/secret".to_owned() };
+        let mut examples = vec![("Challenge", encode(&challenge))];
+        assert_eq!(decode(&encode(&challenge)[LENGTH_BYTES..]), Ok(challenge));
+
+        for credential in [Credential::Absent, Credential::Secret { proof: [7; PROOF_BYTES] }] {
+            let login = Login::Login { is_operator: true, credential };
+            let frame = encode(&login);
+            assert_eq!(decode(&frame[LENGTH_BYTES..]), Ok(login));
+            assert_eq!(decode::<Login>(&frame[LENGTH_BYTES..frame.len() - 1]), Err(Fault::Short));
+            examples.push(("Login", frame));
+        }
+        assert_kept("login", examples);
+    }
+}
