@@ -1623,7 +1623,7 @@ components:
     Scope:
       description: |
         `basins` must match the part of a stream's full name before the first `/`, and `streams` the rest. With exactly the basin `cairnlog`,
-        `streams` matches full names. A new token with `streams` and no `basins` gets that basin, if its issuer has a permission for all streams.
+        `streams` matches full names. A new token with `streams` and no `basins` gets that basin. Only operations on basins need no `streams`.
         The token has the union of `ops` and `op_groups`, which must not be empty.
       type: object
       additionalProperties: false

@@ -24,7 +24,7 @@ equal "$(status_of_read "${token:?}")" 401
 
 # An issuer that is limited to a prefix.
 issued=$(curl -s --oauth2-bearer "$limited" http://127.0.0.1:7480/v1/access-tokens -d '{"id": "ada-2", "scope":
-    {"basins": {"exact": "cairnlog"}, "streams": {"exact": "inbox/ada"}, "ops": ["read"]}}' | jq -r .access_token)
+    {"streams": {"exact": "inbox/ada"}, "ops": ["read"]}}' | jq -r .access_token)
 equal "$(status_of_read "$issued")" 200
 
 # The page continues after its token is revoked, and repeats no record.
