@@ -17,7 +17,7 @@
 //!               their LSNs.
 //!               Test: `a_named_input_gets_its_lsns_again` in tests/server/mod.rs.
 //!  APPENDCMD-4. With servers, the command succeeds only when its lines are committed, at every
-//!               acknowledgement level. `commits` has the one exception.
+//!               acknowledgement level.
 //!               Test: `the_table_of_lost_records_holds` in tests/cluster/lost_records.rs.
 //!
 //! Bounds: memory holds the longest line and the appends in flight, whose number `local` or the

@@ -302,32 +302,43 @@ fn create_streams(cluster: &Cluster<Loopback>) {
 }
 
 /// Runs `append --buffer` with one input, for the log and for a stream at the same time. The lines
-/// are `NAME-NUMBER`.
-fn run_buffers(cluster: &Cluster<Loopback>, scratch: &Scratch, node: usize, number: u64) {
+/// are `NAME-NUMBER`. Both commands must exit with `code`.
+fn run_buffers(
+    cluster: &Cluster<Loopback>,
+    scratch: &Scratch,
+    node: usize,
+    number: u64,
+    code: i32,
+) {
+    let timeout = if code == 0 { "60" } else { "5" };
     let run = |name: &'static str, flags: &str| {
         let mut command = cluster.client(&format!("append --ack local{flags}"), &[node]);
-        command.arg("--buffer").arg(scratch.path().join(name));
+        command.args(["--timeout", timeout, "--buffer"]).arg(scratch.path().join(name));
         move || feed(&mut command, format!("{name}-{number}\n").as_bytes())
     };
     std::thread::scope(|scope| {
         let runs =
             [run("cron", ""), run("timer", " --stream alone --create")].map(|run| scope.spawn(run));
         for run in runs {
-            assert_code(&run.join().unwrap(), 0);
+            assert_code(&run.join().unwrap(), code);
         }
     });
 }
 
 /// Node 1 has no followers.
 fn check_lone_leader(cluster: &Cluster<Loopback>, scratch: &Scratch) {
-    let mut append = cluster.client("append --ack local --stream alone --create", &[1]);
+    let mut append = cluster.client("append --ack local --stream alone --create --timeout 5", &[1]);
     std::thread::scope(|scope| {
-        let warned = scope.spawn(|| feed(&mut append, b"one\n"));
-        run_buffers(cluster, scratch, 1, 1);
-        let warned = warned.join().unwrap();
-        assert_code(&warned, 0);
-        assert!(said(&warned).contains("has not committed line 1 of the input"), "{warned:?}");
+        let unconfirmed = scope.spawn(|| feed(&mut append, b"one\n"));
+        run_buffers(cluster, scratch, 1, 1, 1);
+        assert_unconfirmed(&unconfirmed.join().unwrap());
     });
+}
+
+#[track_caller]
+fn assert_unconfirmed(output: &Output) {
+    assert_code(output, 1);
+    assert!(said(output).contains("line 1 of the input may be lost"), "{output:?}");
 }
 
 /// Lets node 2 take over from node 1, and restarts all nodes. Returns the first lost LSN.
@@ -348,12 +359,10 @@ fn check_degraded_leader(cluster: &mut Cluster<Loopback>, scratch: &Scratch) {
     cluster.wait_until_equal(2);
     cluster.kill(1);
     cluster.kill(3);
-    let warned = feed(&mut cluster.client("append --ack local", &[2]), b"degraded\n");
-    assert_code(&warned, 0);
-    assert!(said(&warned).contains("has not committed line 1 of the input"), "{warned:?}");
-    // The second run does not wait for the commit of the first.
-    run_buffers(cluster, scratch, 2, 3);
-    run_buffers(cluster, scratch, 2, 4);
+    assert_unconfirmed(&feed(&mut cluster.client("append", &[2]), b"degraded\n"));
+    // The second run must keep the lines of the first.
+    run_buffers(cluster, scratch, 2, 3, 1);
+    run_buffers(cluster, scratch, 2, 4, 1);
     add_job(cluster, 2, "uncommitted", "quorum");
 
     let read = request(cluster, 2, "GET /v1/stream/jobs?offset=-1", "", "");
@@ -363,7 +372,8 @@ fn check_degraded_leader(cluster: &mut Cluster<Loopback>, scratch: &Scratch) {
     cluster.start(3);
     assert_eq!(worker.read_all(), "new\nuncommitted\n");
     assert_eq!(worker.end(), Some(0));
-    assert_eq!([stored(cluster, "cron"), stored(cluster, "timer")], ["1234"; 2]);
+    run_buffers(cluster, scratch, 2, 5, 0);
+    assert_eq!([stored(cluster, "cron"), stored(cluster, "timer")], ["12345"; 2]);
 }
 
 /// The readers of the command line, and a worker. They have got the records that are kept.
@@ -454,7 +464,7 @@ fn the_table_of_lost_records_holds() {
     rows.check("`cairnlog append --buffer`", || {
         check_buffers(&cluster, commands.with_buffer);
         // These buffers have kept the lines that only node 1 had.
-        run_buffers(&cluster, &scratch, 2, 2);
+        run_buffers(&cluster, &scratch, 2, 2, 0);
     });
     rows.check("a Rust writer", || runtime.block_on(program.check_writers()));
     rows.check("an HTTP writer with `Producer-Id`", || check_http_writer(&cluster));

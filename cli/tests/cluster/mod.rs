@@ -161,7 +161,8 @@ fn records_only_on_the_old_leader_go_to_a_fork() {
     cluster.kill(2);
     cluster.kill(3);
     let mut alone = cluster.client("append", &[1]);
-    text(feed(alone.args(["--ack", "local"]), b"alone 1\nalone 2\n"));
+    let uncommitted = feed(alone.args(["--ack", "local", "--timeout", "5"]), b"alone 1\nalone 2\n");
+    assert_code(&uncommitted, 1);
     cluster.kill(1);
     cluster.start(2);
     cluster.start(3);
@@ -508,7 +509,7 @@ fn events_are_written_to_standard_error() {
     // Both followers are killed, then restarted.
     cluster.kill(1);
     cluster.kill(3);
-    text(feed(cluster.client("append", &[2]).args(["--ack", "local"]), b"two\n"));
+    assert_code(&feed(&mut cluster.client("append", &[2]), b"two\n"), 1);
     let leader = &cluster.nodes[&2];
     leader.wait_for_log(&[" warn connection_lost: ", "node=3"]);
     leader.wait_for_log(&[" warn degraded_began: ", "reason=\"too few followers"]);

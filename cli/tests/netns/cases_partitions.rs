@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::common::replicas::Cluster;
 use crate::common::serving::{TIMEOUT, text, within};
-use crate::common::{SEGMENT, cairnlog, feed};
+use crate::common::{SEGMENT, assert_code, cairnlog, feed};
 use crate::netns::network::{
     Fault, HEALED, Host, LEADER, Network, both_ways, one_way, three_nodes,
 };
@@ -44,11 +44,16 @@ fn readiness(cluster: &Cluster<Network>, number: usize) -> (u16, String) {
     cluster.placement.at(Host::Node(number), || cluster.nodes[&number].get("/readyz")).unwrap()
 }
 
-/// Appends lines at the level `local` to one node, from one host.
+/// Appends lines at the level `local` to a leader without a majority, from one host.
 fn append_locally(cluster: &Cluster<Network>, host: Host, number: usize, lines: &str) {
     let mut command = cluster.client("append", &[number]);
-    command.args(["--ack", "local"]);
-    text(cluster.placement.at(host, || feed(&mut command, lines.as_bytes())));
+    command.args(["--ack", "local", "--timeout", "10"]);
+    let output = cluster.placement.at(host, || feed(&mut command, lines.as_bytes()));
+    assert_code(&output, 1);
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("although acknowledged"),
+        "{output:?}"
+    );
 }
 
 #[test]

@@ -80,4 +80,11 @@ impl Client {
         }
         Ok(lost)
     }
+
+    /// The client of the log that has this idempotent append.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_append(&self, appended: &Appended) -> Client {
+        appended.origin.map_or_else(|| self.clone(), |origin| self.of_log(origin.log))
+    }
 }

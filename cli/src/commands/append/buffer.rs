@@ -19,9 +19,8 @@
 //!                fails on exit. Test: `damage_costs_only_the_damaged_lines` in
 //!                tests/commands/buffer.rs.
 //!  LINEBUFFER-5. A line counts as sent only when it is committed, so the next pass repeats a line
-//!                that a failover has lost. Only a pass that begins at a leader without a majority
-//!                gives up the lines that this leader has. Test: `the_table_of_lost_records_holds`
-//!                in tests/cluster/lost_records.rs.
+//!                that a failover has lost. Test: `the_table_of_lost_records_holds` in
+//!                tests/cluster/lost_records.rs.
 //!
 //! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 

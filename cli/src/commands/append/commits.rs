@@ -5,9 +5,7 @@
 //! waits for the remaining lines. A buffer learns here which lines it may drop.
 //!
 //! Invariants
-//!  LASTWAIT-1. The last wait succeeds without a commit only if the leader has the lines on disk,
-//!             and continues to lead without a majority. It then warns, and a buffer keeps the
-//!             lines for its next pass.
+//!  LASTWAIT-1. The last wait succeeds only if all lines are committed.
 //!             Test: `the_table_of_lost_records_holds` in tests/cluster/lost_records.rs.
 
 use std::fmt;
@@ -27,15 +25,11 @@ use super::buffer::Buffer;
 use super::uncommitted::{Selection, Uncommitted};
 use crate::args::{AppendArgs, Cluster};
 use crate::commands::connecting;
-use crate::output::print_message;
 
 /// Time between two checks while the input is read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two looks at the leader during the last wait.
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
-/// With automatic failover, a leader without a majority steps down after 20 heartbeats: by default
-/// within a second. The status does not tell the kind of failover.
-const LONE_LEADER_AFTER: Duration = Duration::from_secs(10);
 
 /// Acknowledged lines that the command must not count as stored.
 pub(super) enum Missing {
@@ -110,6 +104,7 @@ struct Shared {
     uncommitted: Mutex<Uncommitted<Sent>>,
     buffer: Option<Buffer>,
     config: ClientConfig,
+    requested_ack: Ack,
     /// Connects when it is first needed. The client that appends would report a slow commit as an
     /// outage.
     client: OnceCell<Client>,
@@ -197,22 +192,26 @@ impl Commits {
         }
     }
 
-    /// Returns `true` when the leader continues without a majority. Returns `false` when its
-    /// commits have not come closer to the last batch for the time limit.
-    async fn watch_leader(&self) -> bool {
+    /// Returns when waiting for the commit of the last batch has become pointless, with the cause.
+    async fn watch_leader(&self) -> String {
         let time_limit = self.0.config.deadline;
-        let end_lsn = match self.0.uncommitted.lock().batches().back().map(|last| &last.appended) {
-            Some(Sent::Append(last)) => Some(last.lsns.end.get()),
+        let last = match self.0.uncommitted.lock().batches().back().map(|last| &last.appended) {
+            Some(Sent::Append(last)) => Some(last.clone()),
             _ => None,
         };
+        let end_lsn = last.as_ref().map(|last| last.lsns.end.get());
         let mut deadline = Instant::now() + time_limit;
         let mut commit_lsn = None;
-        let mut lone_leader = LoneLeader::default();
         loop {
             sleep(STATUS_INTERVAL).await;
-            let status = match timeout_at(deadline, self.leader_status()).await {
+            let status = match timeout_at(deadline, self.leader_status(last.as_ref())).await {
                 Ok(status) if Instant::now() < deadline => status.unwrap_or_default(),
-                _ => return false,
+                _ => {
+                    let seconds = time_limit.as_secs();
+                    return format!(
+                        "no majority of the nodes has confirmed the commit within {seconds} s"
+                    );
+                }
             };
             // Slow followers can be minutes behind a bulk load.
             let is_behind = status.commit_lsn < end_lsn && end_lsn <= status.end_lsn;
@@ -220,35 +219,18 @@ impl Commits {
                 commit_lsn = status.commit_lsn;
                 deadline = Instant::now() + time_limit;
             }
-            if lone_leader.continues(&status) {
-                return true;
+            // The leader has waited for a majority, as long as its operator allows.
+            if is_behind && self.0.requested_ack >= Ack::Quorum && status.degraded == Some(true) {
+                return "the leader is degraded, and no majority of the nodes has them".to_owned();
             }
         }
     }
 
-    /// The level that the lines of earlier passes must reach before a buffer drops them. It is
-    /// `quorum`, unless the leader continues without a majority: no later line could be sent then.
-    async fn ack_for_earlier_passes(&self) -> Ack {
-        let mut lone_leader = LoneLeader::default();
-        while let Some(status) = self.leader_status().await {
-            if lone_leader.continues(&status) {
-                print_message(
-                    "warning: the leader continues without a majority, and the buffer no longer \
-                     keeps the lines that it has sent before: uncommitted lines are lost if \
-                     another node takes over",
-                );
-                return Ack::Local;
-            }
-            if !lacks_majority(&status) {
-                break;
-            }
-            sleep(STATUS_INTERVAL).await;
-        }
-        Ack::Quorum
-    }
-
-    async fn leader_status(&self) -> Option<ParsedStatus> {
+    /// The status of the leader of the log that has this append. Each log has its own leader and
+    /// its own LSNs. Without an append, the log is that of `--log`.
+    async fn leader_status(&self, append: Option<&Appended>) -> Option<ParsedStatus> {
         let client = self.client().await.ok()?;
+        let client = append.map_or_else(|| client.clone(), |append| client.of_append(append));
         let mut status = ParsedStatus::from_text(&client.status().await.ok()?);
         if !status.is_leader() {
             let leader = status.leader_address?;
@@ -262,68 +244,18 @@ impl Commits {
         let result = tokio::select! {
             biased;
             result = self.wait_for_commit() => result.map_err(|error| error.to_string()),
-            is_alone = self.watch_leader() => if is_alone {
-                self.find_loss(Ack::Local).await.map_err(|error| error.to_string())
-            } else {
-                let seconds = self.0.config.deadline.as_secs();
-                Err(format!(
-                    "no majority of the nodes has confirmed the commit within {seconds} s. Check \
-                     the nodes with `cairnlog status`"
-                ))
-            },
-        };
-        let lines = self.0.uncommitted.lock().select_all()?;
-        match result {
-            Ok(Some(loss)) => Some(Missing::Lost { loss, remedy }),
-            Err(cause) => Some(Missing::Unconfirmed { lines, remedy, cause }),
-            Ok(None) if remedy == Remedy::Buffer => {
-                print_message(
-                    "warning: the leader continues without a majority, and has not committed the \
-                     last lines: they remain in the buffer",
-                );
-                None
+            cause = self.watch_leader() => {
+                Err(format!("{cause}. Check the nodes with `cairnlog status`"))
             }
-            Ok(None) => {
-                print_message(format_args!(
-                    "warning: the leader continues without a majority, and has not committed \
-                     {lines} of the input: uncommitted lines are lost if another node takes over"
-                ));
-                None
+        };
+        match result {
+            Ok(loss) => loss.map(|loss| Missing::Lost { loss, remedy }),
+            Err(cause) => {
+                let lines = self.0.uncommitted.lock().select_all()?;
+                Some(Missing::Unconfirmed { lines, remedy, cause })
             }
         }
     }
-}
-
-/// Tells a leader that continues without a majority from one that is about to step down.
-#[derive(Default)]
-struct LoneLeader {
-    alone_since: Option<Instant>,
-}
-
-impl LoneLeader {
-    /// Takes the leader's newest status.
-    fn continues(&mut self, status: &ParsedStatus) -> bool {
-        self.alone_since =
-            lacks_majority(status).then(|| self.alone_since.unwrap_or_else(Instant::now));
-        self.alone_since.is_some_and(|since| since.elapsed() >= LONE_LEADER_AFTER)
-            || acknowledges_alone(status)
-    }
-}
-
-/// Whether a leader is connected to too few members to commit.
-fn lacks_majority(leader: &ParsedStatus) -> bool {
-    let Some(members) = &leader.members else { return false };
-    let connected = leader.followers.iter().filter(|follower| {
-        follower.connected == Some(true) && follower.node_id.is_some_and(|id| members.contains(&id))
-    });
-    2 * (1 + connected.count()) <= members.len()
-}
-
-/// Whether a leader acknowledges every append from its own disk, because it has no other way. A
-/// leader is also degraded while its followers lag, or while it awaits further members.
-fn acknowledges_alone(leader: &ParsedStatus) -> bool {
-    let is_only_member = leader.members.as_ref().is_some_and(|members| members.len() == 1);
-    leader.degraded == Some(true) && (is_only_member || lacks_majority(leader))
 }
 
 /// The main thread's side of [`Commits`].
@@ -352,6 +284,7 @@ impl<'a> CommitCheck<'a> {
             uncommitted: Mutex::new(Uncommitted::new()),
             buffer,
             config,
+            requested_ack: args.ack.unwrap_or_default(),
             client: OnceCell::new(),
             has_stopped_input: AtomicBool::new(false),
         };
@@ -360,11 +293,6 @@ impl<'a> CommitCheck<'a> {
 
     pub(super) fn commits(&self) -> Commits {
         self.commits.clone()
-    }
-
-    /// See [`Commits::ack_for_earlier_passes`].
-    pub(super) fn ack_for_earlier_passes(&self) -> Ack {
-        self.runtime.block_on(self.commits.ack_for_earlier_passes())
     }
 
     /// Starts the task. It calls `stop_input` if lines are lost, or the servers cannot tell.

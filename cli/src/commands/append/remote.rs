@@ -103,8 +103,8 @@ fn append_to_log(
     if let Some(id) = transfer.args.producer {
         options = resume_producer(&mut transfer, runtime, &client, id, options, &commits)?;
     }
-    let bookmark = transfer.resume_buffer(|bookmark, earlier_ack| {
-        match runtime.block_on(client.next_sequence(bookmark.id(), ack.max(earlier_ack))) {
+    let bookmark = transfer.resume_buffer(|bookmark| {
+        match runtime.block_on(client.next_sequence(bookmark.id(), ack.max(Ack::Quorum))) {
             Err(error) if error.kind() == ErrorKind::UnknownProducer => Ok(0),
             result => Ok(result?),
         }

@@ -96,7 +96,7 @@ pub(super) fn append(
 
     let buffer = transfer.buffer.clone();
     let producer = transfer
-        .resume_buffer(|bookmark, ack| fetch_stored_epoch(&append, name, bookmark, ack))?
+        .resume_buffer(|bookmark| fetch_stored_epoch(&append, name, bookmark))?
         .map(|bookmark| BufferProducer { name: bookmark.producer(), bookmark });
 
     let (sender, responses) = Sender::new(&transfer, append);
@@ -199,16 +199,16 @@ struct BufferProducer {
     bookmark: Bookmark,
 }
 
-/// Returns the stream's epoch for the bookmark's producer, at `ack`. The probe is an empty append
+/// Returns the stream's committed epoch for the bookmark's producer. The probe is an empty append
 /// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
 fn fetch_stored_epoch(
     append: &impl Append,
     stream: &str,
     bookmark: &Bookmark,
-    ack: Ack,
 ) -> Result<u64, Failure> {
+    let ack = Ack::Quorum;
     // A refusal does not report its level, and a degraded leader refuses without a quorum. So first
-    // an append without effect shows that the lines of earlier passes have reached `ack`.
+    // an append without effect shows that the lines of earlier passes are committed.
     let barrier = append(&[StreamAppend::to(stream)], ack)?;
     if barrier.is_some_and(|barrier| barrier.ack < ack) {
         let text = "the cluster is degraded, and has not committed the lines that were sent before";

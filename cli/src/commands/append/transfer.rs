@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use cairnlog_replication::Ack;
 use parking_lot::Mutex;
 
 use super::buffer::{Bookmark, Buffer};
@@ -53,17 +52,15 @@ impl Transfer<'_> {
     }
 
     /// With a buffer, points the input at the first line that the servers lack. `fetch_number` asks
-    /// them for the number of a bookmark's producer, once its lines have reached a level.
+    /// them for the number of a bookmark's producer, once its lines are committed.
     pub(super) fn resume_buffer(
         &mut self,
-        fetch_number: impl FnOnce(&Bookmark, Ack) -> Result<u64, Failure>,
+        fetch_number: impl FnOnce(&Bookmark) -> Result<u64, Failure>,
     ) -> Result<Option<Bookmark>, Failure> {
         let (Some(buffer), Some(check)) = (&self.buffer, &self.commit_check) else {
             return Ok(None);
         };
-        let bookmark = buffer.resume(&mut self.input, |bookmark| {
-            fetch_number(bookmark, check.ack_for_earlier_passes())
-        })?;
+        let bookmark = buffer.resume(&mut self.input, fetch_number)?;
         check.commits().skip_to(bookmark.sent());
         Ok(Some(bookmark))
     }

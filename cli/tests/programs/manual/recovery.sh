@@ -52,7 +52,9 @@ remove_all_logs
 start_cluster 3 'coordination = "manual"'
 seq 1003 | cairnlog append --ack all
 kill_nodes 2 3
-echo 'only on node 1' | cairnlog append --server 10.0.0.1:7400 --ack local
+status=0
+echo 'only on node 1' | cairnlog append --server 10.0.0.1:7400 --ack local --timeout 10 || status=$?
+equal "$status" 1
 kill_nodes 1
 for node in 2 3; do
     on $node
