@@ -10,6 +10,7 @@
 //! Each object is sent with a checksum, because buckets with Object Lock require one.
 
 mod credentials;
+mod link;
 
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::{
     COLD_STORAGE, FULL_BUCKET, LOCK, Replaced, Store, StoreError, Version, bytes_max_of, is_between,
 };
+use link::Link;
 
 /// The request timeout, unless `AWS_TIMEOUT` is set. Enough for an 8 MiB object at 0.6 Mbit/s.
 const REQUEST_TIMEOUT: &str = "120s";
@@ -34,6 +36,9 @@ const RETRIES_MAX: usize = 1000;
 const REQUESTS_MAX: usize = 16;
 /// A listing counts as sorted after this many names in order. Some stores do not sort.
 const SORTED_NAMES_MIN: usize = 100;
+
+/// The copier, the scrub and compaction of all logs open their own stores, but share one network.
+static LINK: Link = Link::new(is_timeout);
 
 #[derive(Debug)]
 pub(super) struct S3Store {
@@ -152,7 +157,18 @@ fn describe_error(error: &Error) -> String {
         text = error.to_string();
         cause = error.source();
     }
-    describe_response(&text)
+    let description = describe_response(&text);
+    if is_timeout(error) {
+        return format!("{description}: if the link to the store is slow, raise AWS_TIMEOUT");
+    }
+    description
+}
+
+/// Whether a request has reached the store, and then exceeded the request timeout.
+fn is_timeout(error: &Error) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(error), |error| error.source());
+    let mut http_errors = causes.filter_map(|cause| cause.downcast_ref::<reqwest::Error>());
+    http_errors.any(|error| error.is_timeout() && !error.is_connect())
 }
 
 /// `text` has the status and the body of the response, if there was one.
@@ -188,7 +204,7 @@ fn reports_full_bucket(text: &str) -> bool {
 impl Store for S3Store {
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
         let path = self.path(name);
-        let read = async {
+        let read = async || {
             let found = match self.store.get(&path).await {
                 Err(Error::NotFound { .. }) => return Ok(None),
                 found => found?,
@@ -200,7 +216,7 @@ impl Store for S3Store {
             }
             Ok(Some((found.bytes().await?.into(), version)))
         };
-        self.runtime.block_on(read).map_err(self.error("read", name))
+        LINK.transfer(|| self.runtime.block_on(read())).map_err(self.error("read", name))
     }
 
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
@@ -232,8 +248,9 @@ impl Store for S3Store {
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
         let path = self.path(name);
-        let put = self.store.put(&path, bytes.into());
-        self.runtime.block_on(put).map(drop).map_err(self.error("write", name))
+        let payload = PutPayload::from(bytes);
+        let put = || self.runtime.block_on(self.store.put(&path, payload.clone()));
+        LINK.transfer(put).map(drop).map_err(self.error("write", name))
     }
 
     fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&Version>) -> Replaced {
@@ -315,7 +332,38 @@ impl Store for S3Store {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[test]
+    fn a_timeout_is_recognized_before_and_within_a_response() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let builder = AmazonS3Builder::new()
+                .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
+                .with_allow_http(true)
+                .with_bucket_name("logs")
+                .with_access_key_id("a")
+                .with_secret_access_key("b")
+                .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1s")
+                .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
+            let store = build(builder).unwrap();
+            let server = std::thread::spawn(move || {
+                let (mut connection, _) = listener.accept().unwrap();
+                connection.peek(&mut [0]).unwrap();
+                connection.write_all(response.as_bytes()).unwrap();
+                connection
+            });
+            let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+            let read = async { store.get(&Path::from("x")).await?.bytes().await };
+            let error = runtime.block_on(read).unwrap_err();
+            assert!(describe_error(&error).ends_with("raise AWS_TIMEOUT"), "{error:?}");
+            drop(server);
+        }
+    }
 
     #[test]
     fn a_full_bucket_is_told_from_other_refusals() {
