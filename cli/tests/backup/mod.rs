@@ -386,6 +386,12 @@ fn a_server_uses_new_keys_at_once() {
             status => Err(status.to_string()),
         });
     }
+    // S3KEYS-1: the keys of autumn still work, but must not hide the fault.
+    std::fs::write(&keys, "[default]\naws_access_key_id=winter\n").unwrap();
+    text(feed(&mut node.client("append"), b"16\n"));
+    node.wait_for_log(&[" error backup_fails: ", keys.to_str().unwrap(), "aws_secret_access_key"]);
+    write_keys("autumn");
+    node.wait_for_log(&[" info backup_works: "]);
     node.stop();
 }
 

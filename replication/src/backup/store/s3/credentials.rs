@@ -1,12 +1,22 @@
 //! Loads S3 credentials from the shared credentials file, which `aws configure` writes.
+//!
+//! Invariants
+//!  S3KEYS-1. Only a missing file or profile leads to the machine's IAM role. Any other fault of
+//!            the file is an error with its name, also after a rotation.
+//!            Test: `a_faulty_file_of_keys_is_an_error` in cli/tests/commands/written_files.rs.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
+use std::{env, fs};
 
-use object_store::CredentialProvider;
+use configparser::ini::{Ini, IniDefault};
 use object_store::aws::{AmazonS3Builder, AwsCredential};
-use parking_lot::Mutex;
+use object_store::{CredentialProvider, Error};
+
+use crate::text_file::decode_text;
 
 /// Environment variables that select a credential source other than the file.
 const OTHER_CREDENTIAL_VARIABLES: [&str; 4] = [
@@ -15,31 +25,85 @@ const OTHER_CREDENTIAL_VARIABLES: [&str; 4] = [
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
 ];
+/// A program that rewrites the file in place leaves it incomplete for a moment. So a request reads
+/// a faulty file a second time, after this delay.
+const REWRITE_TIME: Duration = Duration::from_millis(500);
+/// The section that the parser gives to the lines before the first header. No header has this name.
+const NO_SECTION: &str = "\n";
 
 /// Configures the credentials from the file, unless the environment selects another source. Without
 /// any keys, the builder falls back to the machine's IAM role. Fails if that fallback is disabled.
-pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, &'static str> {
-    if OTHER_CREDENTIAL_VARIABLES.iter().any(|name| std::env::var_os(name).is_some()) {
+pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
+    if OTHER_CREDENTIAL_VARIABLES.iter().any(|name| env::var_os(name).is_some()) {
         return Ok(builder);
     }
-    if let Some(keys) = load_credentials_file() {
-        let provider = FileCredentialProvider(Mutex::new(Arc::new(keys)));
-        return Ok(builder.with_credentials(Arc::new(provider)));
+    let mut advice = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned();
+    if let Some(file) = CredentialsFile::of_environment() {
+        if file.load()?.is_some() {
+            return Ok(builder.with_credentials(Arc::new(file)));
+        }
+        advice += &format!(", or add the profile [{}] to {}", file.profile, file.path.display());
     }
-    let is_role_disabled = std::env::var("AWS_EC2_METADATA_DISABLED")
-        .is_ok_and(|value| value.eq_ignore_ascii_case("true"));
+    let is_role_disabled =
+        env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|value| value.eq_ignore_ascii_case("true"));
     if is_role_disabled {
-        return Err("no S3 credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+        return Err(format!("no S3 credentials found: {advice}"));
     }
     Ok(builder)
 }
 
-/// Provides the credentials from the file. The file is reread for each request, because other
-/// programs rotate the keys. If the file contains no keys, the last known keys are used.
+/// A profile in a file. The file is reread for each request, because other programs rotate the keys.
 #[derive(Debug)]
-struct FileCredentialProvider(Mutex<Arc<AwsCredential>>);
+struct CredentialsFile {
+    path: PathBuf,
+    profile: String,
+}
 
-impl CredentialProvider for FileCredentialProvider {
+impl CredentialsFile {
+    fn of_environment() -> Option<CredentialsFile> {
+        let path = match env::var_os("AWS_SHARED_CREDENTIALS_FILE") {
+            Some(path) => PathBuf::from(path),
+            None => PathBuf::from(env::var_os("HOME")?).join(".aws/credentials"),
+        };
+        let profile = env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
+        Some(CredentialsFile { path, profile })
+    }
+
+    /// `None` if the file or the profile does not exist.
+    fn load(&self) -> Result<Option<AwsCredential>, String> {
+        match fs::read(&self.path).and_then(decode_text) {
+            Ok(text) => parse_profile(text, &self.profile).map_err(|fault| self.error(&fault)),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(self.error(&error.to_string())),
+        }
+    }
+
+    /// The keys for a request.
+    async fn current_keys(&self) -> Result<AwsCredential, String> {
+        if let Ok(Some(keys)) = self.load() {
+            return Ok(keys);
+        }
+        tokio::time::sleep(REWRITE_TIME).await;
+        let gone = || self.error(&format!("the file or its profile [{}] is gone", self.profile));
+        self.load()?.ok_or_else(gone)
+    }
+
+    /// The advice comes last. A `StoreError` that ends with an error of the operating system counts
+    /// as a fault of the object.
+    fn error(&self, fault: &str) -> String {
+        format!(
+            "cannot use the S3 credentials in {}: {fault}. Correct the file, or set \
+             AWS_SHARED_CREDENTIALS_FILE to another one",
+            self.path.display()
+        )
+    }
+}
+
+impl CredentialProvider for CredentialsFile {
     type Credential = AwsCredential;
 
     fn get_credential<'a, 'f>(
@@ -49,36 +113,51 @@ impl CredentialProvider for FileCredentialProvider {
         'a: 'f,
         Self: 'f,
     {
-        let mut last = self.0.lock();
-        if let Some(keys) = load_credentials_file() {
-            *last = Arc::new(keys);
-        }
-        Box::pin(std::future::ready(Ok(Arc::clone(&last))))
+        Box::pin(async move {
+            let keys = self.current_keys().await;
+            keys.map(Arc::new).map_err(|text| Error::Generic { store: "S3", source: text.into() })
+        })
     }
 }
 
-fn load_credentials_file() -> Option<AwsCredential> {
-    let path = std::env::var_os("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
-    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".aws/credentials"));
-    let text = std::fs::read_to_string(path.or_else(home)?).ok()?;
-    let profile = std::env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
-    parse_profile(&text, &profile)
-}
+/// Parses the credentials in the section `[profile]` of an INI file. `None` if there is no such
+/// section. No error quotes the file.
+fn parse_profile(text: String, profile: &str) -> Result<Option<AwsCredential>, String> {
+    let mut syntax = IniDefault::default();
+    syntax.default_section = NO_SECTION.to_owned();
+    // The names of profiles are case-sensitive, and a secret may contain `#` or `;`.
+    syntax.case_sensitive = true;
+    syntax.enable_inline_comments = false;
+    let sections = Ini::new_from_defaults(syntax).read(text)?;
 
-/// Parses the credentials in the section `[profile]` of an INI file.
-fn parse_profile(text: &str, profile: &str) -> Option<AwsCredential> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let header = |line: &str| Some(line.strip_prefix('[')?.strip_suffix(']')?.trim().to_owned());
-    let section = lines.skip_while(|line| header(line).as_deref() != Some(profile)).skip(1);
-    let section: Vec<_> = section.take_while(|line| !line.starts_with('[')).collect();
-    let value = |name: &str| {
-        let mut pairs = section.iter().filter_map(|line| line.split_once('='));
-        let found = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.trim().to_owned())
+    let Some(section) = sections.get(profile) else {
+        if sections.contains_key(NO_SECTION) {
+            return Err(format!("it does not begin with the name of a profile, as in [{profile}]"));
+        }
+        return Ok(None);
     };
-    let key_id = value("aws_access_key_id")?;
-    let secret_key = value("aws_secret_access_key")?;
-    Some(AwsCredential { key_id, secret_key, token: value("aws_session_token") })
+    let optional = |name: &str| {
+        let (_, value) = section.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+        value.clone().filter(|value| !value.is_empty())
+    };
+    let required =
+        |name: &str| optional(name).ok_or_else(|| format!("the profile [{profile}] has no {name}"));
+    let keys = AwsCredential {
+        key_id: required("aws_access_key_id")?,
+        secret_key: required("aws_secret_access_key")?,
+        token: optional("aws_session_token"),
+    };
+    // These two values become HTTP headers.
+    let mut characters =
+        keys.key_id.chars().chain(keys.token.iter().flat_map(|token| token.chars()));
+    if let Some(character) = characters.find(|character| !character.is_ascii_graphic()) {
+        return Err(format!(
+            "aws_access_key_id or aws_session_token of the profile [{profile}] has the character \
+             U+{:04X}. A comment needs a line of its own",
+            u32::from(character)
+        ));
+    }
+    Ok(Some(keys))
 }
 
 #[cfg(test)]
@@ -87,15 +166,17 @@ mod tests {
 
     #[test]
     fn keys_come_from_a_profile() {
-        let text = "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key=b=\r\n\r\n\
-                    [ other ]\nAWS_ACCESS_KEY_ID=c\naws_secret_access_key = d\naws_session_token = e\n";
+        let text = "; ours\r\n[default] # production\r\naws_access_key_id: a\r\n\
+                    aws_secret_access_key=b=#;:\r\naws_session_token =\r\n\r\n\
+                    [ Other ]\nAWS_ACCESS_KEY_ID=c\n  aws_secret_access_key = d\n\
+                    aws_session_token = e\n";
         let keys = |id: &str, key: &str, token: Option<&str>| {
             let key_id = id.to_owned();
             let secret_key = key.to_owned();
-            Some(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) })
+            Ok(Some(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) }))
         };
-        assert_eq!(parse_profile(text, "default"), keys("a", "b=", None));
-        assert_eq!(parse_profile(text, "other"), keys("c", "d", Some("e")));
-        assert_eq!(parse_profile(text, "third"), None);
+        assert_eq!(parse_profile(text.to_owned(), "default"), keys("a", "b=#;:", None));
+        assert_eq!(parse_profile(text.to_owned(), "Other"), keys("c", "d", Some("e")));
+        assert_eq!(parse_profile(text.to_owned(), "other"), Ok(None));
     }
 }
