@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Instant;
 
 use cairnlog_replication::{
     Ack, AppendOptions, Appended, Appender, Client, ClientConfig, ErrorKind, ReadOptions, Reader,
@@ -492,4 +493,26 @@ fn the_table_of_lost_records_holds() {
     drop(readers);
     rows.check("a client of a degraded leader", || check_degraded_leader(&mut cluster, &scratch));
     assert!(rows.0.is_empty(), "these rows are not checked: {:?}", rows.0);
+}
+
+/// Only log 2 becomes degraded, because no append waits in log 1.
+#[test]
+#[ignore = "slow"]
+fn the_last_wait_watches_the_log_of_the_stream() {
+    let mut cluster = Cluster::manual(Loopback, &["--degrade-after-ms", "2000"]);
+    cluster.add_log(2, "far/");
+    let mut command = cluster.client("append --stream far/a --create --timeout 200", &[1]);
+    let mut append = Running::start(&mut command);
+    append.write("one\n");
+    eventually("the first line", || {
+        let read = cluster.client("read --stream far/a", &[1]).output().unwrap();
+        if read.stdout == b"one\n" { Ok(()) } else { Err(format!("{read:?}")) }
+    });
+    cluster.kill(2);
+    cluster.kill(3);
+
+    append.write("two\n");
+    let started_at = Instant::now();
+    assert_eq!(append.end(), Some(1));
+    assert!(started_at.elapsed().as_secs() < 100, "it has waited for --timeout");
 }

@@ -220,7 +220,7 @@ impl Commits {
                 deadline = Instant::now() + time_limit;
             }
             // The leader has waited for a majority, as long as its operator allows.
-            if is_behind && self.0.requested_ack >= Ack::Quorum && status.degraded == Some(true) {
+            if self.0.requested_ack >= Ack::Quorum && status.degraded == Some(true) {
                 return "the leader is degraded, and no majority of the nodes has them".to_owned();
             }
         }
