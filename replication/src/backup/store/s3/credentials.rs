@@ -63,7 +63,11 @@ impl CredentialsFile {
     fn of_environment() -> Option<CredentialsFile> {
         let path = match env::var_os("AWS_SHARED_CREDENTIALS_FILE") {
             Some(path) => PathBuf::from(path),
-            None => PathBuf::from(env::var_os("HOME")?).join(".aws/credentials"),
+            None => {
+                let home = PathBuf::from(env::var_os("HOME")?);
+                // A service may inherit the `HOME` of another user, which it cannot enter.
+                home.join(".").is_dir().then(|| home.join(".aws/credentials"))?
+            }
         };
         let profile = env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
         Some(CredentialsFile { path, profile })
