@@ -40,7 +40,7 @@ pub use crate::status::parsed::{
 #[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};
 #[doc(inline)]
-pub use crate::text_file::{decode_text, describe_lookalike, is_utf16};
+pub use crate::text_file::{decode_stream, decode_text, decode_utf8, describe_lookalike};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use crate::transport::bare_endpoint;

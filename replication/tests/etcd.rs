@@ -159,7 +159,7 @@ fn change_users(etcd: &Etcd, path: &str, body: &str) {
 async fn a_user_has_a_password() {
     let folder = tempfile::tempdir().unwrap();
     let password = folder.path().join("password");
-    std::fs::write(&password, "secret\n").unwrap();
+    std::fs::write(&password, "\u{feff}secret\r\n").unwrap();
     // Tokens end after a second without requests.
     let mut etcd = Etcd::start_with("http", &["--auth-token-ttl", "1"]);
     let with_password = |etcd: &Etcd| store(&[&etcd.url]).with_user("cairnlog", &password);

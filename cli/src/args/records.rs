@@ -25,8 +25,8 @@ use super::values::{
 /// command skips and reports a line that cannot be stored, for example because it is too long, and
 /// then exits with a code other than 0. With --dir, the directory is created if it is missing.
 ///
-/// Each byte of a line is kept. The command warns once of UTF-16, a byte order mark or a carriage
-/// return.
+/// LF or CRLF ends a line. A byte order mark is removed, and if it says UTF-16, the lines are stored
+/// as UTF-8. All other bytes are kept.
 ///
 /// Lines are sent as soon as they arrive, in batches of up to 512 lines or 256 KiB (32 KiB with
 /// --server and without --stream).
@@ -65,6 +65,10 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = InputFormat::Raw,
           requires_if("json", "destination"), conflicts_with = "buffer")]
     pub(crate) input_format: InputFormat,
+    /// Keep each byte of a line, for binary input. Only LF ends a line, and a byte order mark is
+    /// data.
+    #[arg(long)]
+    pub(crate) verbatim: bool,
     /// Spool up to 1 GiB of lines in this directory while no server is available. The next run with
     /// the same directory sends the remaining lines first. Each line is stored exactly once, even
     /// after a crash. Only with --server, and not with --producer or --print-lsn.
@@ -78,8 +82,8 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=86_400))]
     pub(crate) timeout: Option<u64>,
     /// Acknowledgement level. At every level, the command succeeds only when all records are durable
-    /// (--dir) or committed (--server), or warns that a leader continues without a majority. If a
-    /// failover loses lines, it names them and exits with 1. [default: local with --dir, quorum with --server]
+    /// (--dir) or committed (--server). If lines are lost, or not committed within --timeout, it
+    /// names them and exits with 1. [default: local with --dir, quorum with --server]
     #[arg(long, value_parser = one_of(ACKS), env = "CAIRNLOG_ACK")]
     pub(crate) ack: Option<Ack>,
     /// Print the LSN of each record as soon as it is acknowledged, one per line. If standard output is

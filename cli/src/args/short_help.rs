@@ -23,7 +23,7 @@ const RARE: [(&str, &str); 9] = [
     ("cairnlog", "digest fork inspect log promote transaction trim unpack"),
     (
         "cairnlog append",
-        "--print-lsn --producer --retain-bytes --retain-disk-bytes --retain-seconds",
+        "--print-lsn --producer --retain-bytes --retain-disk-bytes --retain-seconds --verbatim",
     ),
     ("cairnlog read", "--log-id --min-lsn --salvage --visibility"),
     ("cairnlog stream", "accept-loss commit-log log-consumers"),

@@ -10,11 +10,13 @@
 mod nodes;
 
 use std::cell::Cell;
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::{Lsn, RECORD_BYTES_MAX};
+use cairnlog_replication::internals::decode_stream;
 use cairnlog_replication::{AppendOptions, Client, ReadOptions};
 use tokio::time::sleep;
 use tokio::{select, try_join};
@@ -52,10 +54,12 @@ pub(crate) fn run(input: Option<&Path>) -> Result<(), Failure> {
 fn read_lines(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     let name = path.display();
     let bytes_max = RECORD_BYTES_MAX / BATCH_RECORDS;
-    let bytes = fs::read(path).context(&name)?;
-    let mut lines: Vec<Vec<u8>> = bytes.split(|byte| *byte == b'\n').map(Vec::from).collect();
-    // A trailing newline produces an empty last element, which is not a line.
-    lines.pop_if(|last| last.is_empty());
+    let mut bytes = Vec::new();
+    File::open(path).and_then(|file| decode_stream(file).read_to_end(&mut bytes)).context(&name)?;
+    let without_end = |line: &[u8]| {
+        line.strip_suffix(b"\r\n").or_else(|| line.strip_suffix(b"\n")).unwrap_or(line).to_vec()
+    };
+    let lines: Vec<_> = bytes.split_inclusive(|byte| *byte == b'\n').map(without_end).collect();
     if lines.is_empty() || lines.iter().any(|line| line.len() > bytes_max) {
         let text = format!("the file is empty, or a line exceeds the limit of {bytes_max} bytes");
         return Err(format!("{name}: {text}").into());

@@ -22,6 +22,7 @@ use std::path::Path;
 
 use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::BackupUrl;
+use cairnlog_replication::internals::decode_utf8;
 use chrono::{SecondsFormat, Utc};
 
 use super::backup::{self, backup_failure};
@@ -125,7 +126,8 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
 /// Parses the content of a file, and checks that the file belongs to `subject` and covers no
 /// records beyond the subject's end.
 fn parse_and_check(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, String> {
-    let file = DigestFile::parse(content)?;
+    // The new line is appended in UTF-8.
+    let file = DigestFile::parse(decode_utf8(content)?)?;
     if file.stream() != subject.stream() {
         return Err(format!(
             "--stream does not match the digest file, which covers `{}`: correct --stream, or use \

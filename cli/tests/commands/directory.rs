@@ -57,7 +57,7 @@ fn few_lines_come_back() {
     assert_eq!(append(&scratch.log(), "\n\none\r\n"), b"1\n2\n3\n");
     assert_eq!(append(&scratch.log(), "without a newline"), b"4\n");
     assert_eq!(append(&scratch.log(), "\nafter it\n"), b"5\n6\n");
-    assert_eq!(read(&scratch.log()), b"\n\none\r\nwithout a newline\n\nafter it\n");
+    assert_eq!(read(&scratch.log()), b"\n\none\nwithout a newline\n\nafter it\n");
 }
 
 #[test]

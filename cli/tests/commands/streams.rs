@@ -201,7 +201,8 @@ fn a_bad_line_costs_no_other_one(place: &[&str]) {
         "line 10 is skipped: it is not valid JSON (expected value): \"plain \\u{1b}[31mtext\"\n";
     assert!(said.contains(first) && said.contains("line 702 is skipped"), "{said}");
     assert!(said.ends_with("2 lines were skipped; lines stored: 700\n"), "{said}");
-    assert_eq!(stdout_of(on("read", place).args(["--stream", "app"])), good.concat().as_bytes());
+    let stored = good.concat().replace('\r', "");
+    assert_eq!(stdout_of(on("read", place).args(["--stream", "app"])), stored.as_bytes());
     // The next run adds to the file.
     assert_code(&feed(&mut append, b"{}\n{\n[]"), 1);
     assert_eq!(std::fs::read(&rejected).unwrap(), b"plain \x1b[31mtext\n\n{\n");

@@ -1,9 +1,12 @@
-//! Configuration files, token files and JSON Lines as people and their editors write them: each is
-//! accepted, or refused with its cause.
+//! Lines, JSON Lines, settings, tokens and credentials as people and their editors write them: each
+//! is read as a clean file is, or refused with its cause.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Output;
+
+use serde_json::Value;
 
 use crate::common::serving::Node;
 use crate::common::{Scratch, assert_code, bare, cairnlog, complaint, feed, stdout_of};
@@ -16,14 +19,16 @@ fn check(flag: &str, content: impl AsRef<[u8]>) -> Output {
     cairnlog("config check", &scratch.log()).arg(flag).arg(file).output().unwrap()
 }
 
-/// The text in both byte orders of UTF-16, with and without a byte order mark.
-fn in_utf16(text: &str) -> Vec<Vec<u8>> {
-    let mut encoded = Vec::new();
-    for text in [text.to_owned(), format!("\u{feff}{text}")] {
-        encoded.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
-        encoded.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
-    }
-    encoded
+/// The text in both byte orders of UTF-16.
+fn in_utf16(text: &str) -> [Vec<u8>; 2] {
+    [u16::to_le_bytes, u16::to_be_bytes].map(|order| text.encode_utf16().flat_map(order).collect())
+}
+
+/// The text with CRLF and a byte order mark, in each encoding that has one.
+fn as_on_windows(text: &str) -> [Vec<u8>; 3] {
+    let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let [little_endian, big_endian] = in_utf16(&text);
+    [text.into_bytes(), little_endian, big_endian]
 }
 
 fn append_json(scratch: &Scratch, input: &[u8]) -> Output {
@@ -43,6 +48,31 @@ fn the_choices_of_settings_ignore_case() {
 }
 
 #[test]
+fn a_byte_order_mark_selects_the_encoding() {
+    for content in as_on_windows("# M\u{fc}ller\nlog_level = 'warn'\n") {
+        assert_code(&check("--config", content), 0);
+    }
+    for content in as_on_windows("# M\u{fc}ller\n") {
+        assert_code(&check("--token-file", content), 0);
+    }
+    // In UTF-16, U+010A has the byte of a line feed.
+    let lines = "M\u{fc}ller\n\n\u{10a} \u{1f600}\n";
+    for content in as_on_windows(lines) {
+        let scratch = Scratch::new();
+        let output = feed(&mut cairnlog("append", &scratch.log()), &content);
+        assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+        assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), lines.as_bytes());
+    }
+    // Two files, joined.
+    for content in as_on_windows("{\"data\":\"\u{fc}\"}\n\u{feff}{\"data\":\"b\"}\n") {
+        let scratch = Scratch::new();
+        assert_code(&append_json(&scratch, &content), 0);
+        let stored = stdout_of(&mut cairnlog("read --stream jobs", &scratch.log()));
+        assert_eq!(stored, "\u{fc}\nb\n".as_bytes());
+    }
+}
+
+#[test]
 fn another_encoding_is_named() {
     for flag in ["--config", "--token-file"] {
         for content in in_utf16("# empty\r\n") {
@@ -53,6 +83,97 @@ fn another_encoding_is_named() {
     for content in in_utf16("{\"data\":\"a\"}\r\n") {
         assert_reports(&append_json(&Scratch::new(), &content), 1, "UTF-16");
     }
+    let latin1 = append_json(&Scratch::new(), b"{\"data\":\"M\xfcller\"}\n");
+    assert_reports(&latin1, 1, "line 1 is skipped: it is not valid UTF-8");
+
+    let scratch = Scratch::new();
+    let cut = feed(&mut cairnlog("append", &scratch.log()), b"\xff\xfea\0\n\0b\0c");
+    assert_reports(&cut, 2, "standard input: line 2 is not valid UTF-16LE");
+    assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), b"a\n");
+}
+
+#[test]
+fn lines_keep_their_bytes_without_a_mark_or_with_the_flag() {
+    for (command, input, warning) in [
+        ("append", &b"M\xfcller\n\xff\xfe\n"[..], ""),
+        ("append", b"a\n1%\r2%\n3%\r4%\n", "line 2 has a carriage return"),
+        ("append", b"a\0\n", "line 1 has a zero byte"),
+        ("append --verbatim", b"\xff\xfea\0\r\n", ""),
+        ("append --verbatim", b"\xef\xbb\xbfa\r\n", ""),
+    ] {
+        let scratch = Scratch::new();
+        let output = feed(&mut cairnlog(command, &scratch.log()), input);
+        assert_reports(&output, 0, warning);
+        let messages = String::from_utf8_lossy(&output.stderr).lines().count();
+        assert_eq!(messages, usize::from(!warning.is_empty()), "{output:?}");
+        assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), input);
+    }
+}
+
+#[test]
+fn a_buffer_removes_a_line_end_once() {
+    let scratch = Scratch::new();
+    let mut serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
+    let node = Node::start_ready(&mut serve);
+    for command in ["append --buffer", "append --verbatim --buffer"] {
+        let mut append = node.client(command);
+        assert_code(&feed(append.arg(scratch.path().join("buffer")), b"a\r\nb\r\r\n"), 0);
+    }
+    assert_eq!(stdout_of(&mut node.client("read")), b"a\nb\r\na\r\nb\r\r\n");
+}
+
+#[test]
+fn a_timestamp_is_a_whole_number_in_any_form() {
+    let line = |timestamp: &str| format!(r#"{{"data":"a", "timestamp": {timestamp} }}"#);
+    for (written, stored) in [
+        ("9000.0", 9000),
+        ("1.767225600123e12", 1_767_225_600_123),
+        (r#""9000""#, 9000),
+        ("9007199254740993", 9_007_199_254_740_993_u64),
+    ] {
+        let scratch = Scratch::new();
+        assert_code(&append_json(&scratch, line(written).as_bytes()), 0);
+        let record = stdout_of(&mut cairnlog("read --stream jobs --format json", &scratch.log()));
+        assert_eq!(serde_json::from_slice::<Value>(&record).unwrap()["timestamp"], stored);
+    }
+    for written in ["9000.5", "-1", "9007199254740993.0", r#""9.000""#, r#""""#, "true"] {
+        let output = append_json(&Scratch::new(), line(written).as_bytes());
+        assert_reports(&output, 1, "`timestamp` must be a whole number");
+    }
+}
+
+/// S3KEYS-1. The store, which also stands for the service of the IAM role, gets no request.
+#[test]
+fn a_faulty_file_of_keys_is_an_error() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("credentials");
+    let store = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", store.local_addr().unwrap());
+    let assert_refused = |cause: &str| {
+        let mut restore = cairnlog("restore --from s3://logs/orders", &scratch.log());
+        restore.env_clear().env("AWS_SHARED_CREDENTIALS_FILE", &file).env("AWS_TIMEOUT", "1s");
+        restore.env("AWS_ENDPOINT_URL", &endpoint).env("AWS_METADATA_ENDPOINT", &endpoint);
+        assert_reports(&restore.output().unwrap(), 2, &format!("{}: {cause}", file.display()));
+    };
+    for (content, cause) in [
+        (&b"[default]\n# M\xfcller\n"[..], "line 2 is not valid UTF-8"),
+        (b"[default\n", "line 1"),
+        (b"aws_access_key_id = a\n", "it does not begin with the name of a profile"),
+        (b"[default]\naws_access_key_id = a\n", "the profile [default] has no aws_secret"),
+    ] {
+        fs::write(&file, content).unwrap();
+        assert_refused(cause);
+    }
+    for content in as_on_windows("[default]\naws_secret_access_key = b\n") {
+        fs::write(&file, content).unwrap();
+        assert_refused("the profile [default] has no aws_access_key_id");
+    }
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    assert_refused("Is a directory");
+
+    store.set_nonblocking(true).unwrap();
+    assert!(store.accept().is_err());
 }
 
 #[test]

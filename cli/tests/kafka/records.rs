@@ -201,21 +201,6 @@ fn append_reports_a_new_stream_and_the_name_that_it_resembles() {
 }
 
 #[test]
-fn append_keeps_each_byte_and_warns_once_of_an_encoding() {
-    let returns = "a\r\n".repeat(2000);
-    for (input, warning) in [
-        (&b"\xff\xfea\0\n"[..], "UTF-16"),
-        (b"\xef\xbb\xbfa\n", "byte order mark"),
-        (returns.as_bytes(), "line 1 has a carriage return"),
-    ] {
-        let scratch = Scratch::new();
-        let said = append(cairnlog("append", &scratch.log()), input);
-        assert!(said.contains(warning) && said.lines().count() == 1, "{said}");
-        assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), input);
-    }
-}
-
-#[test]
 fn a_reader_of_a_prefix_outlives_a_stream_and_reads_its_successor() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);

@@ -53,6 +53,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use super::register::{Answer, ConfigStore, Outcome, Register, StoreError, Versioned};
+use crate::text_file::decode_text;
 use crate::transport::{Names, Security, TransportError};
 
 /// Maximum number of URLs: more than any etcd cluster has members.
@@ -293,7 +294,7 @@ fn read_password(file: &Path) -> io::Result<String> {
     let error_from = |reason: &dyn fmt::Display| {
         io::Error::other(format!("cannot use the etcd password file {}: {reason}", file.display()))
     };
-    let text = std::fs::read_to_string(file).map_err(|error| error_from(&error))?;
+    let text = std::fs::read(file).and_then(decode_text).map_err(|error| error_from(&error))?;
     let password = text.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
         Err(error_from(&"the file is empty"))

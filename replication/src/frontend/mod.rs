@@ -180,6 +180,8 @@ pub use crate::protocol::history::HistoryPosition;
 #[doc(hidden)]
 pub use crate::status::kafka_groups::KafkaGroups;
 #[doc(hidden)]
+pub use crate::text_file::decode_utf8;
+#[doc(hidden)]
 pub use crate::traffic::{
     ClientAccount, ClientList, ClientReport, ConnectionMeter, FailedHandshakes, Frontend,
     FrontendCounts, LATENCY_BOUNDS, ListenerKind, RequestCounts, RequestKind, Requester,

@@ -27,6 +27,7 @@ use super::pem::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use super::permitted::node_name;
 use super::security::OWN_AUTHORITY_NAME;
 use crate::protocol::node_id::NodeId;
+use crate::text_file::decode_text;
 
 /// The name in certificates of clients.
 const CLIENT_NAME: &str = "client.cairnlog";
@@ -69,7 +70,7 @@ impl Authority {
     fn from_folder(folder: &Path) -> Result<Authority, TransportError> {
         let read = |name| {
             let file = folder.join(name);
-            fs::read_to_string(&file).map_err(|error| file_error(&file, error))
+            fs::read(&file).and_then(decode_text).map_err(|error| file_error(&file, error))
         };
         let certificate = read(CA_FILE)?;
         let key = read(KEY_FILE)?;
@@ -225,7 +226,7 @@ pub fn make_development_certificates_for(
 /// The file that lists the hosts cannot be read.
 pub fn development_hosts(out: &Path, node: NodeId) -> Result<Vec<String>, TransportError> {
     let file = hosts_file(&out.join("ca"), node);
-    match fs::read_to_string(&file) {
+    match fs::read(&file).and_then(decode_text) {
         Ok(text) => Ok(text.split_whitespace().map(str::to_owned).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(file_error(&file, error)),

@@ -5,15 +5,12 @@
 
 use axum::http::StatusCode;
 use cairnlog_replication::StreamSettings;
-use cairnlog_replication::frontend::RecordView;
+use cairnlog_replication::frontend::{RecordView, decode_utf8};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::common::HttpError;
 use crate::common::body::RECORDS_MAX;
-
-/// Some editors begin a file with these bytes.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Whether readers get this record. Tombstones and commands have a null body, for which the
 /// protocol has no form, so offsets advance past them.
@@ -37,7 +34,9 @@ pub(super) fn split<'a>(
 }
 
 fn split_json(body: &[u8]) -> Result<Vec<&[u8]>, HttpError> {
-    let json = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
+    let json = decode_utf8(body).map(str::as_bytes).map_err(|reason| {
+        HttpError::bad_request(format!("the request body is not valid JSON: {reason}"))
+    })?;
     let is_array = json.trim_ascii_start().starts_with(b"[");
     if !is_array {
         let value: &RawValue = serde_json::from_slice(json).map_err(invalid_json_error)?;

@@ -115,7 +115,7 @@ impl Destination {
             let next_sequence = info.sequences.end;
             return Err(StreamError::Closed { name: info.name, next_sequence }.into());
         }
-        // Such a stream drops a byte order mark, and reports the lines that it cannot store.
+        // Such a stream reports the lines that it cannot store.
         transfer.input.checks_encoding &= !info.settings.is_json();
 
         let Some(topic) = &args.topic else {

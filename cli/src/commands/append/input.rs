@@ -13,22 +13,16 @@ use std::fmt;
 use std::io::{self, Read};
 use std::ops::ControlFlow;
 
-use cairnlog_replication::internals::is_utf16;
+use cairnlog_replication::internals::{decode_stream, decode_utf8};
 use serde::de::IgnoredAny;
 
 use super::encoding;
-use super::lines::{Lines, TooLong};
+use super::lines::{LineEnd, Lines, TooLong};
 use super::producer::{Producer, StoredLines};
 use super::source::Source;
 use crate::args::{AppendArgs, InputFormat};
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
-
-/// Some editors begin files with this mark.
-pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-
-/// Why a line in UTF-16 is skipped where JSON is required.
-pub(super) const UTF16_REASON: &str = "it is encoded as UTF-16 (convert the input to UTF-8)";
 
 /// The outcome of submitting a batch of lines.
 pub(super) enum Submitted {
@@ -63,8 +57,10 @@ pub(super) struct Input {
     /// Set if the destination may reject lines after it has accepted their batch. Blocks until all
     /// submitted batches have their responses.
     pub(super) wait_for_responses: Option<Box<dyn Fn() + Send>>,
-    /// Whether the lines are checked for an unusual encoding. That ends with the first warning.
+    /// Whether the lines are checked for unusual bytes. That ends with the first warning.
     pub(super) checks_encoding: bool,
+    /// A carriage return that a buffer holds is a part of its line.
+    line_end: LineEnd,
     /// Reads `source` directly or, with `--buffer`, the local log in which its lines are spooled.
     reader: Box<dyn Read + Send>,
     /// The number of the next line, counted from 0.
@@ -78,16 +74,24 @@ impl Input {
     pub(super) fn open(args: &AppendArgs) -> Result<Input, Failure> {
         let source = Source::open(args)?;
         let reader = source.reader();
-        let checks_encoding = args.input_format == InputFormat::Raw;
-        Ok(Input { checks_encoding, ..Input::new(source, reader) })
+        if args.verbatim {
+            return Ok(Input::new(source, reader));
+        }
+        Ok(Input {
+            checks_encoding: args.input_format == InputFormat::Raw,
+            line_end: LineEnd::LfOrCrlf,
+            ..Input::new(source, Box::new(decode_stream(reader)))
+        })
     }
 
+    /// An input that keeps each byte of a line.
     pub(super) fn new(source: Source, reader: Box<dyn Read + Send>) -> Input {
         Input {
             source,
             producer: None,
             wait_for_responses: None,
             checks_encoding: false,
+            line_end: LineEnd::Lf,
             reader,
             next_line: 0,
             requires_json: false,
@@ -105,9 +109,10 @@ impl Input {
     /// all its lines were skipped.
     pub(super) fn feed(
         mut self,
-        mut lines: Lines,
+        lines: Lines,
         mut submit: impl FnMut(&[&[u8]], u64) -> Result<Submitted, Failure>,
     ) -> Result<(), Failure> {
+        let mut lines = lines.with_line_end(self.line_end);
         loop {
             match lines.fill(&mut self.reader) {
                 Ok(true) => {}
@@ -249,14 +254,10 @@ pub(super) fn reject_invalid_json(source: &Source, first_line: u64, batch: &mut 
     batch.retain_mut(|line| {
         number += 1;
         // Concatenated files can each begin with a byte order mark.
-        *line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
+        *line = decode_utf8(line).map_or(*line, str::as_bytes);
         let Err(error) = serde_json::from_slice::<IgnoredAny>(line) else { return true };
 
-        let reason = if is_utf16(line) {
-            UTF16_REASON.to_owned()
-        } else {
-            format!("it is not valid JSON ({})", describe_json_error(&error))
-        };
+        let reason = format!("it is not valid JSON ({})", describe_json_error(&error));
         rejected.report(number, line, Failure::no(reason));
         rejected.save(&[*line, b"\n"].concat());
         false

@@ -11,12 +11,13 @@ use std::fmt;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cairnlog_replication::internals::is_utf16;
+use cairnlog_replication::internals::decode_utf8;
 use cairnlog_replication::{Envelope, EnvelopeError, NewRecord};
 use serde::de::{Error, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 
-use super::input::{BYTE_ORDER_MARK, UTF16_REASON, describe_json_error};
+use super::input::describe_json_error;
 use super::source::Source;
 use crate::exit::Failure;
 
@@ -80,18 +81,20 @@ pub(super) fn reject_invalid(
 /// Returns `None` for a line that is not copied: a blank line, a command, or an operation such as
 /// the creation of a stream. The error completes the sentence "line N is skipped: ".
 fn parse(line: &[u8], stream: Requirements) -> Result<Option<ParsedRecord>, String> {
-    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii();
+    // Concatenated files can each begin with a byte order mark.
+    let line = decode_utf8(line)?.trim_ascii();
     if line.is_empty() {
         return Ok(None);
     }
-    if is_utf16(line) {
-        return Err(UTF16_REASON.to_owned());
+    if line.contains('\0') {
+        let text = "it has a zero byte, as in UTF-16 without a byte order mark: save it as UTF-8";
+        return Err(text.to_owned());
     }
     // Serde would also accept an array with the values of the fields.
-    if !line.starts_with(b"{") {
+    if !line.starts_with('{') {
         return Err("it is not a JSON object".to_owned());
     }
-    let fields: Fields = serde_json::from_slice(line)
+    let fields: Fields = serde_json::from_str(line)
         .map_err(|error| format!("it is not a valid record ({})", describe_json_error(&error)))?;
     let Some(record) = fields.into_record()? else { return Ok(None) };
     record.check(stream)?;
@@ -144,6 +147,7 @@ struct Fields {
     headers: Option<Vec<u8>>,
     #[serde(deserialize_with = "base64_headers")]
     headers_base64: Option<Vec<u8>>,
+    #[serde(deserialize_with = "timestamp")]
     timestamp: Option<u64>,
     tombstone: Option<bool>,
     envelope_base64: Option<String>,
@@ -259,6 +263,26 @@ fn with_header<'a>(record: NewRecord<'a>, name: &[u8], value: Option<&[u8]>) -> 
     match value {
         Some(value) => record.header(name, value),
         None => record.null_header(name),
+    }
+}
+
+/// Exports also write a whole number as `9000.0`, `9e3` or `"9000"`.
+fn timestamp<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    /// From here on, a float may be a rounded number.
+    const EXACT_FLOAT_END: u64 = 1 << f64::MANTISSA_DIGITS;
+
+    let Some(value) = Option::<&RawValue>::deserialize(input)? else { return Ok(None) };
+    let text = value.get().trim_matches('"');
+    // In a string, "9.000" may mean 9000.
+    let from_float = || {
+        let whole: u64 = value.get().parse::<f64>().ok()?.to_string().parse().ok()?;
+        (whole < EXACT_FLOAT_END).then_some(whole)
+    };
+    match text.parse().ok().or_else(from_float) {
+        Some(timestamp) => Ok(Some(timestamp)),
+        None => Err(D::Error::custom(
+            "`timestamp` must be a whole number from 0 on, such as 1767225600000",
+        )),
     }
 }
 

@@ -7,6 +7,7 @@
 //! Bounds: the buffer holds the longest line plus twice [`CHUNK_BYTES`].
 
 use std::io::{self, BufRead, Read};
+use std::ops::Range;
 
 /// Maximum size of one read.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -18,6 +19,13 @@ const PREFIX_BYTES: usize = 4;
 /// The error for a line that exceeds the size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooLong;
+
+/// The bytes that end a line, and are not a part of it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LineEnd {
+    Lf,
+    LfOrCrlf,
+}
 
 /// Part of an overlong line that is being skipped.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,6 +48,7 @@ pub(super) struct Lines {
     batch_bytes_max: usize,
     /// What each line adds to a batch besides its own bytes.
     overhead_bytes: usize,
+    line_end: LineEnd,
 }
 
 impl Lines {
@@ -54,6 +63,7 @@ impl Lines {
             line_bytes_max,
             batch_bytes_max,
             overhead_bytes: PREFIX_BYTES,
+            line_end: LineEnd::Lf,
         }
     }
 
@@ -64,6 +74,10 @@ impl Lines {
 
     pub(super) fn with_line_bytes_max(self, line_bytes_max: usize) -> Lines {
         Lines { line_bytes_max, ..self }
+    }
+
+    pub(super) fn with_line_end(self, line_end: LineEnd) -> Lines {
+        Lines { line_end, ..self }
     }
 
     pub(super) fn line_bytes_max(&self) -> usize {
@@ -104,7 +118,7 @@ impl Lines {
         let mut bytes = 0;
         while ranges.len() < LINES_MAX {
             let Some(end) = self.find_newline() else { break };
-            let line = self.start..end;
+            let line = self.line_before(end);
             if line.len() > self.line_bytes_max {
                 // If there are preceding lines, return them first. The next call then fails.
                 if ranges.is_empty() {
@@ -121,7 +135,7 @@ impl Lines {
             ranges.push(line);
         }
         // The incomplete line may already exceed the limit (LINES-1).
-        if ranges.is_empty() && self.end - self.start > self.line_bytes_max {
+        if ranges.is_empty() && self.line_before(self.end).len() > self.line_bytes_max {
             return Err(TooLong);
         }
         Ok(ranges.into_iter().map(|range| &self.buffer[range]).collect())
@@ -139,6 +153,13 @@ impl Lines {
     /// The text after the last newline, if any. Call this at end of file.
     pub(super) fn rest(&self) -> Option<&[u8]> {
         (self.start < self.end).then(|| &self.buffer[self.start..self.end])
+    }
+
+    /// The next line, if its line feed is at this offset.
+    fn line_before(&self, line_feed: usize) -> Range<usize> {
+        let has_return = self.line_end == LineEnd::LfOrCrlf
+            && self.buffer[self.start..line_feed].ends_with(b"\r");
+        self.start..line_feed - usize::from(has_return)
     }
 
     fn find_newline(&mut self) -> Option<usize> {
@@ -201,6 +222,16 @@ mod tests {
             let mut lines = Lines::new(1 << 20, 1000);
             let found = batches(&mut lines, ShortReads(&text, length)).unwrap().concat();
             assert_eq!(found, expected, "{length}");
+        }
+    }
+
+    #[test]
+    fn a_carriage_return_ends_a_line_only_before_a_line_feed() {
+        let text = b"123\r\n\r\n\na\rb\nc\r\r\nd\r";
+        let expected: [&[u8]; 6] = [b"123", b"", b"", b"a\rb", b"c\r", b"d\r"];
+        for length in [1, 2, 99] {
+            let mut lines = Lines::new(3, 1000).with_line_end(LineEnd::LfOrCrlf);
+            assert_eq!(batches(&mut lines, ShortReads(text, length)).unwrap().concat(), expected);
         }
     }
 

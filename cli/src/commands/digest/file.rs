@@ -7,6 +7,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
+use cairnlog_replication::internals::decode_text;
 use chrono::{DateTime, Utc};
 use ring::digest::SHA256;
 
@@ -70,14 +71,12 @@ impl DigestFile {
     }
 
     pub(in crate::commands) fn read(path: &Path) -> Result<DigestFile, Failure> {
-        let bytes = fs::read(path).context(path.display())?;
-        DigestFile::parse(&bytes).context(path.display())
+        let text = fs::read(path).and_then(decode_text).context(path.display())?;
+        DigestFile::parse(&text).context(path.display())
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Result<DigestFile, String> {
-        let text = std::str::from_utf8(bytes).map_err(|_| "the digest file is not valid UTF-8")?;
-        // Some editors begin files with a byte order mark.
-        let mut lines = text.strip_prefix('\u{feff}').unwrap_or(text).lines();
+    pub(super) fn parse(text: &str) -> Result<DigestFile, String> {
+        let mut lines = text.lines();
         let mut file = DigestFile::from_header(lines.next().unwrap_or_default())?;
 
         // The header was line 1.

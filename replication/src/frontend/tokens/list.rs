@@ -14,7 +14,6 @@ use crate::text_file::{decode_text, describe_toml_error};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Some editors begin a file with this character.
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The content of a token file: TOML with one table for each [`Token`].
 ///
@@ -60,7 +59,6 @@ impl Tokens {
     /// # Errors
     /// The text is invalid. The error describes the first problem.
     pub fn parse(text: &str) -> Result<Tokens, InvalidTokens> {
-        let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
         let parsed: Tokens = toml::from_str(text).map_err(|error| syntax_error(text, &error))?;
 
         for token in &parsed.tokens {

@@ -52,7 +52,7 @@ pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, Str
     Ok(builder)
 }
 
-/// A profile in a file. The file is reread for each request, because other programs rotate the keys.
+/// A profile in a file. It is reread for each request, because other programs rotate the keys.
 #[derive(Debug)]
 struct CredentialsFile {
     path: PathBuf,
