@@ -97,7 +97,8 @@ def running_node(name: str, number: int, folder: Path, options: argparse.Namespa
             node.command("topic", "create", "compacted", partitions)
             # The settings of a topic allow no lag below an hour.
             for partition in node.command("topic", "describe", "compacted")["streams"]:
-                node.command("stream", "set", partition["stream"], "--keep-last-per-key", "--key-lag", "0")
+                stream = f"compacted~{partition['partition']}"
+                node.command("stream", "set", stream, "--keep-last-per-key", "--key-lag", "0")
             yield node
         except Exception:
             print(f"== the {name} node", *output.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)

@@ -1043,7 +1043,8 @@ components:
     Invalid:
       description: |
         A field or parameter is unknown, unsupported or out of range, or the next record is too long for this route. Or the log needs an
-        operator, for example after corruption. The code is `invalid`. A retry does not help.
+        operator, for example after corruption. Or a claim, a change or a record with a key has the name of a topic with several partitions:
+        `NAME~0` asks for partition 0. The code is `invalid`. A retry does not help.
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}

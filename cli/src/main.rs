@@ -51,7 +51,7 @@ fn run(completeness: &Completeness) -> Result<(), Failure> {
     if first_argument_is(work::supervisor::ARGUMENT) {
         return work::supervisor::run();
     }
-    let Args { command } = args::parse()?;
+    let Args { mut command } = args::parse()?;
     let warnings = args::check_variables(&command)?;
 
     // `serve` reports the warnings as events.
@@ -66,6 +66,7 @@ fn run(completeness: &Completeness) -> Result<(), Failure> {
         let _ = cairnlog_http::raise_open_files();
     }
 
+    commands::stream_names::resolve_in(&mut command)?;
     match &command {
         Command::Append(args) => append::run(args),
         Command::Read(args) => read::run(args, completeness),

@@ -12,6 +12,7 @@
 //! | `requests` | hands each request to its handler |
 //! | `closing` | closes the connections on which a client would get stuck |
 //! | `operator` | the requests of commands and of the web UI |
+//! | `named_stream` | keeps commands and HTTP from taking partition 0 for its topic |
 //! | `produce`, `fetch`, `offsets`, `search`, `topic_names` | records and their positions |
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `transactions` | coordinates transactions, and lists them |
@@ -43,6 +44,7 @@ mod keys;
 mod listener;
 mod login;
 mod metadata;
+mod named_stream;
 mod names;
 mod offer;
 mod offsets;
@@ -72,6 +74,7 @@ pub use broker::BrokerConfig;
 pub use cluster::PROTOCOL;
 pub use configs::{Retention, keeps_last_values};
 pub use listener::{Listener, Running};
+pub use named_stream::{AmbiguousName, NamedStream};
 pub use names::{
     PARTITIONS_MAX, partition_of_stream, stream_of_partition, topic_of_stream, topic_stream,
 };

@@ -79,7 +79,7 @@ pub(crate) struct GroupSelection {
     /// Only in all partitions of this topic. The flag can be repeated.
     #[arg(long = "topic", alias = "topics", value_name = "TOPIC", value_delimiter = ',')]
     pub(crate) topics: Vec<String>,
-    /// Only in this stream, or in one partition, such as `orders/eu~2`. The flag can be repeated.
+    /// Only in this stream, or in one partition, such as `orders/eu~0`. The flag can be repeated.
     #[arg(long = "stream", value_name = "STREAM")]
     pub(crate) streams: Vec<String>,
 }

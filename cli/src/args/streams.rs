@@ -83,7 +83,7 @@ pub(crate) enum StreamCommand {
     /// Commit or reset the offset of a consumer.
     ///
     /// `stream info` shows the offset and the lag of each consumer. If the offset moves backward,
-    /// the command prints a notice to standard error.
+    /// the command prints a notice to standard error. It refuses a Kafka group that is running.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_COMMIT)]
     Commit {
         #[command(flatten)]
@@ -194,6 +194,7 @@ impl StreamCommand {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Stream {
     /// Name of the stream: 1 to 1024 bytes without control characters, for example orders/2026/eu.
+    /// To change only partition 0 of a topic that has several, add ~0.
     #[arg(value_name = "STREAM")]
     pub(crate) name: String,
     #[command(flatten)]

@@ -36,6 +36,7 @@ use self::report::Report;
 use super::operator::ask;
 use super::server_logs::location_of_stream;
 use super::streams::{Access, Streams};
+use super::topic::record_count;
 use super::{connecting, open};
 use crate::args::{EraseArgs, Location, NamedTopic, TopicEraseArgs};
 use crate::completeness::Completeness;
@@ -97,7 +98,7 @@ pub(super) fn run_for_topic(
     };
     if !args.confirm {
         let found = ask(cluster, &DescribeTopic { topic: name.clone() }).map_err(not_erased)?;
-        let records = found.summary.records;
+        let records = record_count(&found.summary);
         let deletion =
             format!("deletes all partitions of the topic {name}, with {records} records");
         return explain(&args, Some(deletion));

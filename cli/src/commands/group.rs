@@ -15,7 +15,7 @@ use crate::exit::Failure;
 use crate::output::human::{or_dash, time};
 use crate::output::{print_as, print_message, table};
 
-/// The warning about a running group names this many members.
+/// The refusal for a running group names this many members.
 const NAMED_MEMBERS_MAX: usize = 5;
 
 pub(crate) fn run(command: &GroupCommand) -> Result<(), Failure> {
@@ -120,30 +120,34 @@ fn report_dry_run(change: &GroupChange) {
     print_message("nothing was changed, because of --dry-run");
 }
 
-/// Warns if Kafka clients may overwrite the offset that a command has changed.
-pub(super) fn warn_if_running(cluster: &Cluster, stream: &str, group: &str) {
+/// Fails if Kafka clients would overwrite the offset that a command is going to change.
+pub(super) fn check_not_running(cluster: &Cluster, stream: &str, group: &str) -> Result<(), Failure> {
     if topic_of_stream(partition_of_stream(stream).0).is_none() {
-        return;
+        return Ok(());
     }
-    // The change has succeeded, also on servers that do not know this request.
-    let Ok(response) = try_ask(cluster, &ListMembers { group: group.to_owned() }) else { return };
-    match response {
-        Ok(members) if members.is_empty() => {}
-        Ok(members) => {
-            let named = members.iter().take(NAMED_MEMBERS_MAX);
-            let named: Vec<String> =
-                named.map(|member| format!("{:?} at {}", member.client_id, member.host)).collect();
-            print_message(format_args!(
-                "warning: the Kafka group {group:?} is running, and its members ({}) will \
-                 overwrite this offset: stop them, and use `cairnlog group seek`",
-                named.join(", ")
-            ));
+    // A server that is older, or is embedded in a program, does not know this request. If no
+    // server responds, the change fails too.
+    let Ok(response) = try_ask(cluster, &ListMembers { group: group.to_owned() }) else {
+        return Ok(());
+    };
+    let members = match response {
+        Ok(members) => members,
+        Err(error) if error.kind == OperatorErrorKind::Invalid => return Ok(()),
+        Err(error) => {
+            let note = format!("nothing was changed, because the group {group:?} may be running");
+            return Err(Failure::from(error).with_note(&note));
         }
-        Err(_) => print_message(format_args!(
-            "warning: cannot tell whether {group:?} is a running Kafka group, whose members would \
-             overwrite this offset"
-        )),
+    };
+    if members.is_empty() {
+        return Ok(());
     }
+    let named = members.iter().take(NAMED_MEMBERS_MAX);
+    let named: Vec<String> =
+        named.map(|member| format!("{:?} at {}", member.client_id, member.host)).collect();
+    Err(Failure::no(format!(
+        "the group {group:?} is running, and would overwrite the change. Stop its members first: {}",
+        named.join(", ")
+    )))
 }
 
 fn format_list(list: &GroupList) -> String {

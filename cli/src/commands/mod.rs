@@ -27,6 +27,7 @@ pub(crate) mod rollback;
 pub(crate) mod serve;
 pub(crate) mod status;
 pub(crate) mod stream;
+pub(crate) mod stream_names;
 pub(crate) mod token;
 pub(crate) mod topic;
 pub(crate) mod transaction;

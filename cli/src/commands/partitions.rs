@@ -1,7 +1,7 @@
-//! Finds the topic that a stream is a partition of.
+//! Finds the topic that a stream is a partition of, and does the lookups for [`NamedStream`].
 
-use cairnlog_kafka::{Topic, partition_of_stream, topic_of_stream};
-use cairnlog_replication::StreamInfo;
+use cairnlog_kafka::{NamedStream, Topic, partition_of_stream, topic_of_stream};
+use cairnlog_replication::{Client, ClientError, StreamInfo};
 
 use crate::exit::Failure;
 
@@ -22,6 +22,41 @@ impl Partition {
         let partitions = Topic::of(&look_up(first)?).partitions;
         (partitions > index.max(1)).then_some(Partition { topic, index })
     }
+}
+
+/// `None` if there is no such stream.
+pub(super) async fn describe_on_servers(
+    client: &Client,
+    stream: &str,
+) -> Result<Option<StreamInfo>, Failure> {
+    match client.readable_stream_info(stream).await {
+        Ok(info) => Ok(Some(info)),
+        Err(ClientError::Stream(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The stream that the user has named. Only a name that ends with `~0` costs lookups.
+pub(super) fn resolve(
+    name: &str,
+    look_up: impl Fn(&str) -> Result<Option<StreamInfo>, Failure>,
+) -> Result<NamedStream, Failure> {
+    let Some(first) = NamedStream::first_in(name) else {
+        return Ok(NamedStream::literal(name.to_owned()));
+    };
+    Ok(NamedStream::resolve(name, look_up(name)?.as_ref(), look_up(first)?))
+}
+
+/// Like [`resolve`], within a runtime.
+pub(super) async fn resolve_on_servers(
+    client: &Client,
+    name: &str,
+) -> Result<NamedStream, Failure> {
+    let Some(first) = NamedStream::first_in(name) else {
+        return Ok(NamedStream::literal(name.to_owned()));
+    };
+    let own = describe_on_servers(client, name).await?;
+    Ok(NamedStream::resolve(name, own.as_ref(), describe_on_servers(client, first).await?))
 }
 
 /// The failure for a topic whose partition 0 does not exist.

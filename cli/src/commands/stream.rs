@@ -64,13 +64,13 @@ pub(crate) fn run(command: &StreamCommand, completeness: &Completeness) -> Resul
         return list::list_directory(path, prefix, completeness, |page| listing.print_page(page));
     }
     if let Some(name) = stream {
-        run_at(command, &location_of_stream(location, target.log, name)?)?;
-        if let StreamCommand::Commit { consumer, .. } = command
+        if let StreamCommand::Commit { consumer, .. }
+        | StreamCommand::RemoveConsumer { consumer, .. } = command
             && let Location::Servers(cluster) = location
         {
-            group::warn_if_running(cluster, name, consumer);
+            group::check_not_running(cluster, name, consumer)?;
         }
-        return Ok(());
+        return run_at(command, &location_of_stream(location, target.log, name)?);
     }
 
     run_at(command, location)?;

@@ -34,10 +34,12 @@ pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result
                 set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
             (topic, if *force { TopicChange::Force(given) } else { TopicChange::Configure(given) })
         }
-        TopicCommand::Grow { topic, partitions: Some(count), .. } => {
-            (topic, TopicChange::Grow(*count))
+        TopicCommand::Grow { topic, partitions, add, confirm } => {
+            if !confirm {
+                check_keys_may_move(topic, *partitions)?;
+            }
+            (topic, partitions.map_or(TopicChange::GrowBy(add.unwrap_or(0)), TopicChange::Grow))
         }
-        TopicCommand::Grow { topic, add, .. } => (topic, TopicChange::GrowBy(add.unwrap_or(0))),
         TopicCommand::Trim { topic, before, partition, .. } => {
             (topic, TopicChange::Trim { before: *before, partitions: partition.clone() })
         }
@@ -58,13 +60,35 @@ pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result
                 "stop the consumers of this topic before you create it again: a running consumer \
                  keeps its offsets, and would skip the first records of the new topic",
             );
-            let TopicSummary { name, records, bytes, .. } = &changed.summary;
+            let TopicSummary { name, bytes, .. } = &changed.summary;
+            let records = record_count(&changed.summary);
             format!("deleted the topic {name}, with {records} records ({})\n", size(*bytes))
         }
         TopicChange::Trim { .. } => partition_table(&changed),
         _ => summary_table(std::slice::from_ref(&changed.summary)),
     };
     print_with_warnings(&changed, &text, topic.servers.format)
+}
+
+/// Compaction works within a partition, so it keeps the old value of a key that has moved. `count`
+/// is the wanted number of partitions, if the user has named it.
+fn check_keys_may_move(topic: &NamedTopic, count: Option<i32>) -> Result<(), Failure> {
+    let name = &topic.name;
+    let found = ask(&topic.servers.cluster, &DescribeTopic { topic: name.clone() })?;
+    if !found.is_compacted() || count.is_some_and(|count| count <= found.summary.partitions) {
+        return Ok(());
+    }
+    Err(Failure::no(format!(
+        "nothing was changed: the topic {name} is compacted, and more partitions move most keys to \
+         another one. Their old values then stay for good, even after a tombstone, and a consumer \
+         can end with them. Copy the records to a new topic, or run the command again with --confirm"
+    )))
+}
+
+/// The number of records, marked if it is only an upper bound.
+pub(super) fn record_count(topic: &TopicSummary) -> String {
+    let sign = if topic.may_count_markers { "<=" } else { "" };
+    format!("{sign}{}", topic.records)
 }
 
 fn list(prefix: &str, servers: &Servers) -> Result<(), Failure> {
@@ -117,7 +141,7 @@ fn summary_table(topics: &[TopicSummary]) -> String {
         rows.push([
             topic.name.clone(),
             partitions,
-            topic.records.to_string(),
+            record_count(topic),
             size(topic.bytes),
             age_limit(topic.retain_seconds),
             or_dash(topic.retain_bytes.map(size)),

@@ -68,7 +68,7 @@ fn other_partitions_are_listed_until_they_are_deleted() {
         let report: Value = serde_json::from_str(&report).unwrap();
         assert_eq!(report["partitions"], json!(["visits", "visits~1", "visits~3"]));
 
-        let mut lines = printed(log.command("stream erase visits").args(PATIENT), 1);
+        let mut lines = printed(log.command("stream erase visits~0").args(PATIENT), 1);
         for partition in ["visits~3", "visits~1"] {
             lines = printed(&mut next_command(&lines), 1);
             assert!(lines.contains(&format!("the partition {partition} keeps")), "{lines}");
@@ -86,7 +86,7 @@ fn other_partitions_are_listed_until_they_are_deleted() {
 fn partitions_are_listed_after_the_first_is_gone() {
     without_and_with_a_server(write_topic, |log| {
         stdout_of(&mut log.command("stream delete visits~4"));
-        printed(log.command("stream erase visits").args(PATIENT), 1);
+        printed(log.command("stream erase visits~0").args(PATIENT), 1);
         let report = printed(log.command("stream erase visits~2 --format json").args(PATIENT), 1);
         let report: Value = serde_json::from_str(&report).unwrap();
         assert_eq!(report["partitions"], json!(["visits~1", "visits~3"]));

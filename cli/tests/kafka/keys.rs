@@ -54,7 +54,7 @@ fn the_option_keys_follows_the_policy_also_without_the_flag() {
     node.stop();
 
     let node = start(&scratch, &OFF);
-    run(&node, "topic grow a --add 1", &[]);
+    run(&node, "topic grow a --add 1 --confirm", &[]);
     run(&node, "topic set a --set delete.retention.ms=5000", &[]);
     let all = || ["a", "a~1", "a~2"].map(|name| times(&node, name));
     assert_eq!(all(), [Some((7200, 5)); 3]);
@@ -108,7 +108,7 @@ fn a_server_that_declines_the_option_keys_warns_once() {
     let scratch = Scratch::new();
     let node = start(&scratch, &OFF);
     assert_eq!(Connection::to(&node).create("a", 2, &[COMPACT]), 0);
-    run(&node, "topic grow a --add 1", &[]);
+    run(&node, "topic grow a --add 1 --confirm", &[]);
     run(&node, "topic set a --set cleanup.policy=compact --set segment.ms=1 --force", &[]);
     node.wait_for_log(&["warning", "segment.ms"]);
     assert_eq!(["a", "a~1", "a~2"].map(|name| times(&node, name)), [None; 3]);
@@ -210,7 +210,7 @@ fn a_restored_topic_has_its_holes_and_the_option_keys() {
     let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
     fill_and_clean(&node, &mut kafka);
-    run(&node, "topic grow a --add 1", &[]);
+    run(&node, "topic grow a --add 1 --confirm", &[]);
     let options = || ["a", "a~1"].map(|name| info(&node, name)["options"].clone());
     let before = options();
     delete(&mut kafka, "a");

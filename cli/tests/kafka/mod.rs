@@ -400,7 +400,7 @@ fn a_topic_without_its_first_partition_is_not_replaced() {
     let codes: Vec<i16> = partitions.iter().map(|partition| partition.error_code).collect();
     assert_eq!(codes, [0, 0, Error::LeaderNotAvailable.code()]);
 
-    run(&node, "stream delete", &["a"]);
+    run(&node, "stream delete", &["a~0"]);
     let wanted =
         ["a", "b"].map(|name| MetadataRequestTopic::default().with_name(Some(topic(name))));
     let found = kafka.call(11, MetadataRequest::default().with_topics(Some(wanted.into())));

@@ -227,8 +227,11 @@ fn a_kafka_group_is_moved_unless_it_runs() {
     for command in ["group seek billing --to end --topic a", "group delete billing"] {
         assert!(messages(node.client(command), 1).contains(&member));
     }
-    let warning = messages(node.client("stream commit a --consumer billing --next 1"), 0);
-    assert!(warning.contains("is running"), "{warning}");
+    for command in ["stream commit a --next 1", "stream remove-consumer a"] {
+        let refusal = messages(node.client(&format!("{command} --consumer billing")), 1);
+        assert!(refusal.contains("is running"), "{refusal}");
+    }
+    assert_eq!(json_of(node.client("stream info a"))["consumers"], json!([]));
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn a_deleted_topic_comes_back_as_it_was() {
         assert_eq!(kafka.produce("shop.orders", partition, &record).0, 0);
     }
     text(feed(&mut node.client("append --stream shop/orders~1"), b"no timestamp\n"));
-    run(&node, "stream trim shop/orders --before 2", &[]);
+    run(&node, "stream trim shop/orders~0 --before 2", &[]);
     run(&node, "stream trim shop/orders~2 --before 1", &[]);
     eventually("a commit", || match kafka.commit(("", -1), "shop.orders", 3) {
         0 => Ok(()),
@@ -175,7 +175,7 @@ fn a_copy_of_a_stream_says_what_it_leaves_out() {
     let node = start(&scratch, &[]);
     assert_eq!(Connection::to(&node).create("a.b", 2, &[]), 0);
     text(feed(&mut node.client("append --stream a/b"), b"one\ntwo\n"));
-    run(&node, "stream commit a/b --consumer billing --next 1", &[]);
+    run(&node, "stream commit a/b~0 --consumer billing --next 1", &[]);
     let end_lsn = back_up(&node, &scratch)["end_lsn"].clone();
     let copy = |flags: &str| restore(&node, &scratch, &format!("{flags} --to-lsn {end_lsn}"));
 
@@ -197,7 +197,7 @@ fn each_partition_comes_back_as_it_was_before_its_own_deletion() {
         0 => Ok(()),
         code => Err(code.to_string()),
     });
-    let streams = ["a~2", "a", "a~1", "a~3"];
+    let streams = ["a~2", "a~0", "a~1", "a~3"];
     for stream in streams {
         text(feed(&mut node.client(&format!("append --stream {stream}")), b"last\n"));
         if stream == "a~3" {

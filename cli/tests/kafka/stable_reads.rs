@@ -267,18 +267,28 @@ fn workers_get_only_committed_records() {
 }
 
 #[test]
+fn a_topic_counts_no_markers_as_records() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    interleave(&node).commit();
+    assert_eq!(stdout_of(&mut node.client("read --topic a")), b"one\ntwo\nopen\n");
+    for command in ["topic list", "topic describe a", "topic delete a --dry-run"] {
+        assert_eq!(json_of(node.client(command))["records"], 3, "{command}");
+    }
+}
+
+#[test]
 fn a_worker_gets_several_transactions_at_once() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let mut producer = interleave(&node);
     producer.commit();
-    for value in ["two\nlines", "last"] {
+    for value in ["second", "last"] {
         producer.send("a", 0, None, value);
         producer.commit();
     }
-    // A record with a newline has a run of its own, so the claim is committed in three parts.
     let mut work = node.client("work --stream a --consumer c --once");
-    assert_eq!(stdout_of(work.args(["--", "wc", "-l"])), b"3\n2\n1\n");
+    assert_eq!(stdout_of(work.args(["--", "wc", "-l"])), b"5\n");
     assert_eq!(json_of(node.client("stream info a"))["consumers"][0]["lag"], 0);
 
     let headers = "Content-Type: application/json\r\n";

@@ -92,7 +92,7 @@ fn a_topic_command_covers_all_partitions() {
     assert_eq!(each(&node, "topic grow a.b --add 1", "retain_bytes"), json!([9000, 9000, 9000]));
     assert_says(node.client("topic grow a.b --partitions 2"), 2, "can only get more");
     assert_says(node.client("topic set a.b --set retention.msec=1"), 2, "mean retention.ms?");
-    run(&node, "stream set a/b --content-type", &[cairnlog_kafka::RESTORING_TYPE]);
+    run(&node, "stream set a/b~0 --content-type", &[cairnlog_kafka::RESTORING_TYPE]);
     assert_says(node.client("topic describe a.b"), 0, "has not finished");
     assert_says(node.client("topic grow a.b --add 1"), 2, "has not finished");
     assert_says(node.client("topic trim a.b --before end"), 2, "has not finished");
@@ -126,7 +126,7 @@ fn a_change_shortens_no_retention_by_the_way() {
     let ages = |command: &str| each(&node, command, "retain_seconds");
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 2, &[("retention.ms", "300000")]), 0);
-    assert_says(node.client("stream set a --keep-for 900s"), 0, "`cairnlog topic set a`");
+    assert_says(node.client("stream set a~0 --keep-for 900s"), 0, "`cairnlog topic set a`");
     assert_eq!(reported(&mut kafka, TOPIC, "a", "retention.ms"), ("300000".to_owned(), TYPE_LONG));
 
     replace_settings(&mut kafka, "a", &[("retention.ms", "300000"), ("segment.ms", "1")]);
@@ -138,7 +138,7 @@ fn a_change_shortens_no_retention_by_the_way() {
     assert_eq!(ages("topic set a --unset retention.ms"), json!([100, 100]));
 
     assert_eq!(kafka.create("b", 2, &[("cleanup.policy", "compact")]), 0);
-    run(&node, "stream set b --keep-for 500s", &[]);
+    run(&node, "stream set b~0 --keep-for 500s", &[]);
     assert_eq!(ages("topic set b --set segment.ms=1"), json!([500, null]));
     assert_says(node.client("topic set b --keep-for 1h"), 0, "retention.ms is ignored");
 }
@@ -174,7 +174,7 @@ fn a_half_deleted_topic_is_listed_completed_and_deleted() {
     assert_eq!(kafka.create("a", 3, &[]), 0);
     assert_eq!(kafka.produce("a", 2, &record("x")), (0, 0));
     run(&node, "stream create a~old", &[]);
-    for (stream, missing) in [("a~1", json!([1])), ("a", json!([0, 1]))] {
+    for (stream, missing) in [("a~1", json!([1])), ("a~0", json!([0, 1]))] {
         let deletion = node.client(&format!("stream delete {stream}"));
         assert_says(deletion, 0, "`cairnlog topic delete a`");
         assert_eq!(json_of(node.client("topic list"))["missing_partitions"], missing);
@@ -183,7 +183,7 @@ fn a_half_deleted_topic_is_listed_completed_and_deleted() {
     assert_eq!(each(&node, "topic create a", "next"), json!([0, 0, 1]));
     assert_eq!(kafka.metadata(Some("a")).topics[0].partitions.len(), 3);
 
-    run(&node, "stream delete a", &[]);
+    run(&node, "stream delete a~0", &[]);
     let deletion = DeleteTopicsRequest::default().with_topic_names(vec![topic("a")]);
     assert_eq!(kafka.call(5, deletion).responses[0].error_code, 0);
     assert_eq!(run(&node, "stream list", &[]), "a~old 0..0 0\n");
@@ -199,7 +199,7 @@ fn a_name_alone_makes_no_partition() {
     run(&node, "stream create a~5", &[]);
     assert_eq!(each(&node, "topic create a --partitions 1", "partition"), json!([0]));
     run(&node, "topic grow a --add 1", &[]);
-    run(&node, "stream delete a", &[]);
+    run(&node, "stream delete a~0", &[]);
     assert_eq!(json_of(node.client("topic list"))["partitions"], 2);
     assert_says(node.client("topic delete a"), 0, "left out");
 

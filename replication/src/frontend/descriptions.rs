@@ -152,6 +152,15 @@ impl NodeStreams {
         (results, LastLook(logs))
     }
 
+    /// False if this node's replica has the stream, and it is no topic with several partitions.
+    /// This is cheap enough for every append. A follower that lags can miss new partitions.
+    #[must_use]
+    pub fn may_have_partitions(&self, stream: &str) -> bool {
+        let Ok(process) = self.process() else { return true };
+        let node = process.node_of(search_log_of(stream, &process).log);
+        !local_log(&node, Need::Streams).is_some_and(|log| log.is_unpartitioned(stream))
+    }
+
     fn group_by_log(&self, names: &[String]) -> BTreeMap<u32, WatchedStreams> {
         let process = self.process();
         let mut logs: BTreeMap<u32, WatchedStreams> = BTreeMap::new();

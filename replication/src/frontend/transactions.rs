@@ -52,6 +52,14 @@ impl NodeStreams {
         Ok(found.unwrap_or_default())
     }
 
+    /// False if this node's replica of log 1 has no transactional id. A description of a stream
+    /// brings that replica up to date.
+    #[must_use]
+    pub fn may_have_transactions(&self) -> bool {
+        let Ok(node) = self.first_log().node() else { return true };
+        node.log().is_none_or(|log| log.may_have_transactional_ids())
+    }
+
     /// Whether this node's replica of log 1 has the stream. Its creation may not be committed.
     #[doc(hidden)]
     #[must_use]

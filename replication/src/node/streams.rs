@@ -55,6 +55,16 @@ impl Log {
         self.streams.get().is_some_and(|streams| streams.has(name))
     }
 
+    /// See [`ReplicaStreams::is_unpartitioned`]. False if the streams are not open.
+    pub(crate) fn is_unpartitioned(&self, name: &str) -> bool {
+        self.streams.get().is_some_and(|streams| streams.is_unpartitioned(name))
+    }
+
+    /// See [`ReplicaStreams::has_transactional_ids`]. True if the streams are not open.
+    pub(crate) fn may_have_transactional_ids(&self) -> bool {
+        self.streams.get().is_none_or(|streams| streams.has_transactional_ids())
+    }
+
     /// The stream as the next append will find it, without its consumers. `None` unless this node
     /// leads and its table is complete, so this never waits for the disk.
     pub(crate) fn peek_at_stream(&self, name: &str) -> Option<StreamInfo> {

@@ -5,6 +5,7 @@ pub(super) mod body;
 pub(super) mod codec;
 mod compression;
 mod http_error;
+pub(super) mod partitions;
 pub(super) mod request;
 pub(super) mod response;
 pub(super) mod stable;

@@ -31,10 +31,12 @@ mod read;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, StatusCode};
+use cairnlog_kafka::NamedStream;
 use cairnlog_replication::frontend::Permission;
 use cairnlog_replication::{Ack, StreamAppend};
 
 pub(super) use self::producer::ProducerRequest;
+use super::common::partitions::{self, Action};
 use super::common::request::percent_decode;
 use super::common::{Context, HttpError, Reply, response};
 
@@ -65,21 +67,30 @@ pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Re
         return Err(HttpError::new(StatusCode::NOT_IMPLEMENTED, message));
     }
 
+    let named = partitions::resolve(context, name).await?;
+    let name = named.stream.as_str();
+    if request.method() == Method::POST && headers::closes_stream(request.headers()) {
+        context.permissions.check(Permission::Append, name)?;
+        partitions::check(context.streams, &named, Action::Close).await?;
+    }
+
     // Appends are the most frequent requests. The futures of the other methods are boxed, so that
     // they do not enlarge this function's future.
     let reply = match *request.method() {
-        Method::POST => append::post(context, &name, request).await,
-        Method::GET => Box::pin(read::get(context, &name, &request.into_parts().0)).await,
-        Method::HEAD => Box::pin(read::head(context, &name, &request.into_parts().0)).await,
-        Method::PUT => Box::pin(create::put(context, &name, request)).await,
-        Method::DELETE => Box::pin(delete(context, &name, request.headers())).await,
+        Method::POST => append::post(context, name, request).await,
+        Method::GET => Box::pin(read::get(context, name, &request.into_parts().0)).await,
+        Method::HEAD => Box::pin(read::head(context, name, &request.into_parts().0)).await,
+        Method::PUT => Box::pin(create::put(context, name, request)).await,
+        Method::DELETE => Box::pin(delete(context, &named, request.headers())).await,
         _ => Err(method_not_allowed()),
     };
-    reply.map_err(|http_error| with_s2_path_hint(http_error, &name))
+    reply.map_err(|http_error| with_s2_path_hint(http_error, name))
 }
 
-async fn delete(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply {
+async fn delete(context: &Context<'_>, named: &NamedStream, headers: &HeaderMap) -> Reply {
+    let name = named.stream.as_str();
     context.permissions.check(Permission::Manage, name)?;
+    partitions::check_with_leader(context.streams, named, Action::Delete).await?;
 
     let mut delete = StreamAppend::to(name).deleting();
     if condition::is_conditional(headers)? {

@@ -19,6 +19,7 @@ use super::json_object::Object;
 use super::log_records::LogRecord;
 use super::records::{Format, RECORDS_OPENING};
 use super::request::{JsonBody, check_log_route, json_body};
+use crate::common::partitions::{self, Action};
 use crate::common::{Context, HttpError, Reply, response};
 
 const DEFAULT_CLAIM_SECONDS: u64 = 30;
@@ -55,8 +56,10 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
 
     let options = match (&request.stream, &request.prefix, &request.renew) {
         (Some(stream), None, None) => {
-            context.permissions.check_claim(stream)?;
-            ClaimOptions::of_stream(&request.consumer, stream)
+            let name = partitions::resolve(context, stream.clone()).await?;
+            context.permissions.check_claim(&name.stream)?;
+            partitions::check(context.streams, &name, Action::Claim).await?;
+            ClaimOptions::of_stream(&request.consumer, &name.stream)
         }
         (None, Some(prefix), None) => {
             context.permissions.check_claim(prefix)?;

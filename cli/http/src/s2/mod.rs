@@ -59,7 +59,7 @@ pub(super) use self::frames::SESSION;
 pub(super) use self::request::is_session;
 use self::request::{Basin, check_media_types, check_no_unsupported_options};
 use super::common::request::percent_decode;
-use super::common::{Context, HttpError, Reply};
+use super::common::{Context, HttpError, Reply, partitions};
 
 const STREAMS_PATH: &str = "/v1/streams";
 const LOG_PATH: &str = "/v1/log";
@@ -116,6 +116,7 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
             && request.method() == Method::POST
         {
             let name = full_name(&Basin::of(context, request.headers())?, name)?;
+            let name = partitions::resolve(context, name).await?;
             return append::to_one_stream(context, &name, request).await;
         }
         return Box::pin(route_streams(context, rest, request)).await;
@@ -175,15 +176,16 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
             };
         }
     };
-    let name = full_name(&basin, name)?;
+    let named = partitions::resolve(context, full_name(&basin, name)?).await?;
+    let name = named.stream.clone();
 
     match (resource, method) {
         ([], Method::GET) => streams::get_config(context, &name).await,
-        ([], Method::PUT) => streams::create_or_update(context, &basin, &name, request).await,
-        ([], Method::PATCH) => streams::reconfigure(context, &name, request).await,
+        ([], Method::PUT) => streams::create_or_update(context, &basin, &named, request).await,
+        ([], Method::PATCH) => streams::reconfigure(context, &named, request).await,
         ([], Method::DELETE) => {
             check_no_unsupported_options(&request)?;
-            streams::delete(context, &name).await
+            streams::delete(context, &named).await
         }
         ([], _) => {
             let message = "method not allowed: use GET, PUT, PATCH or DELETE. To append, POST to \

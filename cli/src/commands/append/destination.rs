@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_engine::streams::StreamLog;
-use cairnlog_kafka::{Topic, partition_for_key, topic_stream};
+use cairnlog_kafka::{AmbiguousName, Topic, partition_for_key, topic_stream};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{
     Ack, Client, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
@@ -15,7 +15,8 @@ use tokio::time::timeout;
 
 use super::json::ParsedRecord;
 use super::transfer::Transfer;
-use crate::commands::partitions::{Partition, unknown_topic};
+use crate::args::InputFormat;
+use crate::commands::partitions::{Partition, resolve, unknown_topic};
 use crate::commands::similar;
 use crate::commands::streams::{GLANCE_TIMEOUT, PAGE_STREAMS, is_absent};
 use crate::exit::Failure;
@@ -33,6 +34,14 @@ impl Catalog<'_> {
         match self {
             Catalog::Log(log) => log.info(stream).map_err(ClientError::Stream),
             Catalog::Servers { runtime, client } => runtime.block_on(client.stream_info(stream)),
+        }
+    }
+
+    /// `None` if there is no such stream.
+    fn find(self, stream: &str) -> Result<Option<StreamInfo>, Failure> {
+        match self.info(stream) {
+            Err(ClientError::Stream(_)) => Ok(None),
+            found => Ok(Some(found?)),
         }
     }
 
@@ -72,6 +81,8 @@ pub(super) struct Destination {
     streams: Vec<String>,
     /// Selects the partition for the records without a key. It changes with each batch.
     turn: usize,
+    /// Set if the stream is partition 0 of a larger topic, and the user has not asked for that.
+    ambiguous: Option<AmbiguousName>,
 }
 
 impl Destination {
@@ -84,9 +95,14 @@ impl Destination {
         append: impl FnOnce(&[StreamAppend<'_>]) -> Result<(), ClientError>,
     ) -> Result<Destination, Failure> {
         let args = transfer.args;
+        let named = resolve(name, |stream| catalog.find(stream))?;
+        let name = named.stream.as_str();
         let creation = [StreamAppend::to(name).creating(StreamSettings::default())];
         // A description needs a quorum, which an append with a lower level does not wait for.
-        let may_lack_quorum = args.create && args.ack.is_some_and(|ack| ack < Ack::Quorum);
+        // Records with keys do wait, because the stream may be a topic.
+        let may_have_keys = args.key.is_some() || args.input_format == InputFormat::Json;
+        let may_lack_quorum =
+            args.create && !may_have_keys && args.ack.is_some_and(|ack| ack < Ack::Quorum);
         let Some(described) = catalog.info_within(name, may_lack_quorum.then_some(GLANCE_TIMEOUT))
         else {
             append(&creation)?;
@@ -119,8 +135,13 @@ impl Destination {
         transfer.input.checks_encoding &= !info.settings.is_json();
 
         let Some(topic) = &args.topic else {
+            let ambiguous = named.ambiguity(&info);
+            let destination = Destination { ambiguous, ..Destination::of(vec![name.to_owned()]) };
+            if args.key.is_some() {
+                destination.check_takes_keys()?;
+            }
             remark_on_partition(info, catalog);
-            return Ok(Destination::of(vec![name.to_owned()]));
+            return Ok(destination);
         };
         let found = Topic::of(&info);
         if found.is_restoring() {
@@ -133,7 +154,19 @@ impl Destination {
     fn of(streams: Vec<String>) -> Destination {
         // Otherwise each short run would write to partition 0.
         let turn = usize::try_from(now_ms() % streams.len() as u64).unwrap_or(0);
-        Destination { streams, turn }
+        Destination { streams, turn, ambiguous: None }
+    }
+
+    /// The stream, or partition 0 of the topic, under the name with which the log stores it.
+    pub(super) fn first_stream(&self) -> &str {
+        &self.streams[0]
+    }
+
+    /// Fails if a record with a key would go to partition 0 unasked.
+    pub(super) fn check_takes_keys(&self) -> Result<(), Failure> {
+        let Some(ambiguous) = &self.ambiguous else { return Ok(()) };
+        let advice = format!("where the key selects the partition, use --topic {}", ambiguous.topic);
+        Err(ambiguous.refusal(&advice).into())
     }
 
     /// The parts of the atomic append that stores these records.

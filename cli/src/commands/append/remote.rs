@@ -225,7 +225,8 @@ fn append_to_stream(
         let create = |parts: &[StreamAppend<'_>]| {
             runtime.block_on(client.append_to_streams(parts, options)).map(drop)
         };
-        Destination::prepare(&mut transfer, name, catalog, create)?;
+        let destination = Destination::prepare(&mut transfer, name, catalog, create)?;
+        let name = destination.first_stream();
         return pipeline::append(transfer, runtime, client.clone(), name, lines, copies, close);
     }
 

@@ -94,6 +94,7 @@ pub(super) fn append(
         return append_with_key(transfer, destination, lines, append, close);
     }
 
+    let name = destination.first_stream();
     let buffer = transfer.buffer.clone();
     let producer = transfer
         .resume_buffer(|bookmark| fetch_stored_epoch(&append, name, bookmark))?
@@ -146,6 +147,9 @@ fn append_json(
             let records = &parsed.records;
             if records.is_empty() {
                 break parsed;
+            }
+            if records.iter().any(|record| record.key().is_some()) {
+                destination.check_takes_keys()?;
             }
             match sender.send(&destination.parts(records), records.len(), next_line) {
                 Ok(()) => break parsed,

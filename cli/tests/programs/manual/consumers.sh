@@ -16,9 +16,9 @@ fill() {
 cairnlog topic create orders --partitions 2
 fill orders 30
 fill orders~1 8
-cairnlog stream commit orders --consumer billing --next 50
+cairnlog stream commit orders~0 --consumer billing --next 50
 cairnlog stream commit orders~1 --consumer billing --next 10
-cairnlog stream commit orders --consumer mailer --next 48
+cairnlog stream commit orders~0 --consumer mailer --next 48
 
 # A member that never commits.
 kcat -q -b 127.0.0.1:9092 -X client.id=billing-1 -X enable.auto.offset.store=false -G billing orders >consumed &

@@ -324,6 +324,19 @@ impl ReplicaStreams {
         self.streams.with_table(|table| table.find(stream).is_ok())
     }
 
+    /// Whether this stream exists, and is no topic with several partitions. Never waits for the
+    /// disk.
+    #[must_use]
+    pub fn is_unpartitioned(&self, stream: &str) -> bool {
+        self.streams.with_table(|table| table.is_unpartitioned(stream))
+    }
+
+    /// Whether a Kafka producer has used a transactional id. Never waits for the disk.
+    #[must_use]
+    pub fn has_transactional_ids(&self) -> bool {
+        self.streams.with_table(|table| table.transactional_id_count() > 0)
+    }
+
     /// Lists streams like [`StreamLog::list`](super::StreamLog::list). Also returns the LSN, as
     /// [`ReplicaStreams::info`] does.
     ///

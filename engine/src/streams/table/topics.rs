@@ -19,6 +19,13 @@ impl StreamTable {
         names.filter_map(|name| self.find(name).ok())
     }
 
+    /// Whether this stream exists, and is no topic with several partitions.
+    pub(in crate::streams) fn is_unpartitioned(&self, name: &str) -> bool {
+        self.find(name).is_ok_and(|stream| {
+            stream.options().notes.get(TOPIC_NOTE).is_none_or(|count| count == "1")
+        })
+    }
+
     /// Call this when the stream in `slot` has got its name or other notes.
     pub(super) fn update_topics(&mut self, slot: u32) {
         let stream = &self.streams[slot as usize];

@@ -14,6 +14,7 @@ mod session;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
+use cairnlog_kafka::NamedStream;
 use cairnlog_replication::frontend::{Permission, Permissions, Receipt};
 use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
 
@@ -28,14 +29,15 @@ use super::request::{
 };
 use super::streams::OnDemand;
 use super::whole;
+use crate::common::partitions::{self, Action};
 use crate::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn to_one_stream(
     context: &Context<'_>,
-    name: &str,
+    name: &NamedStream,
     request: Request<Body>,
 ) -> Reply {
-    whole::check_may_write(context.permissions, name)?;
+    whole::check_may_write(context.permissions, &name.stream)?;
     if is_session(request.headers()) {
         return Box::pin(session::respond(context, name, request)).await;
     }
@@ -57,23 +59,26 @@ pub(super) async fn to_one_stream(
 
 async fn append_protobuf(
     context: &Context<'_>,
-    name: &str,
+    named: &NamedStream,
     request: Request<Body>,
 ) -> Result<Receipt, HttpError> {
+    let name = named.stream.as_str();
     check_no_unsupported_options(&request)?;
     let on_demand = OnDemand::for_append(request.headers());
     let (head, body) = request.into_parts();
     let received = receive_body(context, &head.headers, body).await?;
     let input = protobuf::parse_append(received.bytes())?;
     let append = protobuf::to_append(&input, context.permissions, name)?;
+    partitions::check_records(context.streams, named, &append).await?;
     on_demand.append(context, name, append).await
 }
 
 async fn append_json(
     context: &Context<'_>,
-    name: &str,
+    named: &NamedStream,
     request: Request<Body>,
 ) -> Result<Receipt, HttpError> {
+    let name = named.stream.as_str();
     let format = Format::of(request.headers())?;
     let on_demand = OnDemand::for_append(request.headers());
     // `_received` keeps the memory of the body reserved until this function returns.
@@ -92,6 +97,7 @@ async fn append_json(
     for (index, record) in records.iter().enumerate() {
         record.as_input().add_to(&mut append, index)?;
     }
+    partitions::check_records(context.streams, named, &append).await?;
     on_demand.append(context, name, append).await
 }
 
@@ -112,9 +118,19 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
     for record in parts.iter_mut().flat_map(|part| &mut part.records) {
         record.decode(format)?;
     }
+    let mut names = Vec::with_capacity(parts.len());
+    for part in &mut parts {
+        names.push(partitions::resolve(context, std::mem::take(&mut part.stream)).await?);
+    }
     let mut appends = Vec::with_capacity(parts.len());
-    for part in &parts {
-        appends.push(build_append(context.permissions, part)?);
+    for (part, name) in parts.iter().zip(&names) {
+        let append = build_append(context.permissions, &name.stream, part)?;
+        partitions::check_records(context.streams, name, &append).await?;
+        // The server has chosen the partition of a claim, whose commit has an id.
+        if part.consumer.is_some() && part.id.is_none() {
+            partitions::check(context.streams, name, Action::Commit).await?;
+        }
+        appends.push(append);
     }
 
     let appended = context.streams.append_with_receipt(&appends, Ack::default()).await;
@@ -127,9 +143,9 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
 /// Builds the append for one part with decoded records, and checks the client's permissions.
 fn build_append<'a>(
     permissions: &Permissions,
+    stream: &'a str,
     part: &'a Part,
 ) -> Result<StreamAppend<'a>, HttpError> {
-    let stream = &part.stream;
     let fencing_token = part.fencing_token.as_deref();
     let has_condition = part.match_seq_num.is_some() || fencing_token.is_some();
     let needs_append_permission =

@@ -17,6 +17,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use bytes::Bytes;
+use cairnlog_kafka::NamedStream;
 use cairnlog_replication::Ack;
 use cairnlog_replication::frontend::{
     MemoryBudget, NodeStreams, OrderedWriter, Permissions, Piece, PieceReceipt, StreamUse, now_ms,
@@ -27,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::common::request::Closing;
-use crate::common::{Context, HttpError, Reply};
+use crate::common::{Context, HttpError, Reply, partitions};
 use crate::s2::frames::{self, FrameReader};
 use crate::s2::protobuf;
 use crate::s2::records::position;
@@ -37,7 +38,8 @@ use crate::wire::frame;
 
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 
-pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<Body>) -> Reply {
+pub(super) async fn respond(context: &Context<'_>, named: &NamedStream, request: Request<Body>) -> Reply {
+    let name = named.stream.as_str();
     check_no_unsupported_options(&request)?;
     check_no_content_encoding(request.headers())?;
     let info =
@@ -48,7 +50,7 @@ pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<
     let input = Input {
         frames: FrameReader::new(request.into_body(), memory),
         streams: context.streams.clone(),
-        stream: name.to_owned(),
+        name: named.clone(),
         permissions: context.permissions.clone(),
         memory: memory.clone(),
     };
@@ -103,7 +105,7 @@ fn unread_error(unread_time_max: Duration) -> HttpError {
 struct Input {
     frames: FrameReader,
     streams: NodeStreams,
-    stream: String,
+    name: NamedStream,
     permissions: Permissions,
     memory: MemoryBudget,
 }
@@ -116,7 +118,8 @@ impl Input {
         self.streams.confirm(&self.permissions).await?;
 
         let input = protobuf::parse_append(&message)?;
-        let append = protobuf::to_append(&input, &self.permissions, &self.stream)?;
+        let append = protobuf::to_append(&input, &self.permissions, &self.name.stream)?;
+        partitions::check_records(&self.streams, &self.name, &append).await?;
         let piece = Piece::with_records_of(&append, &self.memory)
             .await?
             .expecting(input.match_seq_num)

@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, Uri};
+use cairnlog_kafka::NamedStream;
 use cairnlog_replication::frontend::{
     BasinInfo, NodeStreams, Operation, StreamConfig, StreamUse, now_ms,
 };
@@ -25,6 +26,7 @@ pub(super) use self::on_demand::OnDemand;
 use super::json_object::Object;
 use super::management::{ListQuery, ProvisionResult, deleted_response, format_time};
 use super::request::{Basin, json_body};
+use crate::common::partitions::{self, Action};
 use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 
 /// The maximum length of a new stream's name, excluding the basin's prefix.
@@ -112,9 +114,10 @@ pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Reques
 pub(super) async fn create_or_update(
     context: &Context<'_>,
     basin: &Basin,
-    name: &str,
+    named: &NamedStream,
     request: Request<Body>,
 ) -> Reply {
+    let name = named.stream.as_str();
     let body: Option<Object<ConfigChange>> = json_body(context, request).await?.value;
     check_may_create(context, basin, name)?;
     let config = body.map(|Object(config)| config);
@@ -133,7 +136,7 @@ pub(super) async fn create_or_update(
         if config.is_some() {
             context.permissions.check_operation(Operation::ReconfigureStream, name)?;
         }
-        match update_existing(context.streams, created_basin, name, replace).await {
+        match update_existing(context.streams, created_basin, named, replace).await {
             Ok((provision, info)) => {
                 return Ok(provision.to_response(&Description::of(info).to_json(basin)));
             }
@@ -158,21 +161,24 @@ fn config_response(info: &StreamInfo) -> Response<Body> {
 /// Changes the parts of the configuration that the body mentions.
 pub(super) async fn reconfigure(
     context: &Context<'_>,
-    name: &str,
+    named: &NamedStream,
     request: Request<Body>,
 ) -> Reply {
+    let name = named.stream.as_str();
     let Object(config): Object<ConfigChange> =
         json_body(context, request).await?.value.unwrap_or_default();
     context.permissions.check_operation(Operation::ReconfigureStream, name)?;
 
     let basin = context.streams.basin_of_stream(name).await?;
     let change = |current| config.apply(current, defaults_in(basin.as_ref()));
-    let (_, info) = update_existing(context.streams, basin.as_ref(), name, change).await?;
+    let (_, info) = update_existing(context.streams, basin.as_ref(), named, change).await?;
     Ok(config_response(&info))
 }
 
-pub(super) async fn delete(context: &Context<'_>, name: &str) -> Reply {
+pub(super) async fn delete(context: &Context<'_>, named: &NamedStream) -> Reply {
+    let name = named.stream.as_str();
     context.permissions.check_operation(Operation::DeleteStream, name)?;
+    partitions::check_with_leader(context.streams, named, Action::Delete).await?;
     context.streams.append(&[StreamAppend::to(name).deleting()], Ack::default()).await?;
     Ok(deleted_response())
 }
@@ -218,9 +224,10 @@ async fn create_new(
 async fn update_existing(
     streams: &NodeStreams,
     basin: Option<&BasinInfo>,
-    name: &str,
+    named: &NamedStream,
     change: impl FnOnce(StreamConfig) -> StreamConfig,
 ) -> Result<(ProvisionResult, StreamInfo), HttpError> {
+    let name = named.stream.as_str();
     let mut info = streams.look(name, StreamUse::Look).await?;
     let wanted = change(config::of_stream(&info));
     // S2 has no field for the other settings.
@@ -230,6 +237,7 @@ async fn update_existing(
     if settings == info.settings && options_change.is_none() {
         return Ok((ProvisionResult::Unchanged, info));
     }
+    partitions::check_described(named, &info, Action::Configure)?;
 
     let mut update = StreamAppend::to(name).identified(info.id);
     if settings != info.settings {

@@ -7,6 +7,7 @@ use cairnlog_replication::frontend::{
     Permission, Permissions, StreamUse, TOPIC_NOTE, is_dated_ahead,
 };
 
+use super::markers::MarkerCounter;
 use super::{
     ChangeTopic, DescribeTopic, ListTopics, PartitionDescription, PreviewTrim, TopicChange,
     TopicDescription, TopicSummary, TrimPoint, TrimPreview,
@@ -41,7 +42,8 @@ pub(in crate::operator) async fn list(
         topic.stream.starts_with(&prefix) && client.may(Permission::Read, &topic.stream)
     });
 
-    let mut summaries = without_partition_0(client, &prefix).await?;
+    let mut markers = MarkerCounter::new(client.streams());
+    let mut summaries = without_partition_0(client, &prefix, &mut markers).await?;
     for step in listed.chunks(TOPICS_PER_STEP) {
         let streams: Vec<_> = step.iter().flat_map(|(_, topic)| topic.streams()).map(Ok).collect();
         let summarize = |info: StreamInfo| partition_of(&info);
@@ -53,7 +55,8 @@ pub(in crate::operator) async fn list(
                 existing.extend(if_present(partition)?);
             }
             if !existing.is_empty() {
-                summaries.insert(name.clone(), summary_of(client, name, *log, *count, &existing));
+                let summary = summary_of(client, name, *log, *count, &mut existing, &mut markers);
+                summaries.insert(name.clone(), summary.await);
             }
         }
     }
@@ -63,6 +66,7 @@ pub(in crate::operator) async fn list(
 async fn without_partition_0(
     client: &Client,
     prefix: &str,
+    markers: &mut MarkerCounter<'_>,
 ) -> Result<BTreeMap<String, TopicSummary>, Refusal> {
     let permissions = client.permissions.clone().unwrap_or_else(|_| Permissions::none());
     let summarize = |info: StreamInfo| (info.log, Candidate::of(&info), partition_of(&info));
@@ -90,7 +94,8 @@ async fn without_partition_0(
         let count = remnants::count_of(&candidates);
         existing.retain(|found| found.partition < count);
         if !existing.is_empty() {
-            summaries.insert(name.clone(), summary_of(client, &name, log, count, &existing));
+            let summary = summary_of(client, &name, log, count, &mut existing, markers).await;
+            summaries.insert(name, summary);
         }
     }
     Ok(summaries)
@@ -109,13 +114,15 @@ fn partition_of(info: &StreamInfo) -> PartitionDescription {
     }
 }
 
-fn summary_of(
+async fn summary_of(
     client: &Client,
     name: &str,
     log: u32,
     count: i32,
-    existing: &[PartitionDescription],
+    existing: &mut [PartitionDescription],
+    markers: &mut MarkerCounter<'_>,
 ) -> TopicSummary {
+    let may_count_markers = !markers.leave_out(existing).await;
     let present: BTreeSet<i32> = existing.iter().map(|found| found.partition).collect();
     let shortest = existing
         .iter()
@@ -127,6 +134,7 @@ fn summary_of(
         partitions: count,
         missing_partitions: (0..count).filter(|index| !present.contains(index)).collect(),
         records: existing.iter().map(PartitionDescription::kept_records).sum(),
+        may_count_markers,
         bytes: existing.iter().map(|found| found.bytes).sum(),
         retain_seconds: shortest.seconds,
         retain_bytes: shortest.bytes,
@@ -159,10 +167,12 @@ async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDesc
     }
 
     let mut streams: Vec<_> = topic.existing().map(partition_of).collect();
-    let mut summary = summary_of(client, name, first.log, topic.count, &streams);
+    let mut markers = MarkerCounter::new(client.streams());
+    let mut summary =
+        summary_of(client, name, first.log, topic.count, &mut streams, &mut markers).await;
     if !client.may(Permission::Read, stream) {
         streams.clear();
-        summary = TopicSummary { records: 0, bytes: 0, ..summary };
+        summary = TopicSummary { records: 0, may_count_markers: false, bytes: 0, ..summary };
     }
     let Configs(mut settings) = topic.configs(&client.broker);
     for name in EFFECTIVE {

@@ -1,6 +1,7 @@
 //! The requests of operators about topics, and their responses. `handlers` serves them.
 
 pub(super) mod handlers;
+mod markers;
 mod prediction;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::request::Request;
 use super::transactions::TransactionReport;
+use crate::configs::Configs;
 
 /// Lists the topics that the client may read, by name.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -110,6 +112,9 @@ pub struct TopicSummary {
     pub missing_partitions: Vec<i32>,
     /// The records that can be read.
     pub records: u64,
+    /// Whether `records` is an upper bound, because it may include the markers of transactions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_count_markers: bool,
     /// Their size.
     pub bytes: u64,
     /// The shortest age limit.
@@ -149,7 +154,8 @@ pub struct PartitionDescription {
     pub first: u64,
     /// The offset of the next record.
     pub next: u64,
-    /// The offsets between the two whose records were removed by key, or aborted.
+    /// The offsets between the two that have a marker, or whose records were removed by key or
+    /// aborted.
     #[serde(default)]
     pub removed_records: u64,
     /// The size of its records.
@@ -158,6 +164,14 @@ pub struct PartitionDescription {
     pub retain_seconds: Option<u64>,
     /// Its size limit.
     pub retain_bytes: Option<u64>,
+}
+
+impl TopicDescription {
+    /// Whether its policy is compaction by key.
+    #[must_use]
+    pub fn is_compacted(&self) -> bool {
+        Configs(self.settings.clone()).is_compacted()
+    }
 }
 
 impl PartitionDescription {
