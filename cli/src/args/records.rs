@@ -279,9 +279,12 @@ pub(crate) struct ReadArgs {
 /// for --results. Otherwise the records are retried one at a time, after a backoff. So results are
 /// committed exactly once, and processing is at-least-once.
 ///
+/// A batch of several records is committed only as far as COMMAND has read it. The unread records
+/// come again one at a time, which counts as no attempt.
+///
 /// A run also fails if its process group receives a signal, or if it uses the terminal. If the
-/// worker dies, the process group is killed. A record that contains a newline gets its own run,
-/// unless --format is json.
+/// worker dies, the process group is killed. A record that contains a newline fails, unless
+/// --format is json or --count is 1.
 ///
 /// COMMAND gets two environment variables: WORK_STREAM is the name of the stream, and WORK_ATTEMPT
 /// is the delivery count of the first record.
@@ -299,11 +302,19 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) consumer: String,
     /// Process all streams whose names start with this prefix.
-    #[arg(long, value_name = "PREFIX", required_unless_present = "stream")]
+    #[arg(long, value_name = "PREFIX", required_unless_present_any = ["stream", "topic"])]
     pub(crate) prefix: Option<String>,
-    /// Process this stream.
+    /// Process this stream. A topic with several partitions needs --topic.
     #[arg(long, value_name = "NAME", conflicts_with = "prefix")]
     pub(crate) stream: Option<String>,
+    /// Process all partitions of this topic, also those that are added later.
+    #[arg(long, value_name = "NAME", value_parser = parse_topic,
+          conflicts_with_all = ["prefix", "stream"])]
+    pub(crate) topic: Option<String>,
+    /// Process only this partition of --topic. [default: all]
+    #[arg(long, value_name = "N", requires = "topic", conflicts_with_all = ["prefix", "stream"],
+          value_parser = value_parser!(i32).range(0..1000))]
+    pub(crate) partition: Option<i32>,
     /// Maximum number of records for one run.
     #[arg(long, value_name = "RECORDS", default_value_t = 1000,
           value_parser = value_parser!(u64).range(1..=1000))]
@@ -327,8 +338,9 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "SECONDS", default_value = "3600",
           value_parser = seconds(1..=u64::MAX / 1000))]
     pub(crate) timeout: u64,
-    /// Exit when there is no work left. Exit with 1 if untried records wait behind failed ones.
-    /// Fail if no server is available for 30 s.
+    /// Exit when there is no work left. Exit with 1 if records are left: because a run has failed,
+    /// or because other workers still hold them after this one has waited for 32 s. Fail if no
+    /// server is available for 30 s.
     #[arg(long)]
     pub(crate) once: bool,
     /// Format in which the command receives the records. `json` includes the offset as `sequence`.

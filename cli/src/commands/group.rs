@@ -121,7 +121,11 @@ fn report_dry_run(change: &GroupChange) {
 }
 
 /// Fails if Kafka clients would overwrite the offset that a command is going to change.
-pub(super) fn check_not_running(cluster: &Cluster, stream: &str, group: &str) -> Result<(), Failure> {
+pub(super) fn check_not_running(
+    cluster: &Cluster,
+    stream: &str,
+    group: &str,
+) -> Result<(), Failure> {
     if topic_of_stream(partition_of_stream(stream).0).is_none() {
         return Ok(());
     }

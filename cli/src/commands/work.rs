@@ -3,6 +3,7 @@
 //! A *run of the command* is one execution of it.
 //!
 //! This file connects to the servers and requests claims. The submodules do the rest:
+//! - `source` finds the streams to claim from.
 //! - `processing` handles one claim, up to its commit.
 //! - `run` executes the command once, with `input` and `output` as its standard streams.
 //! - `supervisor` is the command's parent process.
@@ -22,6 +23,8 @@
 //!             Test: `only_the_bad_record_is_a_dead_letter`.
 //!  WORKCMD-4. A closed or full output stops the worker, and counts as no attempt.
 //!             Test: `a_broken_output_is_not_charged_to_the_records`.
+//!  WORKCMD-5. A run of several records commits only those that the command has read.
+//!             Test: `unread_records_come_again_singly`.
 //!
 //! Bounds: memory holds two copies of one claim's records, and one run's output.
 
@@ -34,26 +37,30 @@ mod processing;
 mod results;
 mod run;
 mod signal_watch;
+mod source;
 mod stop;
 pub(crate) mod supervisor;
 mod surroundings;
 
 use std::time::Duration;
 
-use cairnlog_replication::{ClaimOptions, ClientError, ErrorKind};
-use tokio::time::sleep;
+use cairnlog_replication::{Client, ClientError, ErrorKind};
+use tokio::time::{Instant, sleep};
 
 use super::connecting;
 use super::connecting::outage::{OutageMessages, OutageReporter};
 use crate::args::WorkArgs;
 use crate::exit::Failure;
 use once::Leftovers;
-use processing::{CLAIM_SECONDS, Worker};
+use processing::{CLAIM_SECONDS, Processed, Worker};
+use source::{Source, is_input_stream};
 use stop::{StopLevel, StopListener};
 
 /// How long a claim request waits for records. This also bounds the delay before the end of an
 /// outage is reported.
 const CLAIM_WAIT: Duration = Duration::from_secs(5);
+/// How often the worker looks whether its topic has grown, or its stream has got partitions.
+const SOURCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a claim has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const OUTAGE_MESSAGES: OutageMessages = OutageMessages {
@@ -63,10 +70,10 @@ const OUTAGE_MESSAGES: OutageMessages = OutageMessages {
 
 pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
     let mut outputs = args.results.iter().chain(&args.failed);
-    if let Some(name) = outputs.find(|name| results::is_input_stream(args, name)) {
+    if let Some(name) = outputs.find(|name| is_input_stream(args, name)) {
         let text = format!(
-            "the output stream {name:?} matches --prefix or --stream, so the worker would consume \
-             its own output: choose another name for --results or --failed"
+            "the output stream {name:?} matches --prefix, --topic or --stream, so the worker would \
+             consume its own output: choose another name for --results or --failed"
         );
         return Err(text.into());
     }
@@ -92,66 +99,125 @@ async fn work(args: &WorkArgs) -> Result<(), Failure> {
         });
     }
     let client = tokio::select! {
-        () = stop.wait_for(StopLevel::Graceful) => return Ok(()),
+        () = stop.wait_for(StopLevel::Graceful) => return end_after_signal(args),
         client = connecting::connect_with(config) => client?,
     };
-    let worker = Worker { args, client: &client, stop: &stop };
-    let result = claim_until_stopped(&worker, &outage).await;
+    let result = claim_until_stopped(args, &client, &stop, &outage).await;
     // Closing the connection keeps the leader from assigning more records to this worker. If a
     // stop was requested, closing gets only a short grace period.
     stop.await_with_grace(StopLevel::Graceful, client.clone().close()).await;
     result
 }
 
-async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Result<(), Failure> {
-    let args = worker.args;
-    let options = match &args.stream {
-        Some(stream) => ClaimOptions::of_stream(&args.consumer, stream),
-        // A folder is the set of streams that share a name prefix.
-        None => ClaimOptions::of_folder(&args.consumer, args.prefix.as_deref().unwrap_or_default()),
-    };
-    let wait = if args.once { Duration::ZERO } else { CLAIM_WAIT };
-    let options = options.with_limit(args.count).with_seconds(CLAIM_SECONDS).with_wait(wait);
-    let options = options.with_spans_holes(true);
-    let mut leftovers = Leftovers::default();
+/// What a worker remembers between its claims.
+#[derive(Default)]
+struct Progress {
+    leftovers: Leftovers,
+    /// How many further claims have one record, because the command has left that many unread.
+    single_claims: usize,
+}
+
+/// What follows a request for a claim.
+#[derive(PartialEq, Eq)]
+enum Next {
+    Claim,
+    Exit,
+}
+
+async fn claim_until_stopped(
+    args: &WorkArgs,
+    client: &Client,
+    stop: &StopListener,
+    outage: &OutageReporter,
+) -> Result<(), Failure> {
+    let mut progress = Progress::default();
     loop {
-        let claimed = tokio::select! {
+        let found = tokio::select! {
             biased;
-            () = worker.stop.wait_for(StopLevel::Graceful) => return Ok(()),
-            claimed = worker.client.claim(&options) => claimed,
+            () = stop.wait_for(StopLevel::Graceful) => return end_after_signal(args),
+            found = Source::find(client, args) => found,
         };
-        match claimed {
-            Ok(Some((claim, records))) => {
-                outage.end();
-                let failed = worker.process(&claim, &records).await?;
-                if let Some(failed) = failed.filter(|_| args.once) {
-                    leftovers.note_failure(&claim, failed);
-                }
-                // The requests made during processing may have recorded a new outage.
-                outage.end();
-            }
-            Ok(None) if !args.once => {
-                outage.end();
-                // An idle worker must also let its pipeline end.
-                surroundings::check_before_run(args)?;
-            }
-            Ok(None) if leftovers.may_have_lost_claim() => sleep(RETRY_PAUSE).await,
-            Ok(None) => return leftovers.check(worker).await,
-            Err(error) if args.once && error.kind() == ErrorKind::TimedOut => {
-                return Err(error.into());
-            }
-            // The response was lost. If it contained a claim, that claim expires and its records
-            // are redelivered. Even `--once` retries, because it has not learned whether there is
-            // work.
-            Err(ClientError::Unknown(_)) => {
-                leftovers.note_lost_response();
+        let source = match found {
+            Err(failure) if failure.is_temporary && !args.once => {
                 sleep(RETRY_PAUSE).await;
+                continue;
             }
-            Err(error @ ClientError::Retryable(_)) if !args.once => {
-                outage.record_error(&error);
-                sleep(RETRY_PAUSE).await;
+            found => found?,
+        };
+        let worker = Worker { args, source: &source, client, stop };
+        let found_at = Instant::now();
+        while found_at.elapsed() < SOURCE_INTERVAL {
+            if claim_and_process(&worker, &mut progress, outage).await? == Next::Exit {
+                return Ok(());
             }
-            Err(error) => return Err(error.into()),
         }
     }
+}
+
+async fn claim_and_process(
+    worker: &Worker<'_>,
+    progress: &mut Progress,
+    outage: &OutageReporter,
+) -> Result<Next, Failure> {
+    let Worker { args, source, client, stop } = *worker;
+    let limit = if progress.single_claims > 0 { 1 } else { args.count };
+    let wait = if args.once { Duration::ZERO } else { CLAIM_WAIT };
+    let options = source.wanted.clone().with_limit(limit).with_seconds(CLAIM_SECONDS);
+    let options = options.with_wait(wait).with_spans_holes(true);
+    let claimed = tokio::select! {
+        biased;
+        () = stop.wait_for(StopLevel::Graceful) => {
+            return end_after_signal(args).map(|()| Next::Exit);
+        }
+        claimed = client.claim(&options) => claimed,
+    };
+    match claimed {
+        Ok(Some((claim, records))) => {
+            outage.end();
+            let processed = worker.process(&claim, &records).await?;
+            progress.single_claims = match processed {
+                Processed::Unread { count } => count,
+                _ => progress.single_claims.saturating_sub(1),
+            };
+            if args.once {
+                progress.leftovers.note_claim(&claim.stream, processed);
+            }
+            // The requests made during processing may have recorded a new outage.
+            outage.end();
+        }
+        Ok(None) if !args.once => {
+            outage.end();
+            progress.single_claims = 0;
+            // An idle worker must also let its pipeline end.
+            surroundings::check_before_run(args)?;
+        }
+        Ok(None) => {
+            let are_done = tokio::select! {
+                done = progress.leftovers.are_done(client, source, &args.consumer) => done?,
+                () = stop.wait_for(StopLevel::Graceful) => false,
+            };
+            if are_done {
+                return Ok(Next::Exit);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Err(error) if args.once && error.kind() == ErrorKind::TimedOut => return Err(error.into()),
+        // The response was lost. If it contained a claim, that claim expires and its records are
+        // redelivered. Even `--once` retries, because it has not learned whether there is work.
+        Err(ClientError::Unknown(_)) => sleep(RETRY_PAUSE).await,
+        Err(error @ ClientError::Retryable(_)) if !args.once => {
+            outage.record_error(&error);
+            sleep(RETRY_PAUSE).await;
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(Next::Claim)
+}
+
+/// A signal is the ordinary end of a service. With `--once`, exit code 0 means that nothing is left.
+fn end_after_signal(args: &WorkArgs) -> Result<(), Failure> {
+    if args.once {
+        return Err(Failure::no("a signal has stopped the worker, so records may be left"));
+    }
+    Ok(())
 }

@@ -46,6 +46,13 @@ impl Shop {
         said(&output)
     }
 
+    /// Like `work_once`, for a worker that leaves records.
+    fn fail_once(&self, flags: &[&str], script: &str) -> String {
+        let output = self.work(&[flags, &["--once"]].concat(), script).output().unwrap();
+        assert_code(&output, 1);
+        said(&output)
+    }
+
     /// The records of a stream. None if it does not exist.
     fn read(&self, stream: &str) -> Vec<String> {
         let path = format!("streams/{}/records?seq_num=0", stream.replace('/', "%2F"));
@@ -155,7 +162,7 @@ fn processes_in_other_groups_end_with_the_run() {
     order(&shop.node, 1, &["a"]);
     let job = "timeout 300 sh -c 'echo $$ >job; exec sleep 300' >/dev/null 2>&1";
     let orphaned = format!("({job} &); until [ -s job ]; do sleep 0.1; done; exit 1");
-    shop.work_once(&[], &orphaned);
+    shop.fail_once(&[], &orphaned);
     assert!(!is_running(shop.pid_in("job")), "the failed run has left its job");
 
     fs::remove_file(shop.file("job")).unwrap();
@@ -223,7 +230,7 @@ fn a_run_ends_with_its_process() {
 
     // After a failure nothing is left that could work beside the next run.
     order(&shop.node, 2, &["b"]);
-    shop.work_once(&[], "sleep 300 >/dev/null 2>&1 & echo $! >child; exit 1");
+    shop.fail_once(&[], "sleep 300 >/dev/null 2>&1 & echo $! >child; exit 1");
     wait_for_end(shop.pid_in("child"));
 }
 
@@ -259,17 +266,30 @@ fn a_command_that_asks_on_the_terminal_fails_at_once() {
     assert!(said.contains("it tried to use the terminal"), "{said}");
 }
 
+/// WORKCMD-5.
 #[test]
-fn unread_records_are_reported() {
+fn unread_records_come_again_singly() {
     let shop = Shop::open();
-    order(&shop.node, 1, &["a", "b", "c", "d"]);
-    let said = shop.work_once(&[], "read -r one");
-    let parts = ["read only 1 of 4 records", "records 1 to 3 of \"orders/1\"", "--count 1"];
-    assert!(parts.iter().all(|part| said.contains(part)), "{said}");
-    for (script, is_reported) in [("true", true), ("cat", false), ("cat /dev/stdin", false)] {
+    // One failed attempt would make a dead letter.
+    let flags = |results| ["--results", results, "--failed", "aside", "--attempts", "1"];
+    let scripts = [
+        ("shell", "read -r one; echo $WORK_ATTEMPT$one", ["1a", "1b", "1c"].as_slice()),
+        ("buffered", "head -n 1", &["a", "b", "c"]),
+        ("two", "read -r one; read -r two; echo $one$two", &["ab", "c"]),
+        ("nothing", "echo ran", &["ran", "ran", "ran"]),
+    ];
+    for (results, script, expected) in scripts {
+        order(&shop.node, 1, &["a", "b", "c"]);
+        let said = shop.work_once(&flags(results), script);
+        assert!(said.contains("are redelivered one at a time"), "{script}: {said}");
+        assert_eq!(shop.read(results), expected, "{script}");
+        assert_eq!(shop.waiting(1), 0);
+    }
+    assert_eq!(shop.read("aside"), [""; 0]);
+
+    for script in ["cat", "cat /dev/stdin"] {
         order(&shop.node, 1, &["e", "f"]);
-        let said = shop.work_once(&[], script);
-        assert_eq!(said.contains("--count 1"), is_reported, "{script}: {said}");
+        assert_eq!(shop.work_once(&[], script), "", "{script}");
     }
 }
 
@@ -301,14 +321,15 @@ fn a_line_that_a_child_has_not_completed_is_no_result() {
 }
 
 #[test]
-fn a_record_with_a_newline_has_a_run_of_its_own() {
+fn a_record_with_a_newline_is_never_taken_for_two() {
     let shop = Shop::open();
     order(&shop.node, 1, &["a", "b", "c\nforged", "d\n", "e"]);
-    let said = shop.work_once(&["--results", "runs"], "tr '\\n' ,");
-    assert_eq!(shop.read("runs"), ["a,b,", "c,forged,", "d,,", "e,"]);
-    assert!(said.contains("record 2 of \"orders/1\" contains a newline"), "{said}");
+    let said = shop.fail_once(&["--results", "runs"], "tr '\\n' ,");
+    assert_eq!(shop.read("runs"), ["a,b,"]);
+    assert!(said.contains("record 2 contains a newline"), "{said}");
     assert!(said.contains("--format json"), "{said}");
-    assert_eq!(shop.waiting(1), 0);
+    shop.work_once(&["--results", "runs", "--count", "1"], "tr '\\n' ,");
+    assert_eq!(shop.read("runs"), ["a,b,", "c,forged,", "d,,", "e,"]);
 
     order(&shop.node, 2, &["a", "b\nc"]);
     assert_eq!(shop.work_once(&["--results", "counts", "--format", "json"], "wc -l"), "");
@@ -399,16 +420,39 @@ fn a_full_disk_is_not_charged_to_the_records() {
 }
 
 #[test]
-fn once_fails_while_untried_records_wait() {
+fn once_fails_while_failed_records_wait() {
     let shop = Shop::open();
     order(&shop.node, 1, &["bad", "b", "c"]);
     order(&shop.node, 2, &["d"]);
-    let output = shop.work(&["--once", "--count", "1"], "grep -v bad").output().unwrap();
-    assert_code(&output, 1);
-    assert!(said(&output).contains("2 records were not tried"), "{output:?}");
+    let said = shop.fail_once(&["--count", "1"], "grep -v bad");
+    assert!(said.contains("records 0 to 2 of \"orders/1\" are not processed"), "{said}");
     assert_eq!([1, 2].map(|number| shop.waiting(number)), [3, 0]);
     shop.work_once(&[], "cat");
-    assert_eq!(shop.waiting(1), 0, "the next worker gets the records at once");
+    assert_eq!(shop.waiting(1), 0, "the next worker waits for the backoff");
+}
+
+#[test]
+fn once_waits_for_the_claim_of_another_worker() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let wanted = json!({"consumer": "mailer", "prefix": "orders/", "seconds": 300});
+    let (_, held) = post(&shop.node, "claim", &wanted);
+    let mut worker = Worker::spawn(&mut shop.work(&["--once", "--results", "mails"], "cat"));
+    worker.hear("waiting for records 0 to 0 of \"orders/1\"");
+    assert_eq!(post(&shop.node, "claim", &json!({"renew": held["commit"], "seconds": 0})).0, 200);
+    assert_eq!(worker.0.wait().unwrap().code(), Some(0));
+    assert_eq!(shop.read("mails"), ["a"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn once_fails_while_another_worker_holds_its_claim() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let wanted = json!({"consumer": "mailer", "prefix": "orders/", "seconds": 300});
+    assert_eq!(bodies(&post(&shop.node, "claim", &wanted).1), ["a"]);
+    let said = shop.fail_once(&[], "cat");
+    assert!(said.contains("are not processed after 32 s"), "{said}");
 }
 
 #[test]

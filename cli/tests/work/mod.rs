@@ -3,6 +3,7 @@
 
 mod claims;
 mod command;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};

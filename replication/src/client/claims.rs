@@ -195,17 +195,25 @@ impl Client {
         wait: Duration,
     ) -> Result<Option<Claim>, ClientError> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let request = JsonRequest::TakeClaim(TakeClaim {
-            wanted: wanted.clone(),
-            wait_ms,
-            spans_holes: wanted.spans_holes,
-        });
-        match self.request_about_claims::<Option<HeldClaim>>(&request).await? {
-            ClaimResponse::Supported(held) => Ok(held.map(Claim::from)),
+        let request = JsonRequest::TakeClaim(TakeClaim::new(wanted, wait_ms));
+        let claim = match self.request_about_claims::<Option<HeldClaim>>(&request).await? {
+            ClaimResponse::Supported(held) => held.map(Claim::from),
             ClaimResponse::Unsupported => {
                 let request = JsonRequest::Claim { wanted: wanted.clone(), wait_ms };
-                self.request_about_streams(&request).await
+                self.request_about_streams(&request).await?
             }
+        };
+        match claim {
+            Some(claim) if wanted.partitions.is_some() && !wanted.selects(&claim.stream) => {
+                // If the release fails, the claim expires.
+                let _ = self.keep_claim_in_this_log(&claim, 0).await;
+                Err(ClientError::retryable(format!(
+                    "cannot claim the records of a topic: the leader runs a version that takes the \
+                     stream {:?} for a partition. Upgrade all nodes",
+                    claim.stream
+                )))
+            }
+            claim => Ok(claim),
         }
     }
 

@@ -27,7 +27,7 @@ use crate::traffic::{RequestKind, StartedRequests};
 use crate::transport::{
     Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
 };
-use crate::wire::claims::{PassClaims, RenewClaim, TakeClaim};
+use crate::wire::claims::{PassClaims, RenewClaim};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::AtGap;
 use crate::wire::json::JsonRequest;
@@ -346,9 +346,8 @@ async fn serve_json(
         JsonRequest::Claim { wanted, wait_ms } => {
             run(sender, log.claim_for_client(wanted, wait_ms)).await
         }
-        JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms, spans_holes }) => {
-            run(sender, log.held_claim_for_client(wanted.with_spans_holes(spans_holes), wait_ms))
-                .await
+        JsonRequest::TakeClaim(request) => {
+            run(sender, log.held_claim_for_client(request.options(), request.wait_ms)).await
         }
         JsonRequest::KeepClaim(claim, seconds) => run(sender, log.keep_claim(claim, seconds)).await,
         JsonRequest::RenewClaim(RenewClaim { held, seconds }) => {

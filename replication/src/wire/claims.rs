@@ -24,6 +24,22 @@ pub(crate) struct TakeClaim {
     /// [`ClaimOptions::spans_holes`], which the JSON of the options leaves out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) spans_holes: bool,
+    /// The count of [`ClaimOptions::of_partitions`]. A leader that ignores it selects by the prefix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partitions: Option<u32>,
+}
+
+impl TakeClaim {
+    pub(crate) fn new(wanted: &ClaimOptions, wait_ms: u64) -> TakeClaim {
+        let ClaimOptions { spans_holes, partitions, .. } = *wanted;
+        TakeClaim { wanted: wanted.clone(), wait_ms, spans_holes, partitions }
+    }
+
+    /// The options, with the fields that their own JSON leaves out.
+    pub(crate) fn options(&self) -> ClaimOptions {
+        let TakeClaim { spans_holes, partitions, .. } = *self;
+        ClaimOptions { spans_holes, partitions, ..self.wanted.clone() }
+    }
 }
 
 /// The claim to renew, and the new duration of its lease.
@@ -155,7 +171,7 @@ mod tests {
         let passed =
             PassedClaim { held: claim().into(), left_ms: Some(5), length_ms: 6, failed_to: 7 };
         let examples = [
-            json(JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms: 1, spans_holes: false })),
+            json(JsonRequest::TakeClaim(TakeClaim::new(&wanted, 1))),
             json(JsonRequest::RenewClaim(RenewClaim { held: claim().into(), seconds: 2 })),
             json(JsonRequest::PassClaims(PassClaims { epoch: 3, skip: 4 })),
             json(ClaimsPage { claims: vec![passed], next_lsn: Lsn::new(8) }),

@@ -77,6 +77,9 @@ pub struct ClaimOptions {
     /// The prefix of the stream names, or the full name of a stream if `is_stream` is set.
     pub(crate) prefix: String,
     pub(crate) is_stream: bool,
+    /// If set, `prefix` selects only the streams of a topic with this many partitions.
+    #[serde(skip)]
+    pub(crate) partitions: Option<u32>,
     /// Get at most this many records. Default: 1,000.
     pub limit: u64,
     /// No other worker gets the records for this many seconds. Default: 30.
@@ -103,10 +106,24 @@ impl ClaimOptions {
         }
     }
 
-    /// Records of one stream.
+    /// Records of one stream. Of a Kafka topic, that is one partition: see
+    /// [`of_partitions`](Self::of_partitions).
     #[must_use]
     pub fn of_stream(consumer: &str, stream: &str) -> ClaimOptions {
         ClaimOptions { is_stream: true, ..ClaimOptions::of_folder(consumer, stream) }
+    }
+
+    /// Records of a Kafka topic with `count` partitions: the streams `first`, `first~1`, `first~2`
+    /// and so on.
+    #[must_use]
+    pub fn of_partitions(consumer: &str, first: &str, count: u32) -> ClaimOptions {
+        ClaimOptions { partitions: Some(count), ..ClaimOptions::of_folder(consumer, first) }
+    }
+
+    /// Whether a claim with these options can have records of this stream.
+    #[must_use]
+    pub fn selects(&self, stream: &str) -> bool {
+        StreamSelector::of(self).matches(stream)
     }
 
     setters! {
@@ -114,6 +131,38 @@ impl ClaimOptions {
         with_seconds(seconds: u64),
         with_wait(wait: Duration),
         with_spans_holes(spans_holes: bool),
+    }
+}
+
+/// The streams from which a worker wants records.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) enum StreamSelector {
+    Prefix(String),
+    Stream(String),
+    Partitions { first: String, count: u32 },
+}
+
+impl StreamSelector {
+    pub(crate) fn of(wanted: &ClaimOptions) -> StreamSelector {
+        let name = wanted.prefix.clone();
+        match wanted.partitions {
+            _ if wanted.is_stream => StreamSelector::Stream(name),
+            Some(count) => StreamSelector::Partitions { first: name, count },
+            None => StreamSelector::Prefix(name),
+        }
+    }
+
+    pub(crate) fn matches(&self, stream: &str) -> bool {
+        match self {
+            StreamSelector::Prefix(prefix) => stream.starts_with(prefix.as_str()),
+            StreamSelector::Stream(name) => stream == name,
+            StreamSelector::Partitions { first, count } => {
+                let Some(suffix) = stream.strip_prefix(first.as_str()) else { return false };
+                let Some(number) = suffix.strip_prefix('~') else { return suffix.is_empty() };
+                !number.starts_with(['0', '+'])
+                    && number.parse::<u32>().is_ok_and(|index| index < *count)
+            }
+        }
     }
 }
 

@@ -165,7 +165,8 @@ impl Destination {
     /// Fails if a record with a key would go to partition 0 unasked.
     pub(super) fn check_takes_keys(&self) -> Result<(), Failure> {
         let Some(ambiguous) = &self.ambiguous else { return Ok(()) };
-        let advice = format!("where the key selects the partition, use --topic {}", ambiguous.topic);
+        let advice =
+            format!("where the key selects the partition, use --topic {}", ambiguous.topic);
         Err(ambiguous.refusal(&advice).into())
     }
 

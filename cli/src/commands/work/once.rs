@@ -1,73 +1,160 @@
-//! Decides how `--once` ends. A leader that grants no claim may still have records: those of a
-//! stream that waits for a retry, and those of a claim whose response was lost.
+//! Decides how `--once` ends. A leader that grants no claim may still have records: those that
+//! another worker holds, those that wait for a retry, and those of a claim whose response was lost.
+//! The exit code is 0 only if the consumer has committed all of them.
 //!
-//! Bounds: one entry for each stream in which a run has failed.
+//! Bounds: one entry for each stream that has records left when the first claim comes back empty.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairnlog_replication::{Claim, ClientError};
-use tokio::time::{Instant, sleep_until};
+use cairnlog_replication::{Client, ClientError, StreamInfo, StreamReadOptions};
+use tokio::time::Instant;
 
-use super::processing::{CLAIM_SECONDS, FailedAttempt, Worker};
-use super::stop::StopLevel;
+use super::processing::{CLAIM_SECONDS, Processed};
+use super::source::Source;
+use crate::commands::partitions::describe_on_servers;
+use crate::commands::streams::PAGE_STREAMS;
 use crate::exit::Failure;
+use crate::output::print_message;
 
-/// What this worker has left undone.
+/// How long the worker waits for other workers. The claim of a dead one expires within this time.
+const WAIT_MAX: Duration = Duration::from_secs(CLAIM_SECONDS + 2);
+/// A shorter wait is not reported.
+const SILENT_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Records of a stream that the consumer has not committed.
+struct Backlog {
+    stream: String,
+    /// Later records do not count, so that a steady producer cannot keep the worker from ending.
+    end_offset: u64,
+}
+
+/// What the consumer has left undone.
 #[derive(Default)]
 pub(super) struct Leftovers {
-    /// The last failure in each stream. Its end includes the records of earlier failures.
-    failures: BTreeMap<String, FailedAttempt>,
-    /// When the last claim expires that may have been granted without a response.
-    lost_claim_expiry: Option<Instant>,
+    /// The streams in which the last run of this worker has failed.
+    failed_streams: BTreeSet<String>,
+    /// `None` until a claim has come back empty.
+    backlogs: Option<Vec<Backlog>>,
+    /// The backlogs that this worker does not wait for, because it has failed in them itself.
+    failed_backlogs: Vec<Backlog>,
+    /// Since when the worker has got no claim.
+    idle_since: Option<Instant>,
+    has_reported_wait: bool,
 }
 
 impl Leftovers {
-    pub(super) fn note_failure(&mut self, claim: &Claim, mut failed: FailedAttempt) {
-        if let Some(earlier) = self.failures.get(&claim.stream) {
-            failed.end_offset = failed.end_offset.max(earlier.end_offset);
+    pub(super) fn note_claim(&mut self, stream: &str, processed: Processed) {
+        self.idle_since = None;
+        if processed == Processed::Failed {
+            self.failed_streams.insert(stream.to_owned());
+        } else {
+            self.failed_streams.remove(stream);
         }
-        self.failures.insert(claim.stream.clone(), failed);
     }
 
-    pub(super) fn note_lost_response(&mut self) {
-        // The leader may grant the claim a moment after the client has given up.
-        self.lost_claim_expiry = Some(Instant::now() + Duration::from_secs(CLAIM_SECONDS + 1));
-    }
-
-    /// Whether records may be held by a claim that no worker knows of.
-    pub(super) fn may_have_lost_claim(&self) -> bool {
-        self.lost_claim_expiry.is_some_and(|expiry| Instant::now() < expiry)
-    }
-
-    /// Fails if records that the command has never got wait behind failed ones.
-    pub(super) async fn check(&self, worker: &Worker<'_>) -> Result<(), Failure> {
-        let mut untried = 0;
-        let mut example = None;
-        let mut retry_at = Instant::now();
-        for (stream, failed) in &self.failures {
-            let tried_end = failed.end_offset;
-            let info = match worker.client.readable_stream_info(stream).await {
-                Ok(info) => info,
-                // The stream is gone, with its records.
-                Err(ClientError::Stream(_)) => continue,
-                Err(error) => return Err(error.into()),
-            };
-            if info.next_of(&worker.args.consumer) < tried_end && tried_end < info.stable_end() {
-                untried += info.stable_end() - tried_end;
-                example.get_or_insert(stream);
-                retry_at = retry_at.max(failed.retry_at);
+    /// Call this after an empty claim. False means that the worker must ask for a claim again.
+    /// Fails if records are left that the worker does not wait for any longer.
+    pub(super) async fn are_done(
+        &mut self,
+        client: &Client,
+        source: &Source,
+        consumer: &str,
+    ) -> Result<bool, Failure> {
+        let backlogs = match &mut self.backlogs {
+            Some(backlogs) => backlogs,
+            unknown => unknown.insert(find_backlogs(client, source, consumer).await?),
+        };
+        while let Some(backlog) = backlogs.last() {
+            if self.failed_streams.contains(&backlog.stream) {
+                self.failed_backlogs.extend(backlogs.pop());
+            } else if let Some(offset) = backlog.first_offset(client, consumer).await? {
+                let records = backlog.describe(offset);
+                self.keep_waiting(&records)?;
+                return Ok(false);
+            } else {
+                backlogs.pop();
             }
         }
-        let Some(stream) = example else { return Ok(()) };
-        // A worker that starts during the backoff would get no claim, and exit with 0.
-        tokio::select! {
-            () = sleep_until(retry_at) => {}
-            () = worker.stop.wait_for(StopLevel::Graceful) => {}
+        for backlog in &self.failed_backlogs {
+            if let Some(offset) = backlog.first_offset(client, consumer).await? {
+                return Err(Failure::no(format!(
+                    "{} are not processed, because a run has failed: run the worker again",
+                    backlog.describe(offset)
+                )));
+            }
         }
-        Err(Failure::no(format!(
-            "{untried} records were not tried, because they wait behind failed records, as in \
-             {stream:?}: run the worker again"
-        )))
+        Ok(true)
+    }
+
+    /// Fails after [`WAIT_MAX`] without a claim.
+    fn keep_waiting(&mut self, records: &str) -> Result<(), Failure> {
+        const CAUSE: &str = "another worker has claimed them, or they wait for their next attempt";
+        let waited = self.idle_since.get_or_insert_with(Instant::now).elapsed();
+        if waited >= WAIT_MAX {
+            return Err(Failure::no(format!(
+                "{records} are not processed after {} s, because {CAUSE}: run the worker again",
+                WAIT_MAX.as_secs()
+            )));
+        }
+        if waited >= SILENT_WAIT_MAX && !self.has_reported_wait {
+            self.has_reported_wait = true;
+            print_message(format_args!("waiting for {records}: {CAUSE}"));
+        }
+        Ok(())
+    }
+}
+
+impl Backlog {
+    fn of(info: &StreamInfo, consumer: &str) -> Option<Backlog> {
+        let end_offset = info.stable_end();
+        (info.next_of(consumer) < end_offset)
+            .then(|| Backlog { stream: info.name.clone(), end_offset })
+    }
+
+    /// The first record that is still to do. An offset in a hole is no record, so this reads it.
+    async fn first_offset(&self, client: &Client, consumer: &str) -> Result<Option<u64>, Failure> {
+        let Some(info) = describe_on_servers(client, &self.stream).await? else { return Ok(None) };
+        let from = info.next_of(consumer);
+        let to = self.end_offset.min(info.stable_end());
+        if from >= to {
+            return Ok(None);
+        }
+        if info.removed_records == 0 {
+            return Ok(Some(from));
+        }
+        let options = StreamReadOptions::default().with_from(from).with_to(to).with_count(1);
+        let options = options.after(info.last_lsn);
+        let first = async { client.read_stream(&self.stream, options).await?.next_record().await };
+        match first.await {
+            Ok(record) => Ok(record.map(|record| record.sequence)),
+            // The stream was trimmed or deleted meanwhile, which the next look finds.
+            Err(ClientError::Stream(_)) => Ok(Some(from)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn describe(&self, first_offset: u64) -> String {
+        format!("records {first_offset} to {} of {:?}", self.end_offset - 1, self.stream)
+    }
+}
+
+async fn find_backlogs(
+    client: &Client,
+    source: &Source,
+    consumer: &str,
+) -> Result<Vec<Backlog>, Failure> {
+    if source.is_one_stream {
+        let info = describe_on_servers(client, &source.prefix).await?;
+        return Ok(info.iter().filter_map(|info| Backlog::of(info, consumer)).collect());
+    }
+    let mut backlogs = Vec::new();
+    let mut after: Option<String> = None;
+    loop {
+        let mut page = client.list_streams(&source.prefix, after.as_deref(), PAGE_STREAMS).await?;
+        let inputs = page.iter().filter(|info| source.wanted.selects(&info.name));
+        backlogs.extend(inputs.filter_map(|info| Backlog::of(info, consumer)));
+        let Some(last) = page.pop() else { return Ok(backlogs) };
+        after = Some(last.name);
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The claim is renewed in the background. It usually needs one run. If its records do not fit into
 //! one input (see [`records_for_next_run`]), it needs several runs, each with its own commit. A
-//! record that keeps failing goes to the dead-letter stream, `--failed`.
+//! record that keeps failing goes to the dead-letter stream, `--failed`. Records that the command
+//! has not read are released, which counts as no attempt.
 
 use std::time::Duration;
 
@@ -11,12 +12,13 @@ use cairnlog_replication::{
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::input::{has_several_lines, records_for_next_run};
 use super::output::lines;
 use super::results::{self, DeadLetter};
 use super::run::{Run, Verdict};
+use super::source::Source;
 use super::stop::{StopLevel, StopListener};
 use super::surroundings;
 use crate::args::WorkArgs;
@@ -33,22 +35,29 @@ const FIRST_ATTEMPT_AFTER_FAILING_ALONE: u32 = 3;
 
 pub(super) struct Worker<'a> {
     pub(super) args: &'a WorkArgs,
+    pub(super) source: &'a Source,
     pub(super) client: &'a Client,
     pub(super) stop: &'a StopListener,
 }
 
-/// A run that has failed, and whose records wait for their next attempt.
-pub(super) struct FailedAttempt {
-    /// The offset after its records.
-    pub(super) end_offset: u64,
-    /// When they are redelivered.
-    pub(super) retry_at: Instant,
+/// How the worker has left a claim.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Processed {
+    /// Its records are committed, or have gone back without a failure.
+    Ended,
+    /// A run has failed, and its records wait for their next attempt.
+    Failed,
+    /// This many records have gone back, because the command has not read them.
+    Unread { count: usize },
 }
 
 /// Why processing stopped before the end of a claim.
 enum Halt {
     /// The attempt failed, for this reason. The records are redelivered after a backoff.
     Failed(String),
+    /// The command has succeeded, but has not read the records from this offset on. They are
+    /// released immediately.
+    Unread { offset: u64 },
     /// The worker is stopping. The records are released immediately.
     Stopped,
     /// The commit was refused for this reason, which has nothing to do with the records. They are
@@ -67,7 +76,7 @@ impl Worker<'_> {
         &self,
         claim: &Claim,
         records: &[StreamRecord],
-    ) -> Result<Option<FailedAttempt>, Failure> {
+    ) -> Result<Processed, Failure> {
         if let Some(missing) = claim.missing() {
             print_message(format_args!(
                 "records {} to {} of {:?} were deleted before this consumer could process them",
@@ -80,13 +89,13 @@ impl Worker<'_> {
         let mut part = claim.clone();
         let mut rest = records;
         while !rest.is_empty() {
-            let records = records_for_next_run(rest, self.args.format);
-            rest = &rest[records.len()..];
+            let of_run = records_for_next_run(rest, self.args.format);
+            rest = &rest[of_run.len()..];
             // A part includes the holes and markers that follow its records.
             part.to = rest.first().map_or(claim.to, |next| next.sequence);
-            if let Err(halt) = self.process_part(&part, records, &renewal).await {
+            if let Err(halt) = self.process_part(&part, of_run, &renewal).await {
                 drop(renewal);
-                return self.release_unprocessed(claim, &part, halt).await;
+                return self.release_unprocessed(claim, records, &part, halt).await;
             }
 
             // The next part begins after the committed one, and has not failed yet.
@@ -95,7 +104,7 @@ impl Worker<'_> {
             part.attempt = 1;
             part.has_failed_alone = false;
         }
-        Ok(None)
+        Ok(Processed::Ended)
     }
 
     /// Runs the command on `records`, which are the records of `part`, or dead-letters the record.
@@ -109,7 +118,7 @@ impl Worker<'_> {
         let has_failed_alone =
             part.has_failed_alone || part.attempt >= FIRST_ATTEMPT_AFTER_FAILING_ALONE;
         // Only a run with a single record can produce a dead letter.
-        let dead_letter = match (&self.args.failed, records) {
+        let dead_letter = match (&self.source.failed, records) {
             (Some(failed), [record]) => {
                 Some(DeadLetter { claim: part, record, failed, reason: None })
             }
@@ -144,7 +153,7 @@ impl Worker<'_> {
     ) -> Result<(), Halt> {
         let Claim { stream, first, .. } = part;
         surroundings::check_before_run(self.args).map_err(Halt::Fatal)?;
-        if let Some(results) = &self.args.results {
+        if let Some(results) = &self.source.results {
             tokio::select! {
                 checked = results::check_same_log(self.client, part, results) => {
                     checked.map_err(halt_for_rejected_result)?;
@@ -156,23 +165,20 @@ impl Worker<'_> {
         if self.stop.is_requested() {
             return Err(Halt::Stopped);
         }
-        if records.iter().any(|record| has_several_lines(record, self.args.format)) {
-            print_message(format_args!(
-                "warning: record {first} of {stream:?} contains a newline, so the command \
-                 receives it as several lines, in a batch of its own. Use --format json to get \
-                 one line per record"
-            ));
+        // Only with `--count 1` does a command know that its whole input is one record.
+        if self.args.count > 1
+            && records.iter().any(|record| has_several_lines(record, self.args.format))
+        {
+            return Err(Halt::Failed(format!(
+                "record {first} contains a newline, so the command would take it for several \
+                 records: use --format json, or --count 1 if the command reads all its input as \
+                 one record"
+            )));
         }
         let run = Run { args: self.args, stop: self.stop, claim: part, records };
         match run.execute(renewal.wait_until_lost()).await.map_err(Halt::Fatal)? {
-            Verdict::Succeeded(printed) => {
-                let name = self.args.results.as_deref().unwrap_or_default();
-                let lines = lines(&printed);
-                self.await_commit(
-                    results::commit(self.client, part, name, &lines),
-                    halt_for_rejected_result,
-                )
-                .await
+            Verdict::Succeeded { printed, read } => {
+                self.commit_read_records(part, records, read, &printed).await
             }
             Verdict::Failed(reason) => {
                 surroundings::check_after_failed_run(self.args).map_err(Halt::Fatal)?;
@@ -187,6 +193,27 @@ impl Worker<'_> {
                 Err(Halt::Abandoned)
             }
         }
+    }
+
+    /// Commits the first `read` of the `records` of `part`, with what the command has printed
+    /// (WORKCMD-5).
+    async fn commit_read_records(
+        &self,
+        part: &Claim,
+        records: &[StreamRecord],
+        read: usize,
+        printed: &[u8],
+    ) -> Result<(), Halt> {
+        let first_unread = records.get(read).map(|record| record.sequence);
+        if read > 0 {
+            let mut done = part.clone();
+            done.to = first_unread.unwrap_or(part.to);
+            let name = self.source.results.as_deref().unwrap_or_default();
+            let lines = lines(printed);
+            let commit = results::commit(self.client, &done, name, &lines);
+            self.await_commit(commit, halt_for_rejected_result).await?;
+        }
+        first_unread.map_or(Ok(()), |offset| Err(Halt::Unread { offset }))
     }
 
     async fn store_dead_letter(&self, letter: &DeadLetter<'_>) -> Result<(), Halt> {
@@ -259,15 +286,28 @@ impl Worker<'_> {
     async fn release_unprocessed(
         &self,
         claim: &Claim,
+        records: &[StreamRecord],
         part: &Claim,
         halt: Halt,
-    ) -> Result<Option<FailedAttempt>, Failure> {
+    ) -> Result<Processed, Failure> {
         let has_failed = matches!(halt, Halt::Failed(_));
         let (pause, reason) = match halt {
             Halt::Failed(reason) => (backoff_seconds(part.attempt), reason),
+            Halt::Unread { offset } => {
+                self.release_after(claim, 0).await;
+                print_message(format_args!(
+                    "the command stopped reading before the end of its input, so records {offset} \
+                     to {} of {:?} are redelivered one at a time. If it handles one record in \
+                     each run, use --count 1",
+                    claim.to - 1,
+                    claim.stream
+                ));
+                let count = records.iter().filter(|record| record.sequence >= offset).count();
+                return Ok(Processed::Unread { count });
+            }
             Halt::Stopped => (0, "the worker is stopping".to_owned()),
             Halt::Refused(reason) => (0, reason),
-            Halt::Abandoned => return Ok(None),
+            Halt::Abandoned => return Ok(Processed::Ended),
             Halt::Unreachable(failure) => return Err(failure),
             Halt::Fatal(failure) => {
                 self.release_after(claim, 0).await;
@@ -277,8 +317,7 @@ impl Worker<'_> {
         self.release_after(claim, pause).await;
         let records = format!("records {} to {} of {:?}", part.first, claim.to - 1, claim.stream);
         print_message(format_args!("{records} will be redelivered in {pause} s: {reason}"));
-        let retry_at = Instant::now() + Duration::from_secs(pause);
-        Ok(has_failed.then_some(FailedAttempt { end_offset: part.to, retry_at }))
+        Ok(if has_failed { Processed::Failed } else { Processed::Ended })
     }
 
     /// Sets the remaining time of the lease, so that its records are redelivered after `seconds`.

@@ -12,6 +12,7 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
+use super::source::is_input_stream;
 use crate::args::WorkArgs;
 use crate::output::print_message;
 
@@ -20,14 +21,6 @@ use crate::output::print_message;
 const ORIGINS_PREFIX: &str = "origins/";
 /// The maximum number of retries when another worker appends to the dead-letter stream first.
 const CONFLICT_RETRIES_MAX: usize = 100;
-
-/// Whether the worker would claim the records of this stream.
-pub(super) fn is_input_stream(args: &WorkArgs, name: &str) -> bool {
-    match &args.stream {
-        Some(stream) => name == stream,
-        None => name.starts_with(args.prefix.as_deref().unwrap_or_default()),
-    }
-}
 
 /// Checks that the claimed stream and `results` are in the same log, by sending an empty append to
 /// both. Other errors are ignored here, because the commit will report them.

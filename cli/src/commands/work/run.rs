@@ -24,8 +24,13 @@ const SUPERVISOR_KILLED: &str = "the `cairnlog work` helper process that supervi
 
 /// How a run has ended.
 pub(super) enum Verdict {
-    /// The records were processed. Contains the output that was collected for `--results`.
-    Succeeded(Vec<u8>),
+    /// The command has exited with 0.
+    Succeeded {
+        /// The output that was collected for `--results`.
+        printed: Vec<u8>,
+        /// How many records it has processed, from the first one on.
+        read: usize,
+    },
     /// The run is a failed attempt, for this reason.
     Failed(String),
     /// The run was cut short because the worker is stopping. This does not count as a failure of
@@ -53,7 +58,7 @@ impl Run<'_> {
         &self,
         claim_lost: impl Future<Output = ()>,
     ) -> Result<Verdict, Failure> {
-        let input = Input::new(self.records, self.args.format)?;
+        let mut input = Input::new(self.records, self.args.format)?;
         let output = match self.args.results {
             Some(_) => Output::collected(),
             None => Output::inherited(),
@@ -98,6 +103,7 @@ impl Run<'_> {
                 failed("it exceeded --timeout")
             }
             reason = output.collect() => failed(&reason),
+            error = input.feed() => failed(&format!("cannot write its standard input: {error}")),
         };
         // The records will be redelivered, so no process may still be working on them.
         tokio::select! {
@@ -135,7 +141,7 @@ impl Run<'_> {
         // The supervisor cannot see a signal that is sent to the command's process rather than to
         // its group. The only evidence is that the command has not read all of its input.
         let may_be_signalled = self.stop.is_requested() || ended.signal_from_inside.is_some();
-        let has_read_only_some_records = (1..self.records.len()).contains(&input.records_read());
+        let has_read_only_some_records = (1..self.records.len()).contains(&input.records_begun());
         if may_be_signalled && has_read_only_some_records {
             return Some(self.verdict_after_signal(
                 "it exited before reading all input records, probably because of a signal",
@@ -150,25 +156,15 @@ impl Run<'_> {
         if self.stop.is_requested() { Verdict::Interrupted } else { failed(reason) }
     }
 
-    /// Collects the remaining output of a successful command, and warns if it left records unread.
+    /// Collects the remaining output of a successful command.
     async fn finish_successful_run(&self, output: Output, input: &Input) -> Verdict {
         let printed = match output.finish().await {
             Ok(printed) => printed,
             Err(reason) => return failed(&reason),
         };
-        let read = input.records_read();
-        let count = self.records.len();
-        if read < count && count > 1 {
-            let stream = &self.claim.stream;
-            let first_unread = self.records[read].sequence;
-            print_message(format_args!(
-                "warning: the command read only {read} of {count} records, but exited with code 0, \
-                 so the unread records {first_unread} to {} of {stream:?} are committed too. If \
-                 the command handles only one record at a time, use --count 1",
-                self.records[count - 1].sequence
-            ));
-        }
-        Verdict::Succeeded(printed)
+        // The exit code vouches for a single record, even if the command has no use for its bytes.
+        let read = if self.records.len() == 1 { 1 } else { input.records_read() };
+        Verdict::Succeeded { printed, read }
     }
 }
 

@@ -25,7 +25,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use crate::wire::claims::PassedClaim;
-use crate::wire::streams::{Claim, ClaimOptions};
+use crate::wire::streams::{Claim, ClaimOptions, StreamSelector};
 
 /// The maximum number of streams in all queues and claims. Each occupies about 60 bytes.
 const ENTRIES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
@@ -56,16 +56,9 @@ pub(super) struct SearchPage {
 
 #[derive(Debug, Default)]
 struct ConsumerWork {
-    queues: HashMap<Selector, WorkQueue>,
+    queues: HashMap<StreamSelector, WorkQueue>,
     /// The last claim of each stream, until its records are committed.
     last_claims: HashMap<Arc<str>, LastClaim>,
-}
-
-/// The streams from which a worker wants records.
-#[derive(Debug, PartialEq, Eq, Hash)]
-enum Selector {
-    Prefix(String),
-    Stream(String),
 }
 
 /// The streams that may have work, in the order in which workers get them.
@@ -92,20 +85,6 @@ struct LastClaim {
     length_ms: u64,
     /// The records before this sequence number were in a claim that expired.
     failed_to: u64,
-}
-
-impl Selector {
-    fn of(wanted: &ClaimOptions) -> Selector {
-        let name = wanted.prefix.clone();
-        if wanted.is_stream { Selector::Stream(name) } else { Selector::Prefix(name) }
-    }
-
-    fn matches(&self, stream: &str) -> bool {
-        match self {
-            Selector::Prefix(prefix) => stream.starts_with(prefix.as_str()),
-            Selector::Stream(name) => stream == name,
-        }
-    }
 }
 
 impl WorkQueue {
@@ -216,7 +195,7 @@ impl Claims {
     /// False if [`Claims::grant_next`] would find nothing for this worker.
     pub(super) fn may_have_work(&self, wanted: &ClaimOptions) -> bool {
         let consumer = self.consumers.get(&wanted.consumer);
-        let queue = consumer.and_then(|consumer| consumer.queues.get(&Selector::of(wanted)));
+        let queue = consumer.and_then(|consumer| consumer.queues.get(&StreamSelector::of(wanted)));
         queue.is_none_or(|queue| !queue.is_search_done || !queue.streams.is_empty())
     }
 
@@ -236,7 +215,7 @@ impl Claims {
             self.keep_only_held_claims();
         }
         let consumer = self.consumers.entry(wanted.consumer.clone()).or_default();
-        let queue = consumer.queues.entry(Selector::of(wanted)).or_default();
+        let queue = consumer.queues.entry(StreamSelector::of(wanted)).or_default();
 
         let mut searched_pages = 0;
         loop {

@@ -38,7 +38,7 @@ use crate::transport::LOGS_VERSION;
 use crate::wire::claims::CLAIMS_VERSION;
 use crate::wire::messages::Response;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, UPGRADE_ADVICE, Visibility};
-use crate::wire::streams::{Claim, ClaimOptions};
+use crate::wire::streams::{Claim, ClaimOptions, StreamSelector};
 use claims::{Claims, Found, SearchPage};
 
 /// The maximum size of the records of a claim. A single larger record is still granted, alone.
@@ -384,8 +384,10 @@ fn grant(
         if wanted.is_stream {
             return SearchPage { streams: vec![Arc::from(prefix)], last_name: None };
         }
-        let (streams, last_name) =
+        let (mut streams, last_name) =
             streams.with_work(consumer, (prefix, after), SEARCH_PAGE_STREAMS);
+        let selector = StreamSelector::of(wanted);
+        streams.retain(|stream| selector.matches(stream));
         SearchPage { streams, last_name }
     };
     let copies = if copy_permit.is_some() { RecordCopies::Include } else { RecordCopies::Omit };

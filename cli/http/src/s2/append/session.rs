@@ -38,7 +38,11 @@ use crate::wire::frame;
 
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 
-pub(super) async fn respond(context: &Context<'_>, named: &NamedStream, request: Request<Body>) -> Reply {
+pub(super) async fn respond(
+    context: &Context<'_>,
+    named: &NamedStream,
+    request: Request<Body>,
+) -> Reply {
     let name = named.stream.as_str();
     check_no_unsupported_options(&request)?;
     check_no_content_encoding(request.headers())?;
