@@ -179,8 +179,8 @@ impl Log {
     ///
     /// # Errors
     /// See [`AppendError`]. After any error except [`AppendError::Poisoned`], the record is not in
-    /// the log. An append also fails once after the log has dropped [buffered
-    /// records](Log::append_buffered) of the caller.
+    /// the log. After the log has dropped [buffered records](Log::append_buffered), appends also
+    /// fail until [`Log::sync`] has reported that.
     pub fn append(&self, record: &[u8]) -> Result<Lsn, AppendError> {
         self.append_record(record)
     }

@@ -8,7 +8,7 @@
 //!      interrupts it, all or none. The cell has the last value that was set, or one whose
 //!      `set_cell` was interrupted.
 //!  O5. A ticket succeeds only if its own records are durable. A dropped record is reported: by its
-//!      ticket or, if it was buffered, by the next append or `sync`.
+//!      ticket or, if it was buffered, by all appends up to the next `sync`.
 //!  O6. Readers never see damage, even if their segment's file is reused.
 //!  O7. A consumer always opens, at its last commit or at the cut of a later truncation. No trim
 //!      passes it. A commit past the end, or of records that a truncation removed, is refused.

@@ -72,9 +72,10 @@ impl Log {
     /// Like [`Log::append_buffered`], for async code: waits for capacity without blocking the
     /// thread. If the future is dropped, nothing is stored.
     ///
-    /// If the log drops the record, the next async append or sync of the same task fails too, on
-    /// whichever thread it runs. So does the next call on each thread on which the task has
-    /// buffered a dropped record, so one loss may cost several retries.
+    /// If the log drops the record, the next async append or sync of the same task fails, on
+    /// whichever thread it runs, even if another task has called `sync` meanwhile. So does the next
+    /// call on each thread on which the task has buffered a dropped record, so one loss may cost
+    /// several retries.
     ///
     /// The log recognizes a task by its waker. A task needs a clone of the log for itself if it
     /// also uses calls that are not async, such as [`Log::try_append_buffered`].

@@ -27,10 +27,9 @@ impl Log {
     /// [`Log::sync`], when enough records are buffered, or after
     /// [`Config::flush_interval_ms`](crate::Config::flush_interval_ms).
     ///
-    /// If the log cannot write buffered records, for example on a full disk, it drops them. The
-    /// next append or sync of each thread, and of each clone of the log, that buffered one of them
-    /// then fails and stores nothing. The call after that works again. So a transaction that has a
-    /// thread to itself cannot commit without its changes. After an error, repeat the whole
+    /// If the log cannot write buffered records, for example on a full disk, it drops them. All
+    /// appends then fail, and store nothing, until [`Log::sync`] has reported the loss. So no commit
+    /// follows changes that were dropped. After an error, call `sync`, and repeat the whole
     /// transaction, not only its last call:
     ///
     /// ```
@@ -44,10 +43,10 @@ impl Log {
     ///
     /// Give each attempt a new ID, because the first records of a failed one may be in the log.
     ///
-    /// In an event loop or a thread pool, give each transaction its own clone of the log. Its calls
-    /// may then use further clones of that one, on any thread. If transactions share both their
-    /// threads and the handle that they clone, the log cannot tell them apart, and one of them may
-    /// commit without its changes. Give each an appender from [`Log::in_order`] then.
+    /// If another transaction has called `sync` meanwhile, each thread, task and clone of the log
+    /// that lost a record still gets the error once. Transactions that share both their threads and
+    /// their handle cannot be told apart. If they overlap, give each its own clone of the log, or an
+    /// appender from [`Log::in_order`].
     ///
     /// Blocks in the same cases as [`Log::submit`]. [`Log::try_append_buffered`] and
     /// [`Log::append_buffered_async`] do not.
@@ -82,9 +81,8 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// As for [`Log::append`]. Fails once if buffered records of the caller were dropped; see
-    /// [`Log::append_buffered`]. One sync also fails for the dropped records of other threads that
-    /// have not got their error yet.
+    /// As for [`Log::append`]. Fails once if buffered records were dropped, after which appends
+    /// work again; see [`Log::append_buffered`].
     pub fn sync(&self) -> Result<Lsn, AppendError> {
         self.shared.sync_for(self.caller())
     }
@@ -113,7 +111,7 @@ impl Log {
 
 impl LogShared {
     /// Returns the error that `caller` gets for a failed append. If the disk caused the failure,
-    /// that error also counts as the report of the caller's dropped records.
+    /// that error also removes the caller's marks. Only a sync lets appends continue.
     #[cold]
     pub(crate) fn report_dropped(&self, caller: Caller<'_>, error: AppendError) -> AppendError {
         match error {

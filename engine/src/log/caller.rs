@@ -144,6 +144,11 @@ impl<'a> Caller<'a> {
         Caller { known_refusals: Some(refusals), ..self }
     }
 
+    /// Whether the call comes through a handle, and not from the log itself.
+    pub(super) fn is_program(self) -> bool {
+        self.handle.is_some()
+    }
+
     /// The same caller, with the task that polls this future. Completes at its first poll.
     pub(super) async fn in_task(self) -> Caller<'a> {
         let address = poll_fn(|context| Poll::Ready(context.waker().data().addr())).await;

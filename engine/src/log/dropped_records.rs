@@ -1,8 +1,11 @@
 //! Reports dropped buffered records to those who appended them.
 //!
-//! No caller waits for a buffered record. So the log notes the parties (see `caller`) that have
-//! such records in flight, and marks them if it refuses these records. A *marked* party's next
-//! append or sync fails, and removes the mark. The families of a handle are found only at the
+//! No caller waits for a buffered record. So after a loss, all appends of the program fail until a
+//! sync has reported it.
+//!
+//! That sync may be one of another transaction. So the log also notes the parties (see `caller`)
+//! that have such records in flight, and marks them if it refuses these records. A *marked* party's
+//! next append or sync fails, and removes the mark. The families of a handle are found only at the
 //! refusal, so they cost an append nothing.
 //!
 //! Invariants, with tests in tests/embedding/dropped.rs
@@ -10,8 +13,8 @@
 //!      lock that orders the records. Test: `no_append_follows_a_dropped_record`.
 //!  DROPPED-2. A call removes only the marks of its own parties. Test:
 //!      `each_thread_of_a_shared_handle_gets_the_error`.
-//!  DROPPED-3. While a thread or task has not got its error, the next sync of an uninformed caller
-//!      fails too, or else the close. Test: `a_loss_of_an_ended_thread_is_reported`.
+//!  DROPPED-3. After a loss, no record of the program enters the log until a sync or the close has
+//!      reported that loss. Test: `all_appends_fail_until_a_sync_has_reported_the_loss`.
 //!  DROPPED-4. After a loss through a handle, the next call in each of its families fails, even if
 //!      the handle is gone. Test: `a_transaction_gets_the_error_through_any_of_its_clones`.
 //!
@@ -50,13 +53,11 @@ struct InFlight {
     parent: Option<Identity>,
 }
 
-/// A loss of which not every thread and task knows, and which no sync has reported (DROPPED-3).
-#[derive(Debug, Default)]
+/// A loss that no sync has reported (DROPPED-3).
+#[derive(Clone, Copy, Debug)]
 struct Unreported {
-    /// The threads and tasks that have got the error. Their syncs do not report the loss again.
-    informed: BTreeMap<Party, Presence>,
-    /// The mark of a thread or task was removed although it never got the error.
-    has_forgotten_mark: bool,
+    /// As [`Note::is_ordered`], for all dropped records.
+    is_ordered: bool,
 }
 
 /// Who has buffered records in flight, and whose records were dropped.
@@ -147,8 +148,12 @@ impl DroppedRecords {
     /// Marks the parties of the buffered records from `first_lsn` on, which were refused.
     pub(super) fn handle_refused(&mut self, first_lsn: Lsn, cause: &AppendError) {
         self.forget_old_marks();
-        self.unreported.get_or_insert_default().informed.clear();
         self.error = Some(report_of(cause));
+        let unreported = self.unreported.get_or_insert(Unreported { is_ordered: true });
+        let refused = self.in_flight.values().filter(|entry| entry.lsn >= first_lsn);
+        for entry in refused {
+            unreported.is_ordered &= entry.note.is_ordered;
+        }
         for (party, entry) in std::mem::take(&mut self.in_flight) {
             if entry.lsn >= first_lsn {
                 self.mark_with_families(party, entry);
@@ -178,66 +183,54 @@ impl DroppedRecords {
     fn forget_old_marks(&mut self) {
         let task_count = self.marked.keys().filter(|party| party.is_task()).count();
         let forgets_tasks = task_count > MARKED_TASKS_MAX;
-        let mut has_forgotten_mark = false;
         self.marked.retain(|party, note| {
             let is_forgotten = note.presence.has_ended() || (forgets_tasks && party.is_task());
-            has_forgotten_mark |= is_forgotten && !party.is_handle();
             !is_forgotten
         });
-        if let Some(unreported) = &mut self.unreported {
-            unreported.has_forgotten_mark |= has_forgotten_mark;
-        }
     }
 
-    /// Checks that no party of `caller` is marked (DROPPED-1). The marks stay.
+    /// Checks that no loss is unreported (DROPPED-3), and that no party of `caller` is marked
+    /// (DROPPED-1). Changes neither.
     #[inline]
     pub(super) fn check(&self, caller: Caller<'_>) -> Result<(), AppendError> {
-        if self.marked.is_empty() {
-            return Ok(());
-        }
-        let stops_caller = |party: Party| {
-            self.marked.get(&party).is_some_and(|note| !(note.is_ordered && caller.is_ordered))
-        };
         match &self.error {
-            Some(error) if caller.parties_and_families().any(stops_caller) => Err(error.clone()),
+            Some(error) if self.awaits_sync(caller) || self.is_marked(caller) => Err(error.clone()),
             _ => Ok(()),
         }
     }
 
+    /// The log's own records, such as those that a truncation restores, follow no buffered one.
+    fn awaits_sync(&self, caller: Caller<'_>) -> bool {
+        caller.is_program()
+            && self.unreported.is_some_and(|loss| !(loss.is_ordered && caller.is_ordered))
+    }
+
+    fn is_marked(&self, caller: Caller<'_>) -> bool {
+        let stops_caller = |party: Party| {
+            self.marked.get(&party).is_some_and(|note| !(note.is_ordered && caller.is_ordered))
+        };
+        !self.marked.is_empty() && caller.parties_and_families().any(stops_caller)
+    }
+
     /// Removes the marks of `caller`. If it had any, it must return the error that this returns.
     pub(super) fn take_report(&mut self, caller: Caller<'_>) -> Option<AppendError> {
-        if !has_party_of(&self.marked, caller) {
-            return None;
-        }
-        for party in caller.parties_and_families() {
-            self.marked.remove(&party);
-            if let Some(unreported) = &mut self.unreported
-                && !party.is_handle()
-            {
-                unreported.informed.insert(party, caller.presence(party));
+        let mut was_marked = false;
+        if !self.marked.is_empty() {
+            for party in caller.parties_and_families() {
+                was_marked |= self.marked.remove(&party).is_some();
             }
         }
-
-        let has_only_handles = self.marked.keys().next_back().is_none_or(|last| last.is_handle());
-        if has_only_handles {
-            self.unreported.take_if(|unreported| !unreported.has_forgotten_mark);
-        }
-        self.error.clone()
+        if was_marked { self.error.clone() } else { None }
     }
 
     /// Like `take_report`, for a sync or a close, which also covers the records of others.
     pub(super) fn take_report_for_sync(&mut self, caller: Caller<'_>) -> Option<AppendError> {
-        if let Some(error) = self.take_report(caller) {
-            self.unreported = None;
-            return Some(error);
+        let own_report = self.take_report(caller);
+        match self.unreported.take() {
+            Some(_) => self.error.clone(),
+            None => own_report,
         }
-        self.unreported.take_if(|unreported| !has_party_of(&unreported.informed, caller))?;
-        self.error.clone()
     }
-}
-
-fn has_party_of<T>(parties: &BTreeMap<Party, T>, caller: Caller<'_>) -> bool {
-    !parties.is_empty() && caller.parties_and_families().any(|party| parties.contains_key(&party))
 }
 
 /// The error for records that were dropped because of `cause`. The call that gets it may come when
@@ -245,7 +238,7 @@ fn has_party_of<T>(parties: &BTreeMap<Party, T>, caller: Caller<'_>) -> bool {
 fn report_of(cause: &AppendError) -> AppendError {
     let about_records = |failure: &IoFailure| IoFailure {
         operation: REPORTED_OPERATION,
-        target: format!("{}, so they were dropped", failure.target),
+        target: format!("{}, so they were dropped (call `sync` to continue)", failure.target),
         source: Arc::clone(&failure.source),
     };
     match cause {
@@ -307,7 +300,7 @@ mod tests {
             assert!(dropped.in_flight.len() <= PRUNED_PARTIES_MIN);
         }
         dropped.handle_refused(Lsn::new(2), &AppendError::Closed);
-        assert!(dropped.take_report(Caller::through(&root)).is_some());
+        assert!(dropped.take_report_for_sync(Caller::through(&root)).is_some());
         assert!(dropped.check(Caller::through(&early)).is_ok());
         assert!(dropped.check(Caller::through(&late)).is_err());
     }
@@ -323,7 +316,7 @@ mod tests {
         let buffer = || dropped.handle_buffered(Caller::through(&handle.clone()), Lsn::FIRST, true);
         thread::scope(|scope| scope.spawn(buffer).join().unwrap());
         dropped.handle_refused(Lsn::FIRST, &AppendError::Closed);
-        assert!(dropped.check(Caller::through(&handle.clone())).is_err());
+        assert!(dropped.is_marked(Caller::through(&handle.clone())));
     }
 
     #[test]
@@ -333,10 +326,11 @@ mod tests {
         dropped.handle_buffered(Caller::through(&earlier), Lsn::new(5), true);
         dropped.handle_buffered(Caller::through(&later), Lsn::new(6), true);
         dropped.handle_refused(Lsn::new(6), &AppendError::Closed);
-        assert!(dropped.take_report(Caller::through(&later)).is_some());
+        assert!(dropped.take_report_for_sync(Caller::through(&later)).is_some());
         assert!(dropped.check(Caller::through(&earlier)).is_ok());
 
         dropped.handle_refused(Lsn::new(5), &AppendError::Closed);
+        dropped.take_report_for_sync(Caller::default());
         assert!(dropped.check(Caller::through(&earlier)).is_err());
     }
 

@@ -32,6 +32,12 @@ fn drop_buffered(disk: &SimDisk, log: &Log) {
     disk.set_free_bytes(None);
 }
 
+/// Like [`drop_buffered`], and the bystander then syncs, so that appends continue.
+fn drop_and_report(disk: &SimDisk, log: &Log) {
+    drop_buffered(disk, log);
+    assert_reported(on_new_thread(|| log.clone().sync()));
+}
+
 fn new_log() -> (SimDisk, Log) {
     let disk = SimDisk::new(1);
     let log = open(&disk);
@@ -93,6 +99,8 @@ fn no_append_follows_a_dropped_record() {
         assert!(matches!(log.append_batch::<&[u8]>(&[]), Err(AppendError::Empty)));
         assert_reported(call(&log));
         assert_eq!(log.end_lsn(), lsn);
+        // Fails, unless the call was a sync itself.
+        let _ = log.sync();
 
         log.append_buffered(CHANGE).unwrap();
         call(&log).unwrap();
@@ -103,19 +111,20 @@ fn no_append_follows_a_dropped_record() {
 }
 
 #[test]
-fn a_commit_that_is_refused_with_its_changes_is_the_report() {
+fn a_commit_that_is_refused_with_its_changes_names_them() {
     let (disk, log) = new_log();
     log.append_buffered(CHANGE).unwrap();
     disk.set_copy_on_write(true);
     disk.set_free_bytes(Some(0));
     assert_reported(log.append(COMMIT));
     disk.set_free_bytes(None);
+    assert_reported(log.sync());
     log.append(b"next").unwrap();
     log.close().unwrap();
 }
 
 #[test]
-fn a_bystander_appends_and_takes_no_error_away() {
+fn the_sync_of_a_bystander_takes_no_error_away() {
     let (disk, log) = new_log();
     let bystander = log.clone();
     on_new_thread(|| {
@@ -125,10 +134,9 @@ fn a_bystander_appends_and_takes_no_error_away() {
     log.append_buffered(CHANGE).unwrap();
     drop_buffered(&disk, &log);
     on_new_thread(|| {
-        bystander.append(b"unrelated").unwrap();
         // A sync covers the records of all threads.
         assert_reported(bystander.sync());
-        bystander.sync().unwrap();
+        bystander.append(b"unrelated").unwrap();
     });
     assert_reported(log.close());
 }
@@ -153,7 +161,7 @@ fn each_thread_of_a_shared_handle_gets_the_error() {
             scope.spawn(transact);
         }
         step.wait();
-        drop_buffered(&disk, &log);
+        drop_and_report(&disk, &log);
         step.wait();
     });
     log.close().unwrap();
@@ -166,7 +174,7 @@ fn each_handle_gets_the_error_on_any_thread() {
     for handle in &handles {
         on_new_thread(|| handle.append_buffered(CHANGE)).unwrap();
     }
-    drop_buffered(&disk, &log);
+    drop_and_report(&disk, &log);
     for handle in &handles {
         assert_reported(handle.append(COMMIT));
         handle.append_buffered(CHANGE).unwrap();
@@ -190,7 +198,7 @@ fn a_transaction_gets_the_error_through_any_of_its_clones() {
             transactions.push((own, for_commit, keeps_clone.then_some(handle)));
         }
     }
-    drop_buffered(&disk, &log);
+    drop_and_report(&disk, &log);
     for (own, for_commit, _kept_clone) in &transactions {
         assert_reported(on_new_thread(|| for_commit(own).append(COMMIT)));
         on_new_thread(|| for_commit(own).append(b"the next attempt")).unwrap();
@@ -205,7 +213,7 @@ fn each_ordered_appender_gets_the_error_through_its_clones() {
     for appender in &appenders {
         on_new_thread(|| appender.clone().append_buffered(CHANGE)).unwrap();
     }
-    drop_buffered(&disk, &log);
+    drop_and_report(&disk, &log);
     for appender in &appenders {
         let commit = on_new_thread(|| appender.clone().submit_batch(&[COMMIT]).map(drop));
         assert!(matches!(commit, Err(AppendError::Full(_))), "{commit:?}");
@@ -216,7 +224,7 @@ fn each_ordered_appender_gets_the_error_through_its_clones() {
 fn a_thread_gets_the_error_through_any_handle() {
     let (disk, log) = new_log();
     log.clone().append_buffered(CHANGE).unwrap();
-    drop_buffered(&disk, &log);
+    drop_and_report(&disk, &log);
     assert_reported(log.clone().append(COMMIT));
     log.close().unwrap();
 }
@@ -228,7 +236,7 @@ fn each_task_of_a_shared_handle_gets_the_error_on_any_thread() {
     for task in &tasks {
         on_new_thread(|| run_in(task, log.append_buffered_async(CHANGE))).unwrap();
     }
-    drop_buffered(&disk, &log);
+    drop_and_report(&disk, &log);
     for task in &tasks {
         assert_reported(run_in(task, log.append_async(COMMIT)));
         run_in(task, log.append_buffered_async(CHANGE)).unwrap();
@@ -251,23 +259,36 @@ fn a_new_ordered_appender_continues_after_a_loss() {
     appender.append_buffered(CHANGE).unwrap();
     drop_buffered(&disk, &log);
     assert_reported(log.append(COMMIT));
+    assert_reported(log.close());
+}
+
+/// DROPPED-3. As in a thread pool, the transactions share the handle, and change their threads.
+#[test]
+fn all_appends_fail_until_a_sync_has_reported_the_loss() {
+    let (disk, log) = new_log();
+    for _ in 0..3 {
+        on_new_thread(|| log.append_buffered(CHANGE)).unwrap();
+    }
+    drop_buffered(&disk, &log);
+    let end_lsn = log.end_lsn();
+    for _ in 0..3 {
+        assert_reported(on_new_thread(|| log.append(COMMIT)));
+        assert_reported(on_new_thread(|| log.clone().append_buffered(CHANGE)));
+        assert_reported(on_new_thread(|| log.in_order().submit_batch(&[COMMIT]).map(drop)));
+    }
+    assert_eq!(log.end_lsn(), end_lsn);
+
+    assert_reported(log.sync());
+    assert_eq!(log.append(b"the next attempt").unwrap(), end_lsn);
     log.close().unwrap();
 }
 
-/// DROPPED-3.
 #[test]
 fn a_loss_of_an_ended_thread_is_reported() {
     for syncs in [true, false] {
         let (disk, log) = new_log();
         on_new_thread(|| log.clone().append_buffered(CHANGE)).unwrap();
         drop_buffered(&disk, &log);
-        // A later loss, which its thread learns of, does not stand in for the first.
-        on_new_thread(|| {
-            let handle = log.clone();
-            handle.append_buffered(CHANGE).unwrap();
-            drop_buffered(&disk, &log);
-            assert_reported(handle.append(COMMIT));
-        });
         if syncs {
             assert_reported(log.sync());
             log.close().unwrap();
@@ -293,6 +314,8 @@ fn no_append_to_a_stream_follows_a_dropped_record() {
         assert_eq!(streams.info("commits").unwrap().sequences, 0..count);
         let Err(StreamError::Append(error)) = call(&streams) else { panic!("it is not refused") };
         assert_reported::<()>(Err(error));
+        call(&streams).unwrap_err();
+        assert_reported(streams.log().sync());
         call(&streams).unwrap();
     }
     streams.close().unwrap();

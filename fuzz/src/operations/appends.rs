@@ -127,7 +127,6 @@ impl World {
             self.enter(before, records, producer);
         }
         self.recover(error);
-        self.must_report_drop = false;
     }
 
     fn wait(&mut self) {

@@ -118,7 +118,9 @@ impl ReplicaStreams {
     /// Reads the stream time of a record into the leader's cache.
     fn load_last_time(&self, lsn: Lsn) -> Result<(), StreamError> {
         // The append is planned again afterwards, and then notices if the record was rolled back.
-        if lsn >= self.log.durable_lsn() && self.log.sync()? <= lsn {
+        let shared = self.log.shared();
+        let refusals = shared.state.lock().refusal_count();
+        if lsn >= self.log.durable_lsn() && shared.sync(Some(refusals))? <= lsn {
             return Ok(());
         }
         let epoch = self.led();

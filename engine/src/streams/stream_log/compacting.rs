@@ -86,7 +86,9 @@ impl StreamLog {
     /// As for [`StreamLog::compact`]. If the expired records of a stream cannot be found, the rest
     /// is erased before that error is returned.
     pub fn erase(&self) -> Result<Erasure, StreamError> {
-        self.log().sync()?;
+        let shared = self.log().shared();
+        let refusals = shared.state.lock().refusal_count();
+        shared.sync(Some(refusals))?;
         let search_error = self.enforce_all_limits()?;
         let erasure = self.erase_before(self.log().durable_lsn())?;
         search_error.map_or(Ok(erasure), Err)
