@@ -146,6 +146,10 @@ impl Report {
                     let text = "a network or FUSE file system, so records are durable only if it \
                                 honors fsync";
                     (Rating::Warn, format!("{kind}: {text}"))
+                } else if kind == "zfs" {
+                    let text = "it cannot reserve space, so a full log may need free space from \
+                                you before it can free its own";
+                    (Rating::Warn, format!("{kind}: {text}"))
                 } else {
                     (Rating::Ok, kind)
                 }

@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::{Command, Output};
 
+use cairnlog_engine::disk::{Disk, OsDisk};
 use rustix::fs::{FallocateFlags, fallocate};
 use serde_json::{Value, json};
 
@@ -125,6 +126,39 @@ fn compaction_frees_a_full_xfs() {
 #[ignore = "needs root"]
 fn compaction_frees_a_full_btrfs() {
     compaction_frees("btrfs");
+}
+
+/// XFS demands free space for the whole range of a `fallocate`.
+#[test]
+#[ignore = "needs root"]
+fn a_file_on_xfs_grows_by_less_than_its_length() {
+    let scratch = Scratch::new();
+    let mounted = Mounted::new(scratch.path(), "xfs");
+    let disk = OsDisk::open_portable(&mounted.folder().join("log"), true).unwrap();
+    let bytes = free_bytes(mounted.folder()) - (4 << 20);
+    let file = disk.create("reserve", bytes).unwrap();
+    file.resize(bytes + (1 << 20)).unwrap();
+    assert!(file.is_preallocated());
+}
+
+#[test]
+fn the_reserve_of_a_sparse_copy_gets_its_blocks_back() {
+    let scratch = Scratch::new();
+    let log = scratch.path().join("log");
+    let node = serve_directory(&log, &[]);
+    assert_code(&feed(node.client("append").args(["--stream", "s", "--create"]), b"a\n"), 0);
+    let reserve = log.join("fork.reserve");
+    let held_bytes = || std::fs::metadata(&reserve).map_or(0, |file| file.blocks() * 512);
+    eventually("a reserve", || if held_bytes() > 0 { Ok(()) } else { Err("none".to_owned()) });
+    node.stop();
+
+    let bytes = std::fs::metadata(&reserve).unwrap().len();
+    File::create(&reserve).unwrap().set_len(bytes).unwrap();
+    assert_eq!(held_bytes(), 0);
+    let _node = serve_directory(&log, &[]);
+    eventually("the blocks", || {
+        if held_bytes() >= bytes { Ok(()) } else { Err(format!("{} of {bytes}", held_bytes())) }
+    });
 }
 
 /// The operator has saved a corrupt log with `save`, which shares its blocks, and the disk is full.

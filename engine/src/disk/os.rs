@@ -324,7 +324,7 @@ impl Disk for OsDisk {
         let writer = file.writer()?;
         choose_copy_on_write(&writer);
         if bytes > 0
-            && let Err(error) = system::allocate(&writer, bytes)
+            && let Err(error) = system::allocate(&writer, 0..bytes)
         {
             // Best effort: the file has a temporary name, so opening the log ignores it.
             let _ = self.remove(name);

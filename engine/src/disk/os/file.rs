@@ -244,8 +244,9 @@ impl DiskFile for OsFile {
 
     fn resize(&self, bytes: u64) -> io::Result<()> {
         let file = self.writer()?;
-        if bytes > file.metadata()?.len() {
-            system::allocate(&file, bytes)
+        let present_bytes = file.metadata()?.len();
+        if bytes > present_bytes {
+            system::allocate(&file, present_bytes..bytes)
         } else {
             file.set_len(bytes)
         }

@@ -7,6 +7,7 @@ use std::any::Any;
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, TryLockError};
 use std::io;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -269,11 +270,14 @@ pub fn disk_space(directory: &Path) -> io::Result<DiskSpace> {
     })
 }
 
-/// Sets the length of a new file, and preallocates its space if the file system supports that. On
+/// Extends a file by this range, and preallocates its space if the file system supports that. On
 /// macOS, rustix implements `fallocate` with `F_PREALLOCATE`.
-pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+///
+/// XFS demands free space for the whole range of the call, also for blocks that the file has.
+pub(super) fn allocate(file: &File, added: Range<u64>) -> io::Result<()> {
     for _ in 0..ALLOCATE_TRIES {
-        match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
+        let added_bytes = added.end - added.start;
+        match rustix::fs::fallocate(file, FallocateFlags::empty(), added.start, added_bytes) {
             Err(Errno::INTR) => {}
             Err(errno) if UNSUPPORTED.contains(&errno) => break,
             // Some versions of APFS refuse to preallocate a file that was just created.
@@ -282,7 +286,7 @@ pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
         }
     }
     // The file system cannot preallocate, or signals interrupted every try, as they can on tmpfs.
-    file.set_len(bytes)
+    file.set_len(added.end)
 }
 
 pub(super) fn is_preallocated(file: &File) -> bool {

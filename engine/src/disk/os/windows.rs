@@ -18,6 +18,7 @@ use std::any::Any;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::windows::ffi::OsStrExt;
 use std::os::windows::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::os::windows::io::{AsRawHandle, FromRawHandle};
@@ -265,9 +266,9 @@ pub fn disk_space(directory: &Path) -> io::Result<DiskSpace> {
     Ok(DiskSpace { free_bytes, total_bytes })
 }
 
-/// Sets the length of a new file. NTFS allocates the space, and reads it as zeros.
-pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
-    file.set_len(bytes)
+/// Extends a file by this range. NTFS allocates the space, and reads it as zeros.
+pub(super) fn allocate(file: &File, added: Range<u64>) -> io::Result<()> {
+    file.set_len(added.end)
 }
 
 /// True, because the engine creates no sparse files.

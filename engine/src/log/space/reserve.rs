@@ -47,6 +47,8 @@ pub(in crate::log) struct State {
     goal_bytes: u64,
     /// Whether the file may have changed since the deficit was computed.
     is_unknown: bool,
+    /// Whether the file has been checked for holes since the log was opened.
+    is_checked_for_holes: bool,
     /// The number of unfinished jobs that have taken space. The file does not grow meanwhile.
     user_count: usize,
 }
@@ -212,14 +214,25 @@ impl Reserve {
     /// Measures the file (RESERVE-4). One that was found longer than the goal raises the goal.
     fn present_bytes(&self, state: &mut State) -> io::Result<u64> {
         self.health.check_changes_allowed().map_err(io::Error::other)?;
-        let bytes = match self.disk.open(RESERVE_FILE_NAME, Access::Read) {
+        let mut bytes = match self.disk.open(RESERVE_FILE_NAME, Access::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             opened => opened?.len()?,
         };
-        state.is_unknown = false;
         state.goal_bytes = state.goal_bytes.max(bytes);
+        if bytes > 0 && !state.is_checked_for_holes && self.has_holes()? {
+            // An empty file grows back like one that was used, and then has its blocks.
+            self.resize(state, bytes, 0)?;
+            bytes = 0;
+        }
+        state.is_checked_for_holes = true;
+        state.is_unknown = false;
         self.deficit.set(state.goal_bytes - bytes);
         Ok(bytes)
+    }
+
+    /// A copy of the directory, as by `cp`, can keep the length of the file and drop its blocks.
+    fn has_holes(&self) -> io::Result<bool> {
+        Ok(!self.disk.open(RESERVE_FILE_NAME, Access::Write)?.is_preallocated())
     }
 
     fn resize(&self, state: &mut State, present_bytes: u64, bytes: u64) -> io::Result<()> {
