@@ -466,3 +466,18 @@ fn epochs_are_listed_after_an_open() {
     let (log, _) = Log::open_on(Arc::new(disk), config()).expect("the log opens");
     assert_eq!(log.epochs(), expected);
 }
+
+#[test]
+fn a_short_outage_of_a_checkpoint_is_no_damage() {
+    for (outage_ms, damage_found) in [(5_000, 0), (60_000, 1)] {
+        let disk = SimDisk::new(1);
+        let (log, _) = open(&disk).expect("nothing fails");
+        for _ in 0..2 {
+            log.append(b"a change").expect("nothing fails");
+            log.checkpoint(log.end_lsn(), |out| out.write_all(b"state")).expect("nothing fails");
+        }
+        disk.make_unreadable_for(&file_name(Kind::State, log.end_lsn()), 0..512, outage_ms);
+        log.newest_checkpoint().expect("the older one is readable").expect("there are two");
+        assert_eq!(log.stats().damage_found, damage_found, "{outage_ms} ms");
+    }
+}

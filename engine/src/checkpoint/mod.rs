@@ -36,7 +36,7 @@ use crate::{EpochEntry, Lsn};
 
 pub(crate) use parity::Protection;
 pub use reader::CheckpointReader;
-pub(crate) use reader::{check_file, content, is_corrupt, newest, newest_reliably};
+pub(crate) use reader::{check_file, content, is_corrupt, newest, newest_reliably, stays_unusable};
 pub use schedule::CheckpointSchedule;
 pub(crate) use schedule::FULL_DISK_PAUSE_MS_MAX;
 pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};

@@ -12,12 +12,12 @@ use crate::directory::file_names::{Name, classify, horizon_name};
 use crate::directory::files::read_blocks;
 use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
-use crate::error::fault_of;
+use crate::error::{fault_of, is_file_content_error};
 use crate::format::checkpoint::{
     HEADER_BYTES, Kind, PIECE_BYTES, chunk_offset, file_name, open_chunk,
 };
 use crate::format::{CheckpointHeader, to_usize};
-use crate::{Fault, IoFailure, Lsn};
+use crate::{Fault, IoFailure, Lsn, is_of_the_medium};
 
 /// How many times to open a checkpoint whose file keeps being replaced during the open.
 const OPEN_ATTEMPTS_MAX: u32 = 4;
@@ -304,6 +304,20 @@ pub(crate) fn is_corrupt(disk: &dyn Disk, lsn: Lsn, log_id: u128) -> bool {
         Ok::<_, IoFailure>(open_verified(disk, Kind::State, lsn, log_id, &|| ()))
     });
     read.is_ok_and(|read| read.value.is_err() && read.lost.is_empty())
+}
+
+/// Whether a checkpoint of the state is unusable for another reason than a passing outage of the
+/// disk, or a limit of the process. Takes 10 s if one of its blocks is unreadable.
+pub(crate) fn stays_unusable(disk: &dyn Disk, lsn: Lsn, log_id: u128) -> bool {
+    let read = read_reliably(disk, Patience::Full, &|| (), |disk| {
+        Ok::<_, IoFailure>(open_verified(disk, Kind::State, lsn, log_id, &|| ()))
+    });
+    match read {
+        Ok(read) => read.value.is_err(),
+        Err(failure) => {
+            is_file_content_error(&failure.source) && !is_of_the_medium(&failure.source)
+        }
+    }
 }
 
 fn open_verified(

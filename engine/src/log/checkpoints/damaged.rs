@@ -57,9 +57,16 @@ impl Checkpoints {
     }
 
     /// Records that a checkpoint cannot be read, unless the log has removed it meanwhile.
+    /// Retention may then drop the records that it needs, so a passing failure does not count.
     pub(crate) fn record_damaged(&self, lsn: Lsn, report: &str) {
+        let counts_as_intact =
+            |maintenance: &Maintenance| maintenance.checkpoints.intact().any(|known| known == lsn);
+        let is_news = counts_as_intact(&self.maintenance.lock());
+        if !is_news || !checkpoint::stays_unusable(&*self.disk, lsn, self.log_id) {
+            return;
+        }
         let mut maintenance = self.maintenance.lock();
-        if maintenance.checkpoints.intact().any(|known| known == lsn) {
+        if counts_as_intact(&maintenance) {
             maintenance.checkpoints.damaged.push(lsn);
             self.request_new_checkpoint();
             self.counters.lock().damage_found += 1;
