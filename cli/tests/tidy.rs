@@ -28,7 +28,7 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_le
     state_log replica streams offline engine_error raft_log sim";
 const REPLICATION: &str =
     "setters boxed layout text_file ticks protocol wire transport coordination events driver
-    producers admission tables traffic status dates_ahead lineage backup
+    producers admission tables traffic dates_ahead status lineage backup
     node client server frontend internals sim";
 const STREAMS: &str =
     "error names logs operation batch index table replay shared reading compaction

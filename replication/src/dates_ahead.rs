@@ -6,29 +6,41 @@
 //! A clock that is behind for a moment looks the same. So a time is doubtful only if it lies in the
 //! gap before the first such record, or if records were seen to be ahead at that time.
 //!
+//! Once the wrong date has come, the log no longer shows the jump. So a server notes what it has
+//! seen in a file next to the log, and a copier in the manifest of its backup.
+//!
 //! Invariants
 //!  DATES-1. Only times between the last correct date and the last wrong one are refused.
 //!           Test: `only_the_doubtful_period_is_refused`.
 
-use std::fmt;
+use std::path::Path;
+use std::{fmt, io};
 
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
+use crate::driver::checked_file::CheckedFile;
 use crate::events::{now_ms, utc};
+use crate::layout::{UpTo, layout};
 
 /// Two clocks agree if they differ by no more than this.
 pub(crate) const SKEW_MS_MAX: u64 = 10_000;
 
-/// Describes the records that were dated ahead of a clock. All times are milliseconds since 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DatesAhead {
-    /// The clock when it first saw them.
-    first_seen_ms: u64,
-    /// The clock when it last saw them ahead.
-    last_seen_ms: u64,
-    /// The date of the newest one.
-    dated_ms: u64,
+const FILE: CheckedFile = CheckedFile { name: "dates", magic: *b"CLda" };
+const PERIODS_MAX: usize = 100;
+
+layout! {
+    /// Describes the records that were dated ahead of a clock. All times are milliseconds since
+    /// 1970.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub struct DatesAhead {
+        /// The clock when it first saw them.
+        first_seen_ms: u64,
+        /// The clock when it last saw them ahead.
+        last_seen_ms: u64,
+        /// The date of the newest one.
+        dated_ms: u64,
+    }
 }
 
 /// A time that cannot be mapped to a position.
@@ -56,10 +68,7 @@ impl DatesAhead {
 
     /// Whether the first record at or after `time_ms` may have arrived earlier. `lsn_at_time` finds
     /// the first record with at least a date, or else the end of the log.
-    ///
-    /// # Errors
-    /// Those of `lsn_at_time`.
-    pub fn doubt<E>(
+    fn doubt<E>(
         self,
         time_ms: u64,
         mut lsn_at_time: impl FnMut(u64) -> Result<Lsn, E>,
@@ -92,19 +101,65 @@ fn first_date_ahead(clock_ms: u64) -> u64 {
     clock_ms.saturating_add(SKEW_MS_MAX + 1)
 }
 
-/// The periods in which a copier has seen records that were dated ahead, oldest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NotedDates(Vec<DatesAhead>);
+layout! {
+    /// The periods in which a server or a copier has seen records that were dated ahead.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(transparent)]
+    pub struct NotedDates {
+        /// Oldest first.
+        periods: Vec<DatesAhead> as UpTo<PERIODS_MAX>,
+    }
+}
 
 impl NotedDates {
-    const PERIODS_MAX: usize = 100;
+    /// What the server of the log in this directory has noted.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn load(directory: &Path) -> io::Result<NotedDates> {
+        Ok(FILE.try_load(directory)?.unwrap_or_default())
+    }
+
+    pub(crate) fn save(&self, directory: &Path) -> io::Result<()> {
+        FILE.save(directory, self)
+    }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.periods.is_empty()
     }
 
     pub(crate) fn periods(&self) -> impl Iterator<Item = DatesAhead> {
-        self.0.iter().copied()
+        self.periods.iter().copied()
+    }
+
+    /// Whether the first record at or after `time_ms` may have arrived earlier, by the notes or by
+    /// a clock that shows `now_ms`. `lsn_at_time` finds the first record with at least a date, or
+    /// else the end of the log.
+    ///
+    /// # Errors
+    /// Those of `lsn_at_time`.
+    pub fn doubt<E>(
+        &self,
+        time_ms: u64,
+        now_ms: u64,
+        mut lsn_at_time: impl FnMut(u64) -> Result<Lsn, E>,
+    ) -> Result<Option<DoubtfulTime>, E> {
+        for ahead in self.periods().chain([DatesAhead::of_clock(now_ms)]) {
+            if let Some(doubt) = ahead.doubt(time_ms, &mut lsn_at_time)? {
+                return Ok(Some(doubt));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the record that a search for `time_ms` has found, with the date `found_ms`, may
+    /// have arrived before that time. For callers that cannot search the whole log.
+    #[must_use]
+    pub fn doubts_result(&self, time_ms: u64, found_ms: u64) -> bool {
+        self.periods().any(|ahead| {
+            let was_seen_ahead = time_ms <= first_date_ahead(ahead.last_seen_ms);
+            ahead.covers(found_ms) && (was_seen_ahead || found_ms == ahead.dated_ms)
+        })
     }
 
     /// Notes the date of the newest record, if it is ahead. Returns whether a new period begins.
@@ -112,17 +167,17 @@ impl NotedDates {
         if !DatesAhead::of_clock(now_ms).covers(dated_ms) {
             return false;
         }
-        if let Some(last) = self.0.last_mut()
+        if let Some(last) = self.periods.last_mut()
             && last.dated_ms == dated_ms
             && last.first_seen_ms <= now_ms
         {
             last.last_seen_ms = last.last_seen_ms.max(now_ms);
             return false;
         }
-        if self.0.len() >= NotedDates::PERIODS_MAX {
-            self.0.remove(0);
+        if self.periods.len() >= PERIODS_MAX {
+            self.periods.remove(0);
         }
-        self.0.push(DatesAhead { first_seen_ms: now_ms, last_seen_ms: now_ms, dated_ms });
+        self.periods.push(DatesAhead { first_seen_ms: now_ms, last_seen_ms: now_ms, dated_ms });
         true
     }
 }
@@ -182,9 +237,27 @@ mod tests {
             (50 * HOUR, doubtful),
             (50 * HOUR + 1, None),
         ] {
-            assert_eq!(candidates(noted.0[0], &dates, time_ms), expected, "{time_ms}");
+            assert_eq!(candidates(noted.periods[0], &dates, time_ms), expected, "{time_ms}");
             let present = DatesAhead::of_clock(3 * HOUR);
             assert_eq!(candidates(present, &dates[..5], time_ms), expected, "{time_ms}");
+        }
+    }
+
+    #[test]
+    fn a_noted_period_stays_doubtful_after_its_date_has_come() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut noted = NotedDates::load(directory.path()).unwrap();
+        noted.note(50 * HOUR, 3 * HOUR);
+        noted.save(directory.path()).unwrap();
+
+        let noted = NotedDates::load(directory.path()).unwrap();
+        let dates = [HOUR, 50 * HOUR, 50 * HOUR, 60 * HOUR];
+        for (time_ms, is_doubtful) in [(HOUR, false), (30 * HOUR, true), (55 * HOUR, false)] {
+            let index_at = |ms| dates.partition_point(|date| *date < ms);
+            let lsn_at_time = |ms| Ok::<_, ()>(Lsn::FIRST.plus(index_at(ms) as u64));
+            let doubt = noted.doubt(time_ms, 70 * HOUR, lsn_at_time).unwrap();
+            assert_eq!(doubt.is_some(), is_doubtful, "{time_ms}");
+            assert_eq!(noted.doubts_result(time_ms, dates[index_at(time_ms)]), is_doubtful);
         }
     }
 
@@ -200,9 +273,9 @@ mod tests {
         let dates = [HOUR, 2 * HOUR, 3 * HOUR];
         let mut noted = NotedDates::default();
         noted.note(3 * HOUR, 0);
-        assert_eq!(candidates(noted.0[0], &dates, HOUR + 1), None);
+        assert_eq!(candidates(noted.periods[0], &dates, HOUR + 1), None);
         // If it stays behind the dates, it is the corrected one.
         noted.note(3 * HOUR, 2 * HOUR);
-        assert_eq!(candidates(noted.0[0], &dates, HOUR + 1), Some((2, 4)));
+        assert_eq!(candidates(noted.periods[0], &dates, HOUR + 1), Some((2, 4)));
     }
 }

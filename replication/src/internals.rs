@@ -19,7 +19,7 @@
 pub use crate::backup::fuzzing::decode_unchecked_manifest;
 #[cfg(feature = "server")]
 #[doc(inline)]
-pub use crate::dates_ahead::{DatesAhead, DoubtfulTime};
+pub use crate::dates_ahead::{DatesAhead, DoubtfulTime, NotedDates};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::driver::storage::StorageError;

@@ -35,7 +35,7 @@ pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<()
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let reader = open::log_reader(directory)?;
     let target = target_of(args.target);
-    let first_removed = target.find_in(&reader);
+    let first_removed = target.find_in(directory, &reader);
     let first_removed = first_removed.map_err(|error| match (error, args.target.to_time) {
         (LineageError::Target(error @ TargetError::TimeIsTrimmed { first_lsn }), Some(time)) => {
             let oldest =

@@ -4,10 +4,12 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::sleep;
+use std::time::Duration;
 
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
-use cairnlog_replication::events::now_ms;
+use cairnlog_replication::events::{now_ms, utc};
 use serde_json::Value;
 
 use crate::common::serving::{serve_directory, text};
@@ -105,4 +107,30 @@ fn a_server_refuses_a_doubtful_time() {
     assert!(status["dates_ahead_because"].as_str().unwrap().contains("use LSNs"), "{status}");
     assert_eq!(status["verdict"]["level"], "attention", "{status}");
     assert_eq!(status["verdict"]["causes"][0]["kind"], "dates_ahead", "{status}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_doubtful_time_stays_refused_after_the_wrong_date_has_come() {
+    const JUMP_MS: u64 = 30_000;
+    let scratch = Scratch::new();
+    let directory = scratch.log();
+    let log = StreamLog::open(&directory, Config::default()).unwrap();
+    log.create("a", StreamSettings::default()).unwrap();
+    log.append("a", &["old"]).unwrap();
+    let wrong_ms = now_ms() + JUMP_MS;
+    log.log().set_wall_clock(move || wrong_ms);
+    log.append("a", &["jump"]).unwrap();
+    log.close().unwrap();
+
+    let node = serve_directory(&directory, &[]);
+    sleep(Duration::from_millis((wrong_ms + 1000).saturating_sub(now_ms())));
+    let time = utc(wrong_ms - JUMP_MS / 2).to_string();
+    assert_refused(node.client("read --stream a").args(["--since", &time]), 1, "(offset 1)");
+    assert_refused(node.client("topic trim a").args(["--before", &time]), 1, "from offset 1 on");
+    drop(node);
+    let mut read = cairnlog("read --stream a", &directory);
+    assert_refused(read.args(["--since", &time]), 1, "(offset 1)");
+    let mut rollback = cairnlog("rollback --dry-run", &directory);
+    assert_refused(rollback.args(["--to-time", &time]), 2, "keeps none of them");
 }

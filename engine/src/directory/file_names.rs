@@ -60,6 +60,8 @@ const PACKING_FILE_NAME: &str = "packing";
 pub(super) const FENCE_FILE_NAME: &str = "fence";
 /// The file in which a server records the retention limits of its last start.
 const LIMITS_FILE_NAME: &str = "limits";
+/// The file in which a server notes when records were dated ahead of its clock.
+const DATES_FILE_NAME: &str = "dates";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 /// The file that the local clients of a server with tokens and without certificates must read.
@@ -128,8 +130,14 @@ pub(crate) fn classify(name: &str) -> Name {
 pub(crate) fn is_unknown(name: &str) -> bool {
     let finished_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     classify(name) == Name::Foreign
-        && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME, PACKING_FILE_NAME, LIMITS_FILE_NAME]
-            .contains(&finished_name)
+        && ![
+            LINEAGES_FILE_NAME,
+            ROSTER_FILE_NAME,
+            PACKING_FILE_NAME,
+            LIMITS_FILE_NAME,
+            DATES_FILE_NAME,
+        ]
+        .contains(&finished_name)
         && !is_backup_list(name)
         && !is_secret(name)
         && ![FENCE_FILE_NAME, FINDER_FILE_NAME].contains(&name)

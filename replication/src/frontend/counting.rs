@@ -10,6 +10,7 @@ use super::NodeStreams;
 use super::read::{ReadCursor, RecordView, look_up};
 use super::route::{Need, local_log};
 use crate::client::error::ClientError;
+use crate::dates_ahead::is_dated_ahead;
 
 /// The result of reading records only to count them.
 struct Counted {
@@ -91,6 +92,22 @@ impl NodeStreams {
             return Ok(if last.records == 0 { start } else { last.next_sequence });
         };
         look_up(replica, info, move |streams, name| streams.trim_point_before(name, sequence)).await
+    }
+
+    /// Whether a record of this stream that a search for `time_ms` has found, with the arrival
+    /// time `found_ms`, may in fact have arrived before `time_ms`, because a clock was ahead.
+    ///
+    /// # Errors
+    /// This node does not have the stream's log.
+    #[doc(hidden)]
+    pub fn doubts_arrival(
+        &self,
+        info: &StreamInfo,
+        time_ms: u64,
+        found_ms: u64,
+    ) -> Result<bool, ClientError> {
+        let noted = self.log(info.log)?.node()?.context.peers.clocks.noted_dates();
+        Ok(is_dated_ahead(found_ms) || noted.doubts_result(time_ms, found_ms))
     }
 
     /// Reads ever longer ranges before `end`, until they have `count` records.

@@ -58,7 +58,8 @@ impl Subject {
     /// of the log by both.
     fn roll_back(&self, time_ms: u64) -> Result<(Lsn, Lsn), LineageError> {
         let target = RollbackTarget::TimeMs(time_ms);
-        let planned = target.find_in(&LogReader::open_on(Arc::new(self.disk.clone()))?)?;
+        let planned = target
+            .find_in(self.directory.path(), &LogReader::open_on(Arc::new(self.disk.clone()))?)?;
         Ok((planned, self.log().roll_back(target)?.removed.start))
     }
 

@@ -61,7 +61,7 @@ impl StoppedLog {
     /// # Errors
     /// As for [`roll_back`].
     pub fn roll_back(&self, target: RollbackTarget) -> Result<RolledBack, LineageError> {
-        self.roll_back_to(|log| target.find_in_open(log))
+        self.roll_back_to(|log| target.find_in_open(self.directory(), log))
     }
 
     fn roll_back_to(

@@ -3,11 +3,13 @@
 //! A dry run asks a reader. The rollback asks the log that it has locked, so that it decides and
 //! acts on one view.
 
+use std::path::Path;
+
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::{Log, LogReader, Lsn, LsnRange, Verdict};
 
 use super::LineageError;
-use crate::dates_ahead::DatesAhead;
+use crate::dates_ahead::NotedDates;
 use crate::events::now_ms;
 
 /// The point to roll back to.
@@ -60,22 +62,24 @@ fn list(lsns: &[Lsn]) -> String {
 }
 
 impl RollbackTarget {
-    /// The first record to remove, by a reader; the end of the log if there is none.
+    /// The first record to remove, by a reader of the log in `directory`; the end of the log if
+    /// there is none.
     ///
     /// # Errors
     /// [`LineageError::Target`], or the log cannot be read.
-    pub fn find_in(self, reader: &LogReader) -> Result<Lsn, LineageError> {
+    pub fn find_in(self, directory: &Path, reader: &LogReader) -> Result<Lsn, LineageError> {
         check_end_is_known(reader)?;
-        self.find(&reader.range(), |ms| reader.lsn_at_time(ms), || reader.checkpoints())
+        self.find(directory, &reader.range(), |ms| reader.lsn_at_time(ms), || reader.checkpoints())
     }
 
-    pub(super) fn find_in_open(self, log: &Log) -> Result<Lsn, LineageError> {
+    pub(super) fn find_in_open(self, directory: &Path, log: &Log) -> Result<Lsn, LineageError> {
         let lsns = log.first_lsn()..log.durable_lsn();
-        self.find(&lsns, |ms| log.lsn_at_time(ms), || Ok(log.checkpoints()))
+        self.find(directory, &lsns, |ms| log.lsn_at_time(ms), || Ok(log.checkpoints()))
     }
 
     fn find(
         self,
+        directory: &Path,
         lsns: &LsnRange,
         lsn_at_time: impl Fn(u64) -> Result<Lsn, ReadError>,
         checkpoints: impl FnOnce() -> Result<Vec<Lsn>, ReadError>,
@@ -84,7 +88,8 @@ impl RollbackTarget {
         let lsn = match self {
             RollbackTarget::Lsn(lsn) => lsn,
             RollbackTarget::TimeMs(ms) => {
-                if let Some(doubt) = DatesAhead::of_clock(now_ms()).doubt(ms, &lsn_at_time)? {
+                let noted = NotedDates::load(directory)?;
+                if let Some(doubt) = noted.doubt(ms, now_ms(), &lsn_at_time)? {
                     return Err(LineageError::DoubtfulTime(doubt.with_candidates()));
                 }
                 let lsn = lsn_at_time(ms)?;

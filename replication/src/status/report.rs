@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::kafka_groups::KafkaGroups;
 use super::settings::SettingDifference;
 use super::survival::Survival;
+use crate::dates_ahead::NotedDates;
 pub use crate::driver::node_status::FollowerStatus;
 use crate::driver::voters::SecondCopy;
 use crate::protocol::members::commit_quorum;
@@ -231,6 +232,8 @@ pub struct Status {
     pub dates_ahead_ms: u64,
     /// A sentence for the operator, if that is more than 10 seconds.
     pub dates_ahead_because: Option<String>,
+    /// When this node has seen such records.
+    pub(crate) dates_noted: NotedDates,
     /// The length of the sealed segments that have no parity yet.
     pub(crate) parity_backlog_bytes: Option<u64>,
     /// The rate to which a backlog has slowed the appends.
@@ -372,6 +375,7 @@ impl Status {
             "clock_ahead_ms": self.clock_ahead_ms,
             "dates_ahead_ms": self.dates_ahead_ms,
             "dates_ahead_because": self.dates_ahead_because,
+            "dates_noted": self.dates_noted,
             "log_bytes": self.log_bytes,
             "record_bytes_max": self.record_bytes_max,
             "append_p50_ms": self.append_p50_ms,

@@ -12,7 +12,7 @@ use cairnlog_engine::internals::KeySearch;
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader};
 use cairnlog_replication::backup::{DirectorySource, directories};
 use cairnlog_replication::events::now_ms;
-use cairnlog_replication::internals::DatesAhead;
+use cairnlog_replication::internals::NotedDates;
 use cairnlog_replication::lineage::only_member_of;
 use cairnlog_replication::{
     ClientError, NodeId, Server, ServerConfig, ServerError, make_development_certificates,
@@ -101,7 +101,7 @@ fn count_key_in_stream(
 
 fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Result<Report, Failure> {
     let mut report = Report::new(args);
-    let end_lsn = prepare(args, &log, &mut report)
+    let end_lsn = prepare(args, directory, &log, &mut report)
         .and_then(|()| Ok(erase_dead_records(args, &log, &mut report)?));
     log.close()?;
     let Some(end_lsn) = end_lsn? else { return Ok(report) };
@@ -113,7 +113,12 @@ fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Resul
 }
 
 /// Looks for partitions. Then deletes the stream or key, or checks the erasure that is resumed.
-fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(), Failure> {
+fn prepare(
+    args: &EraseArgs,
+    directory: &Path,
+    log: &StreamLog,
+    report: &mut Report,
+) -> Result<(), Failure> {
     args.check_resumed_logs(&[1])?;
     let describe = |stream: &str| log.info(stream).map_err(ClientError::Stream);
     let list = |prefix: &str, after: Option<&str>, max| {
@@ -136,7 +141,8 @@ fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(),
     if let Some(seconds) = args.dead_for.filter(|seconds| *seconds > 0) {
         let time_ms = now_ms().saturating_sub(seconds.saturating_mul(1000));
         let lsn_at_time = |ms| log.log().lsn_at_time(ms);
-        if let Some(doubt) = DatesAhead::of_clock(now_ms()).doubt(time_ms, lsn_at_time)? {
+        let noted = NotedDates::load(directory).context(directory.display())?;
+        if let Some(doubt) = noted.doubt(time_ms, now_ms(), lsn_at_time)? {
             return Err(format!("{doubt}. Erase all dead records, without an age").into());
         }
     }

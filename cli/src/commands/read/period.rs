@@ -1,13 +1,15 @@
 //! The period of `--since` and `--until`. It selects records by their arrival.
 
+use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::utc;
 use cairnlog_replication::frontend::is_dated_ahead;
-use cairnlog_replication::internals::{DatesAhead, ParsedStatus};
+use cairnlog_replication::internals::{DatesAhead, NotedDates, ParsedStatus};
+use serde::Deserialize;
 
 use super::format::OutputRecord;
 use crate::args::{BY_ARRIVAL, Location, ReadArgs};
 use crate::commands::connecting;
-use crate::exit::Failure;
+use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
 /// All times are milliseconds since 1970.
@@ -16,12 +18,20 @@ pub(super) struct Period {
     pub(super) since_ms: u64,
     /// The exclusive end. `u64::MAX` without `--until`.
     pub(super) until_ms: u64,
-    /// False if the dates need no check. The clock of a client may differ from that of its server.
-    checks_dates: bool,
+    wrong_dates: WrongDates,
     /// The date of the last record that was checked.
     previous_ms: Option<u64>,
     /// Whether the user has yet to learn that timestamps do not count.
     may_mention_timestamps: bool,
+}
+
+/// What tells that the date of a record is not the time of its arrival.
+#[derive(Default)]
+struct WrongDates {
+    /// False if the server finds no record ahead of its own clock, which may differ from ours.
+    may_be_ahead: bool,
+    /// The notes of each log.
+    noted: Vec<NotedDates>,
 }
 
 impl Period {
@@ -30,7 +40,7 @@ impl Period {
         let mut period = Period {
             since_ms: args.since.map_or(0, |since| since.ms()),
             until_ms: args.until.map_or(u64::MAX, |until| until.ms()),
-            checks_dates: false,
+            wrong_dates: WrongDates::default(),
             previous_ms: None,
             may_mention_timestamps: false,
         };
@@ -47,7 +57,7 @@ impl Period {
         let remark = if args.topic.is_some() { BY_ARRIVAL } else { "" };
         print_message(format_args!("reading the records {text}{remark}"));
         period.may_mention_timestamps = remark.is_empty();
-        period.checks_dates = may_have_dates_ahead(&args.location)?;
+        period.wrong_dates = WrongDates::at(&args.location)?;
         Ok(period)
     }
 
@@ -57,9 +67,7 @@ impl Period {
 
     /// Takes each record in turn. Fails if the period begins or ends at one that is dated ahead.
     pub(super) fn check(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
-        if self.checks_dates {
-            self.check_date(record)?;
-        }
+        self.check_date(record)?;
         if self.may_mention_timestamps
             && let Some(timestamp) = record.envelope.timestamp()
             && self.contains(timestamp) != self.contains(record.time_ms)
@@ -85,15 +93,16 @@ impl Period {
         if !begins && !is_first_since(self.until_ms) {
             return Ok(());
         }
+        let bound_ms = if begins { self.since_ms } else { self.until_ms };
         // A period that begins in the future asks for the records with such dates.
-        if !is_dated_ahead(record.time_ms) || is_dated_ahead(self.since_ms) {
+        if !self.wrong_dates.doubts(bound_ms, record.time_ms) || is_dated_ahead(self.since_ms) {
             return Ok(());
         }
         let offset = record.sequence.map(|offset| format!(" (offset {offset})"));
         Err(Failure::no(format!(
             "cannot tell which records arrived before {}: those from LSN {}{} on are dated {} or \
-             later, which is ahead of the clock. Select them with --from and --to instead",
-            utc(if begins { self.since_ms } else { self.until_ms }),
+             later, which was ahead of the clock. Select them with --from and --to instead",
+            utc(bound_ms),
             record.lsn,
             offset.unwrap_or_default(),
             utc(record.time_ms)
@@ -101,16 +110,41 @@ impl Period {
     }
 }
 
-/// False if the server finds no record ahead of its own clock.
-fn may_have_dates_ahead(location: &Location) -> Result<bool, Failure> {
-    let Location::Servers(cluster) = location else { return Ok(true) };
-    connecting::run(async {
-        let client = connecting::connect(cluster).await?;
-        let status = client.status().await;
-        client.close().await;
-        let Ok(status) = status else { return Ok(true) };
-        let status = ParsedStatus::from_text(&status);
-        let mut logs = status.logs.iter().chain([&status]);
-        Ok(logs.any(|log| log.dates_ahead_ms.is_none_or(|ms| DatesAhead::of_clock(0).covers(ms))))
-    })
+impl WrongDates {
+    fn at(location: &Location) -> Result<WrongDates, Failure> {
+        match location {
+            Location::Directory(directory) => {
+                let mut noted = Vec::new();
+                for (_, path) in directories(directory) {
+                    noted.push(NotedDates::load(&path).context(path.display())?);
+                }
+                Ok(WrongDates { may_be_ahead: true, noted })
+            }
+            Location::Servers(cluster) => connecting::run(async {
+                let client = connecting::connect(cluster).await?;
+                let status = client.status().await;
+                client.close().await;
+                Ok(match status {
+                    Ok(status) => WrongDates::in_status(&ParsedStatus::from_text(&status)),
+                    Err(_) => WrongDates { may_be_ahead: true, noted: Vec::new() },
+                })
+            }),
+        }
+    }
+
+    fn in_status(status: &ParsedStatus) -> WrongDates {
+        let mut wrong_dates = WrongDates::default();
+        for log in status.logs.iter().chain([status]) {
+            wrong_dates.may_be_ahead |=
+                log.dates_ahead_ms.is_none_or(|ms| DatesAhead::of_clock(0).covers(ms));
+            wrong_dates.noted.extend(NotedDates::deserialize(&log.json["dates_noted"]).ok());
+        }
+        wrong_dates
+    }
+
+    /// Whether the first record at or after `time_ms`, dated `found_ms`, may have arrived earlier.
+    fn doubts(&self, time_ms: u64, found_ms: u64) -> bool {
+        (self.may_be_ahead && is_dated_ahead(found_ms))
+            || self.noted.iter().any(|noted| noted.doubts_result(time_ms, found_ms))
+    }
 }

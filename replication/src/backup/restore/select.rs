@@ -17,7 +17,6 @@ use crate::backup::omitted::{Listing, Omitted, is_still_listed, load_listing};
 use crate::backup::outline::Outline;
 use crate::backup::pages::read_head;
 use crate::backup::store::{Store, StoreError};
-use crate::dates_ahead::DatesAhead;
 use crate::events::now_ms;
 
 /// A log to restore.
@@ -188,13 +187,12 @@ pub(in crate::backup) fn check_time(
         let batch = first_usable_batch_since(store, manifest, &object, ms, true)?;
         Ok(batch.map_or(object.end.lsn, |batch| batch.base_lsn))
     };
-    for ahead in noted.periods().chain([DatesAhead::of_clock(now_ms())]) {
-        if let Some(doubt) = ahead.doubt(time_ms, lsn_at_time)? {
-            let text = format!("log {log}: {}", doubt.with_candidates());
-            return Err(RestoreError::Unavailable(text));
+    match noted.doubt(time_ms, now_ms(), lsn_at_time)? {
+        Some(doubt) => {
+            Err(RestoreError::Unavailable(format!("log {log}: {}", doubt.with_candidates())))
         }
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// The end of the last complete copy, if an interrupted copy has since added compacted objects

@@ -21,7 +21,6 @@ use cairnlog_engine::{Epoch, Lsn, OrderedAppender};
 use tokio::task::JoinSet;
 
 use crate::backup::{BackupPlace, StoreError};
-use crate::dates_ahead::DatesAhead;
 use crate::node::append::WAIT_MAX;
 use crate::node::streams::DueAppend;
 use crate::node::{LocalNode, Log, failure};
@@ -73,7 +72,8 @@ impl Log {
         let now_ms = self.context.peers.clocks.now_ms();
         let time_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let search = self.run_blocking(move |log| {
-            DatesAhead::of_clock(now_ms).doubt(time_ms, |ms| log.engine().lsn_at_time(ms))
+            let noted = log.context.peers.clocks.noted_dates();
+            noted.doubt(time_ms, now_ms, |ms| log.engine().lsn_at_time(ms))
         });
         match search.await?.map_err(|error| self.stream_failure(&error.into()))? {
             Some(doubt) => {

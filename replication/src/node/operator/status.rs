@@ -155,6 +155,7 @@ impl Log {
             clock_ahead_ms: self.context.peers.clocks.ahead_ms(),
             dates_ahead_ms: self.dates_ahead_ms(),
             dates_ahead_because: self.dates_ahead_because(),
+            dates_noted: self.context.peers.clocks.noted_dates(),
             log_bytes: stats.segment_bytes,
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),

@@ -20,14 +20,17 @@
 //! this node, in milliseconds. An offset stays the same until its clock jumps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::dates_ahead::SKEW_MS_MAX;
+use crate::backup::has_log;
+use crate::dates_ahead::{NotedDates, SKEW_MS_MAX};
 use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind, now_ms as system_ms, utc};
 use crate::node::{LocalNode, Log, NodeContext};
@@ -46,6 +49,8 @@ pub(crate) struct Clocks {
     /// A copy of [`ClockOffsets::agreed`], which each batch reads without the lock.
     agreed: AtomicI64,
     offsets: Mutex<ClockOffsets>,
+    /// A copy of the file in the log's directory.
+    noted_dates: Mutex<NotedDates>,
 }
 
 #[derive(Debug, Default)]
@@ -140,7 +145,17 @@ impl Clocks {
         let monotonic = Clock::start();
         let own = offset_of(&monotonic, system_ms());
         let offsets = ClockOffsets { own, agreed: own, ..ClockOffsets::default() };
-        Arc::new(Clocks { monotonic, agreed: AtomicI64::new(own), offsets: Mutex::new(offsets) })
+        Arc::new(Clocks {
+            monotonic,
+            agreed: AtomicI64::new(own),
+            offsets: Mutex::new(offsets),
+            noted_dates: Mutex::default(),
+        })
+    }
+
+    /// The periods in which this node has seen records that were dated ahead.
+    pub(crate) fn noted_dates(&self) -> NotedDates {
+        self.noted_dates.lock().clone()
     }
 
     /// The time for records that are appended now.
@@ -191,6 +206,10 @@ pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
     tokio::spawn(async move {
         let context = &node.context;
         let mut ending = context.ending.subscribe();
+        let directory = context.config.directory.clone();
+        if let Ok(Ok(noted)) = spawn_blocking(move || NotedDates::load(&directory)).await {
+            *context.peers.clocks.noted_dates.lock() = noted;
+        }
         let mut were_timestamps_ahead = false;
         // The timeout serves as a sleep that a shutdown interrupts.
         while timeout(SEND_INTERVAL, ending.wait_for(|ending| *ending)).await.is_err() {
@@ -206,6 +225,10 @@ pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
                     .emit(Event::new(EventKind::DatesAhead).number("ahead_ms", ahead_ms));
             }
             were_timestamps_ahead = are_timestamps_ahead;
+            if are_timestamps_ahead && let Some(log) = node.log() {
+                // After a failure, the next round tries again.
+                let _ = log.run_blocking(Log::note_dates_ahead).await;
+            }
         }
     });
 }
@@ -223,6 +246,20 @@ impl Log {
     /// How far the time of the newest record is ahead of the current time.
     pub(in crate::node) fn dates_ahead_ms(&self) -> u64 {
         self.engine().newest_time_ms().saturating_sub(self.context.peers.clocks.now_ms())
+    }
+
+    /// Adds the date of the newest record to the notes in the log's directory.
+    fn note_dates_ahead(&self) -> io::Result<()> {
+        let directory = &self.context.config.directory;
+        // If the directory was emptied or its disk unmounted, do not create a file in it.
+        if !has_log(directory) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let clocks = &self.context.peers.clocks;
+        let mut noted = NotedDates::load(directory)?;
+        noted.note(self.engine().newest_time_ms(), clocks.now_ms());
+        clocks.noted_dates.lock().clone_from(&noted);
+        noted.save(directory)
     }
 
     pub(in crate::node) fn dates_ahead_because(&self) -> Option<String> {

@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{
-    Permission, Permissions, StreamUse, TOPIC_NOTE, is_dated_ahead,
-};
+use cairnlog_replication::frontend::{Permission, Permissions, StreamUse, TOPIC_NOTE};
 
 use super::markers::MarkerCounter;
 use super::{
@@ -391,10 +389,10 @@ async fn trim_point_at(client: &Client, info: &StreamInfo, time_ms: u64) -> Resu
     let found = search::first_at(client, info, time_ms).await?;
     if let Some(found) = found
         && found.is_arrival
-        && is_dated_ahead(found.timestamp)
+        && client.streams().doubts_arrival(info, time_ms, found.timestamp)?
     {
         let text = format!(
-            "nothing was trimmed: the records of partition {} from offset {} on are dated ahead \
+            "nothing was trimmed: the records of partition {} from offset {} on were dated ahead \
              of the clock, so their age is unknown. Trim before an offset from there to {} instead",
             partition_of_stream(&info.name).1,
             found.offset,
