@@ -10,6 +10,11 @@ pub(crate) fn released() -> PathBuf {
     program_in("RELEASED_CAIRNLOG", ".ci/released FILE")
 }
 
+/// The program of release 0.1.4, which has neither `names.toml` nor Kafka's new group protocol.
+pub(crate) fn release_of_format_9() -> PathBuf {
+    program_in("FORMAT_9_CAIRNLOG", ".ci/released FILE a5747e05")
+}
+
 /// The program of release 0.1.3, which has neither transactions nor dry runs.
 pub(crate) fn release_of_format_8() -> PathBuf {
     program_in("FORMAT_8_CAIRNLOG", ".ci/released FILE 6994cba8")

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 use super::client::{Connection, log_in, text, topic};
 use super::groups::{PATIENT, at_coordinator, expect_code};
 use super::{KAFKA, create_topic, json_of, run, start};
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_9;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory};
 use crate::common::{Scratch, bare, cairnlog, of_program, stdout_of};
@@ -255,14 +255,14 @@ fn offers_new_protocol(node: &Node) -> bool {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.4"]
 fn an_older_leader_forgets_the_members() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let member = Member::join(&mut Connection::to(&node), "m", &["a"]).unwrap();
     node.stop();
 
-    let mut command = of_program(&released(), &cairnlog("serve", &scratch.log()));
+    let mut command = of_program(&release_of_format_9(), &cairnlog("serve", &scratch.log()));
     let old = Node::start_ready(command.args(ANY_PORTS).args(KAFKA));
     assert!(!offers_new_protocol(&old));
     super::groups::join(&mut Connection::to(&old), "").unwrap();
@@ -272,10 +272,10 @@ fn an_older_leader_forgets_the_members() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.4"]
 fn the_protocol_is_hidden_beside_an_older_node_until_it_is_used() {
     let mut cluster = Cluster::prepared(Loopback, &[KAFKA, PATIENT].concat());
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_9());
     cluster.start_all();
     let wait_for_offer = |node: &Node, wanted: bool| {
         eventually("other versions", || {

@@ -3,7 +3,7 @@
 
 use crate::common::feed;
 use crate::common::http::exchange;
-use crate::common::releases::{release_of_format_8, released};
+use crate::common::releases::{release_of_format_8, release_of_format_9};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
 
@@ -60,10 +60,10 @@ fn append_buffered(cluster: &Cluster<Loopback>, number: usize) -> String {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.4"]
 fn an_old_node_accepts_the_offset_of_an_uncommitted_append() {
     let mut cluster = Cluster::prepared(Loopback, &[]);
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_9());
     cluster.start_all();
     cluster.leader();
     cluster.lead(1, 1);
