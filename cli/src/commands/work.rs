@@ -214,7 +214,8 @@ async fn claim_and_process(
     Ok(Next::Claim)
 }
 
-/// A signal is the ordinary end of a service. With `--once`, exit code 0 means that nothing is left.
+/// A signal is the ordinary end of a service. With `--once`, exit code 0 means that nothing is
+/// left.
 fn end_after_signal(args: &WorkArgs) -> Result<(), Failure> {
     if args.once {
         return Err(Failure::no("a signal has stopped the worker, so records may be left"));

@@ -28,8 +28,8 @@ impl Log {
     /// [`Config::flush_interval_ms`](crate::Config::flush_interval_ms).
     ///
     /// If the log cannot write buffered records, for example on a full disk, it drops them. All
-    /// appends then fail, and store nothing, until [`Log::sync`] has reported the loss. So no commit
-    /// follows changes that were dropped. After an error, call `sync`, and repeat the whole
+    /// appends then fail, and store nothing, until [`Log::sync`] has reported the loss. So no
+    /// commit follows changes that were dropped. After an error, call `sync`, and repeat the whole
     /// transaction, not only its last call:
     ///
     /// ```
@@ -45,8 +45,8 @@ impl Log {
     ///
     /// If another transaction has called `sync` meanwhile, each thread, task and clone of the log
     /// that lost a record still gets the error once. Transactions that share both their threads and
-    /// their handle cannot be told apart. If they overlap, give each its own clone of the log, or an
-    /// appender from [`Log::in_order`].
+    /// their handle cannot be told apart. If they overlap, give each its own clone of the log, or
+    /// an appender from [`Log::in_order`].
     ///
     /// Blocks in the same cases as [`Log::submit`]. [`Log::try_append_buffered`] and
     /// [`Log::append_buffered_async`] do not.

@@ -24,7 +24,8 @@ pub(crate) struct TakeClaim {
     /// [`ClaimOptions::spans_holes`], which the JSON of the options leaves out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) spans_holes: bool,
-    /// The count of [`ClaimOptions::of_partitions`]. A leader that ignores it selects by the prefix.
+    /// The count of [`ClaimOptions::of_partitions`]. A leader that ignores it selects by the
+    /// prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partitions: Option<u32>,
 }

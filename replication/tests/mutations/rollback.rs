@@ -10,8 +10,8 @@ pub(super) const ROLLBACK: &[Mutation] = &[Mutation {
         ("lineage/rollback_target.rs", "check_end_is_known(reader)?;", ""),
         (
             "lineage/rollback.rs",
-            "self.roll_back_to(|log| target.find_in_open(log))",
-            "let lsn = target.find_in(&self.reader()?)?; self.roll_back_to(|_| Ok(lsn))",
+            "self.roll_back_to(|log| target.find_in_open(self.directory(), log))",
+            "let lsn = target.find_in(self.directory(), &self.reader()?)?; self.roll_back_to(|_| Ok(lsn))",
         ),
     ],
     test: "unit::lineage::each_call_tests::a_rollback_removes_only_the_mistakes",
