@@ -32,8 +32,9 @@ pub(crate) struct VerifyArgs {
     /// only check.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) against: Vec<PathBuf>,
-    /// Also exit with code 1 if records that were digested at or after this time have been deleted.
-    /// The formats are those of `read --since`.
+    /// Accept deleted records only if they were digested before this time. The formats are those of
+    /// `read --since`. By default, a deletion that the stream's retention does not explain gives
+    /// exit code 1.
     #[arg(long, value_name = "TIME", value_parser = parse_moment, requires = "against")]
     pub(crate) since: Option<Moment>,
     /// Output format.

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Output;
 
 use super::{compact, write_log, write_streams};
-use crate::common::serving::{serve, text};
-use crate::common::{Scratch, append, assert_code, bare, cairnlog, complaint};
+use crate::common::serving::{eventually, serve, text};
+use crate::common::{Scratch, append, assert_code, bare, cairnlog, complaint, feed, stdout_of};
 
 fn digest(directory: &Path, file: &Path, flags: &[&str]) -> Output {
     cairnlog("digest", directory).arg("--file").arg(file).args(flags).output().unwrap()
@@ -69,4 +69,41 @@ fn a_line_of_an_older_file_is_partly_kept() {
     let refused = digest(&scratch.log(), &file, &[]);
     assert!(complaint(&refused).contains("use a new --file"), "{refused:?}");
     assert_eq!(fs::read_to_string(&file).unwrap(), before);
+}
+
+/// COMPARE-1.
+#[test]
+fn a_trim_fails_the_verification() {
+    let scratch = Scratch::new();
+    let (log, file) = (scratch.log(), scratch.path().join("digests"));
+    for _ in 0..2 {
+        assert_code(&feed(&mut cairnlog("append --stream audit --create", &log), b"a\nb\n"), 0);
+        assert_code(&digest(&log, &file, &["--stream", "audit"]), 0);
+    }
+    // These limits are too wide to explain the trim.
+    stdout_of(&mut cairnlog("stream set audit --keep-for 7d --keep-bytes 1GiB", &log));
+    stdout_of(&mut cairnlog("stream trim audit --before 2", &log));
+
+    let compare = |flags: &[&str]| {
+        cairnlog("verify", &log).arg("--against").arg(&file).args(flags).output().unwrap()
+    };
+    let refused = compare(&[]);
+    assert_code(&refused, 1);
+    let said = String::from_utf8(refused.stdout).unwrap();
+    assert!(said.starts_with("verdict   changed\n") && said.contains("records 0 to 1"), "{said}");
+    assert_code(&compare(&["--since", "2100-01-01"]), 0);
+}
+
+#[test]
+fn retention_explains_a_removal() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("digests");
+    let node = serve(&scratch, &[]);
+    assert_code(&feed(&mut node.client("append --stream audit --create"), b"a\nb\n"), 0);
+    stdout_of(node.client("digest --stream audit --file").arg(&file));
+    stdout_of(&mut node.client("stream set audit --keep-for 1s"));
+    eventually("the expiry", || {
+        let said = text(node.client("verify --against").arg(&file).output().unwrap());
+        if said.contains("no longer kept") { Ok(()) } else { Err(said) }
+    });
 }

@@ -199,7 +199,7 @@ fn digests_of_a_server_are_those_of_its_directory() {
     let mut trim = bare("stream");
     stdout_of(trim.args(["trim", "a/é b", "--before", "2000"]).args(place));
     let (code, said) = compare(&place, &[&stream], &[]);
-    assert!(code == 0 && said.contains("1 not checked (records partly kept)"), "{said}");
+    assert!(code == 1 && said.contains("1 not checked (records partly kept)"), "{said}");
     assert_eq!(compare(&place, &[&stream], &["--since", "yesterday"]).0, 1);
     let mut refused = bare("digest");
     let refused = refused.args(place).arg("--file").arg(scratch.path().join("plain"));

@@ -1,10 +1,19 @@
 //! `verify --against`: compares the records of logs with digest files.
+//!
+//! Invariants
+//!  COMPARE-1. A line whose records were removed counts as a change, unless the stream's settings
+//!      explain that, or `--since` excuses the line. Test: `a_trim_fails_the_verification` in
+//!      tests/gaps/digests.rs.
+
+mod retention;
 
 use std::ops::Range;
 
+use cairnlog_replication::events::now_ms;
 use chrono::SecondsFormat;
 use serde_json::{Value, json};
 
+use self::retention::{Removal, is_explained};
 use super::file::{DigestFile, Line, LineHasher};
 use super::format_ranges;
 use super::subject::{Covered, Subject};
@@ -82,9 +91,10 @@ impl Comparison {
     fn add_check(&mut self, file: &DigestFile, check: &FileCheck, since: Option<Moment>) {
         let subject = file.subject_name();
         let mut lines = Vec::new();
-        for (line, &state) in file.lines().iter().zip(&check.states) {
+        for (line, checked) in file.lines().iter().zip(&check.lines) {
+            let state = checked.state;
             let Range { start, end } = line.numbers;
-            if let Some(problem) = describe_problem(line, state, &check.lost, since) {
+            if let Some(problem) = describe_problem(line, *checked, &check.lost, since) {
                 self.has_changed = true;
                 self.texts.push(format!("{subject}: records {start} to {} {problem}", end - 1));
             }
@@ -125,10 +135,18 @@ impl LineState {
     }
 }
 
+/// The result for one line.
+#[derive(Clone, Copy)]
+struct LineCheck {
+    state: LineState,
+    /// Whether the settings of the stream explain the removal of the line's records, if any.
+    is_explained: bool,
+}
+
 /// The result for one file.
 struct FileCheck {
-    /// The state of each line, in file order.
-    states: Vec<LineState>,
+    /// In file order.
+    lines: Vec<LineCheck>,
     /// The ranges of records that are lost, for example to corruption.
     lost: Vec<Range<u64>>,
     /// Whether records have keys, headers or timestamps that the file's version does not cover.
@@ -137,7 +155,7 @@ struct FileCheck {
 
 impl FileCheck {
     fn count(&self, state: LineState) -> usize {
-        self.states.iter().filter(|other| **other == state).count()
+        self.lines.iter().filter(|line| line.state == state).count()
     }
 
     fn summary(&self, subject: &str) -> String {
@@ -150,7 +168,7 @@ impl FileCheck {
         }
         let intact = self.count(LineState::Intact);
         let scope = if self.is_bodies_only { " (bodies only)" } else { "" };
-        format!("{subject}: {intact} of {} digests match{scope}{removed}", self.states.len())
+        format!("{subject}: {intact} of {} digests match{scope}{removed}", self.lines.len())
     }
 }
 
@@ -185,9 +203,10 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
         }
     })?;
 
-    let mut states = Vec::new();
+    let mut checked = Vec::new();
+    let mut previous_line: Option<&Line> = None;
     for ((line, hasher), is_compacted) in lines.iter().zip(hashers).zip(is_compacted) {
-        states.push(if line.numbers.end <= retained.start {
+        let state = if line.numbers.end <= retained.start {
             LineState::Removed
         } else if line.numbers.start < retained.start {
             LineState::PartlyRemoved
@@ -197,16 +216,25 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
             LineState::PartlyRemoved
         } else {
             LineState::Changed
-        });
+        };
+        let removal = if line.numbers.start < retained.start {
+            let previous_ms = previous_line.map(|previous| previous.time.timestamp_millis());
+            Removal::AtStart { appended_after_ms: previous_ms.unwrap_or(0).max(0).cast_unsigned() }
+        } else {
+            Removal::InTheMiddle
+        };
+        let is_explained = is_explained(removal, subject.info(), now_ms());
+        checked.push(LineCheck { state, is_explained });
+        previous_line = Some(line);
     }
-    Ok(FileCheck { states, lost, is_bodies_only })
+    Ok(FileCheck { lines: checked, lost, is_bodies_only })
 }
 
-/// Describes what is wrong with a line's records, completing the sentence "records A to B". Removed
-/// records are a problem only if their line was written at or after `since`.
+/// Describes what is wrong with a line's records, completing the sentence "records A to B". With
+/// `since`, removed records are a problem exactly if their line was written at or after that time.
 fn describe_problem(
     line: &Line,
-    state: LineState,
+    LineCheck { state, is_explained }: LineCheck,
     lost: &[Range<u64>],
     since: Option<Moment>,
 ) -> Option<String> {
@@ -223,14 +251,23 @@ fn describe_problem(
             ))
         }
         LineState::PartlyRemoved | LineState::Removed => {
-            let must_be_kept = line.time.timestamp_millis() >= since?.ms().cast_signed();
-            must_be_kept.then(|| {
-                format!(
-                    "cannot be checked against the digest that was taken at {written_at}: \
-                     retention, a trim or compaction has deleted records in this range (state: {})",
-                    state.name()
-                )
-            })
+            let cause = match since {
+                Some(since) if line.time.timestamp_millis() < since.ms().cast_signed() => None,
+                Some(_) => {
+                    Some("retention, a trim or compaction has deleted records in this range")
+                }
+                None if is_explained => None,
+                None => Some(
+                    "records in this range were deleted, and the stream's retention does not \
+                     explain that. If the deletion was intended, add --since with a later time",
+                ),
+            };
+            Some(format!(
+                "cannot be checked against the digest that was taken at {written_at}: {} (state: \
+                 {})",
+                cause?,
+                state.name()
+            ))
         }
     }
 }

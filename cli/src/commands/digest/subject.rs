@@ -12,6 +12,7 @@ use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_STREAMS};
 use cairnlog_engine::internals::RecordOrigin;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_http::health::replicas_of;
+use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
 
 use super::file::{DigestFile, Version};
@@ -44,6 +45,8 @@ pub(super) struct Subject<'a> {
     /// The first record in an open transaction, or else the end of `numbers`.
     stable_end: u64,
     commit_lsn: Lsn,
+    /// `None` if the subject is not a stream.
+    info: Option<StreamInfo>,
 }
 
 impl<'a> Subject<'a> {
@@ -79,12 +82,14 @@ impl<'a> Subject<'a> {
             numbers: state.first_lsn.get()..state.end_lsn.get(),
             stable_end: state.end_lsn.get(),
             commit_lsn: state.commit_lsn,
+            info: None,
         };
         if let Some(name) = stream {
             let info = streams.info(name)?;
             subject.stream_id = info.id;
             subject.stable_end = info.stable_end();
-            subject.numbers = info.sequences;
+            subject.numbers = info.sequences.clone();
+            subject.info = Some(info);
         }
         Ok(subject)
     }
@@ -99,6 +104,10 @@ impl<'a> Subject<'a> {
 
     pub(super) fn stream_id(&self) -> Lsn {
         self.stream_id
+    }
+
+    pub(super) fn info(&self) -> Option<&StreamInfo> {
+        self.info.as_ref()
     }
 
     /// The range of records that the log still retains.
