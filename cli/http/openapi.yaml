@@ -300,9 +300,9 @@ paths:
         - name: stable
           in: query
           description: |
-            An extension. Stops or waits before the first record in an open Kafka transaction, so that no record of the response is aborted
-            later. The tail is then the position after the last record before it. Its timestamp is 0 unless the response has that record.
-          schema: {type: boolean, default: false}
+            An extension. Unless it is false, the read stops or waits before the first record in an open Kafka transaction, so that no record of
+            the response is aborted later. If it is true, the tail is the position after the last record before that one.
+          schema: {type: boolean}
         - name: count
           in: query
           description: The maximum number of records.
@@ -326,7 +326,8 @@ paths:
         "200":
           description: |
             A batch of records. It is empty if `wait` has passed or the stream is closed, if a limit excludes the first record, or if all
-            records from `seq_num` on were deleted.
+            records from `seq_num` on were deleted. Without `s2-format`, it ends before a record that is not UTF-8. A read that starts there
+            gets 422, with that record's `seq_num`.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Batch"}
@@ -336,7 +337,7 @@ paths:
                   Server-sent events:
 
                   - `batch` has `records`, and `tail` if the server knows that the batch ends there. Its `id` resumes the read.
-                  - `ping` has the server's `timestamp`, and the reader's position as `tail`. It is sent after 10 s without records.
+                  - `ping` has the server's `timestamp`, the reader's position as `tail`, and any `open_transaction`. It is sent after 10 s without records.
                     It has an `id` if the read started relative to the tail, or with `clamp`.
                   - `error` has an `Error`, and ends the response. Reconnect if its code is `server_draining`.
                   - An unnamed event with the data `[DONE]` ends a complete read: a limit is reached, or the stream is closed.
@@ -349,7 +350,7 @@ paths:
         "204":
           description: The read that `Last-Event-ID` resumes is already complete. This status stops a browser from reconnecting.
         "416":
-          description: The start is past the tail, or it is at the tail and the request has no `wait`.
+          description: The start is past the tail, or it is at the tail or an open transaction and the request has no `wait`.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Tail"}
@@ -379,7 +380,7 @@ paths:
           description: |
             An extension. Returns the position after the last record that precedes all open Kafka transactions. Any value but `false`, `0` and an
             empty one means true.
-          schema: {type: string, default: "false"}
+          schema: {type: string}
       responses:
         "200":
           description: The tail.
@@ -689,6 +690,10 @@ paths:
           in: query
           description: "Long polling: the seconds to wait for a record. A value above 30 means 30. Events ignore it."
           schema: {$ref: "#/components/schemas/Count"}
+        - name: stable
+          in: query
+          description: Stops or waits before the first record in an open Kafka transaction, so that no record of the response is aborted later.
+          schema: {type: boolean, default: true}
         - $ref: "#/components/parameters/LastEventId"
       responses:
         "200":
@@ -702,7 +707,7 @@ paths:
                   Server-sent events, until the client disconnects. The `id` of an event is a cursor.
 
                   - An unnamed event has one `PrefixRecord`.
-                  - `ping` has the server's `timestamp`. It is sent after at most 10 s without records.
+                  - `ping` has the server's `timestamp`, and any `open_transaction`. It is sent after at most 10 s without records.
                   - `error` has an `Error`, and ends the response. Reconnect if its code is `server_draining`.
               example: |
                 id: eyIxIjpbNDkzMzc5MSwzXX0
@@ -943,8 +948,10 @@ components:
     Format:
       name: s2-format
       in: header
-      description: The encoding of bodies and headers, in both directions. With `raw`, a read replaces invalid UTF-8 with U+FFFD.
-      schema: {type: string, enum: [raw, base64], default: raw}
+      description: |
+        The encoding of bodies and headers, in both directions. Without it, they are text, and a read changes no byte.
+        With `raw`, a read replaces invalid UTF-8 with U+FFFD.
+      schema: {type: string, enum: [raw, base64]}
     LastEventId:
       name: Last-Event-ID
       in: header
@@ -1123,8 +1130,16 @@ components:
         tail:
           $ref: "#/components/schemas/Position"
           description: The offset that the next record gets, and the timestamp of the last record, or 0 if there is none.
+        open_transaction: {$ref: "#/components/schemas/OpenTransaction"}
       examples:
         - tail: {seq_num: 2, timestamp: 1798031618037}
+    OpenTransaction:
+      description: The first record in an open Kafka transaction, which a read does not pass. Absent if there is none, or with `stable=false`.
+      type: object
+      required: [seq_num]
+      properties:
+        stream: {type: string, description: Only in a read of a prefix.}
+        seq_num: {$ref: "#/components/schemas/Offset"}
 
     CreateStream:
       type: object
@@ -1395,15 +1410,19 @@ components:
           description: The indexes in `headers` whose values are null, which is shown as empty. Absent if there are none.
         tombstone: {type: boolean, description: "Present and true if the body is null, which is shown as empty."}
         body: {type: string, description: "Text, or base64 if `s2-format` says so."}
+        body_base64: {type: string, description: "Without `s2-format`, the body of a command that is not UTF-8. `body` is then empty."}
     Batch:
       type: object
-      required: [records, tail]
+      required: [records]
       properties:
         records:
           type: array
           maxItems: 1000
           items: {$ref: "#/components/schemas/Record"}
-        tail: {$ref: "#/components/schemas/Position", description: The end of the stream. More records follow if the batch ends before it.}
+        tail:
+          $ref: "#/components/schemas/Position"
+          description: The end of the stream. More records follow if the batch ends before it. Absent in an empty batch before an open transaction.
+        open_transaction: {$ref: "#/components/schemas/OpenTransaction"}
       examples:
         - records: [{seq_num: 0, timestamp: 1798031618037, body: a plum}]
           tail: {seq_num: 1, timestamp: 1798031618037}
@@ -1435,7 +1454,7 @@ components:
     LogRecord:
       description: A claimed record. Its strings are text, or base64 if `s2-format` says so. It is never a command.
       type: object
-      required: [seq_num, timestamp, body]
+      required: [seq_num, timestamp]
       properties:
         seq_num: {$ref: "#/components/schemas/Offset"}
         timestamp: {$ref: "#/components/schemas/Timestamp", description: "The stream time, which never decreases among retained records."}
@@ -1444,6 +1463,9 @@ components:
         headers: {$ref: "#/components/schemas/LogHeaders"}
         tombstone: {type: boolean, description: "Present and true if the body is null. `body` is then empty."}
         body: {type: string}
+        body_base64: {type: string, description: "Without `s2-format`, it replaces a `body` that is not UTF-8."}
+        key_base64: {type: string, description: "Likewise for `key`."}
+        headers_base64: {$ref: "#/components/schemas/LogHeaders", description: "Likewise for `headers`."}
 
     Part:
       description: |
@@ -1549,7 +1571,7 @@ components:
     PrefixRecord:
       description: A `LogRecord` with the name of its stream.
       type: object
-      required: [stream, seq_num, timestamp, body]
+      required: [stream, seq_num, timestamp]
       properties:
         stream: {type: string}
         seq_num: {$ref: "#/components/schemas/Offset"}
@@ -1559,6 +1581,9 @@ components:
         headers: {$ref: "#/components/schemas/LogHeaders"}
         tombstone: {type: boolean, description: "Present and true if the body is null. `body` is then empty."}
         body: {type: string}
+        body_base64: {type: string, description: "Without `s2-format`, it replaces a `body` that is not UTF-8."}
+        key_base64: {type: string, description: "Likewise for `key`."}
+        headers_base64: {$ref: "#/components/schemas/LogHeaders", description: "Likewise for `headers`."}
     PrefixBatch:
       type: object
       required: [records, after, has_more]
@@ -1569,8 +1594,11 @@ components:
           items: {$ref: "#/components/schemas/PrefixRecord"}
         after: {type: string, description: The cursor for the next request.}
         has_more:
-          description: Continue while this is true, even after an empty batch. If false, the reader has every record acknowledged before the request.
+          description: |
+            Continue while this is true, even after an empty batch. If false, the reader has every record acknowledged before the request, except
+            those that wait for `open_transaction`.
           type: boolean
+        open_transaction: {$ref: "#/components/schemas/OpenTransaction"}
       examples:
         - records: [{stream: orders/17, seq_num: 0, timestamp: 1798031618037, body: a plum}]
           after: eyIxIjpbNDkzMzc5MSwzXX0
@@ -1701,6 +1729,7 @@ components:
             - upstream_timeout
         message: {type: string, description: An explanation for people. Its wording may change between versions.}
         next_seq_num: {$ref: "#/components/schemas/Offset", description: "If a record is too long to read here, the offset that skips it."}
+        seq_num: {$ref: "#/components/schemas/Offset", description: "If a record needs `s2-format: base64`, its offset."}
         resume_seq_num: {$ref: "#/components/schemas/Offset", description: "With `history_changed`, the offset at which the reader of a stream misses no new record."}
         resume_after: {type: string, description: "With `history_changed`, the cursor at which the reader of a prefix misses no new record."}
       examples:

@@ -95,6 +95,7 @@ fn check_read(query: &str, read: &Value) {
         fields.map(|field| field.split_once('=').unwrap_or((field, ""))).collect();
     for (name, text) in sent {
         let expected: Value = match name {
+            "stable" if text.is_empty() => true.into(),
             "clamp" | "stable" => (text == "1" || text.eq_ignore_ascii_case("true")).into(),
             _ => text.parse::<u64>().expect("J4").into(),
         };

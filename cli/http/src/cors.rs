@@ -20,7 +20,7 @@ const ALLOWED_HEADERS: &str = "authorization, content-type, if-match, if-none-ma
 const EXPOSED_HEADERS: &str = "etag, location, stream-next-offset, stream-cursor, \
     stream-up-to-date, stream-closed, stream-ttl, stream-expires-at, stream-sse-data-encoding, \
     producer-epoch, producer-seq, producer-expected-seq, producer-received-seq, retry-after, \
-    cairnlog-ack, s2-provision-result";
+    cairnlog-ack, cairnlog-open-transaction, s2-provision-result";
 const PREFLIGHT_MAX_AGE_SECONDS: &str = "600";
 
 /// Returns the value of `Access-Control-Allow-Origin`. If the server requires tokens, every origin

@@ -42,8 +42,7 @@ const DIRECTORY_FLAGS: [&str; 10] = [
 ];
 
 /// Flags that need `--server`.
-const SERVER_FLAGS: [&str; 6] =
-    ["buffer", "log_id", "min_lsn", "round_trip_ms", "tls_dir", "visibility"];
+const SERVER_FLAGS: [&str; 5] = ["buffer", "log_id", "min_lsn", "round_trip_ms", "tls_dir"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
@@ -404,7 +403,7 @@ mod tests {
             let error = location_of(&[arguments, &["--server", "a:1"]].concat()).unwrap_err();
             assert!(error.to_string().contains(arguments[1]), "{error}");
         }
-        for flag in [&["--visibility", "durable"][..], &["--min-lsn", "7"], &["--tls-dir", "t"]] {
+        for flag in [&["--min-lsn", "7"][..], &["--tls-dir", "t"]] {
             let read = [&["read"], flag].concat();
             assert!(location_of(&[&read[..], &["--server", "a:1"]].concat()).is_ok(), "{flag:?}");
             let error = location_of(&[&read[..], &["--dir", "x"]].concat()).unwrap_err();

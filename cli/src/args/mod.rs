@@ -129,7 +129,7 @@ pub(crate) enum Command {
     Group(GroupCommand),
     /// List the open transactions of Kafka producers, and abort a stuck one.
     ///
-    /// Until a transaction ends, `read_committed` consumers and workers wait at its first record in
+    /// Until a transaction ends, readers and `read_committed` consumers wait at its first record in
     /// each partition. The server aborts a transaction after its timeout.
     #[command(subcommand, verbatim_doc_comment, alias = "transactions")]
     Transaction(TransactionCommand),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairnlog_engine::Lsn;
 use cairnlog_kafka::topic_stream;
 use cairnlog_replication::{Ack, Visibility};
-use clap::{ArgGroup, Args as ClapArgs, value_parser};
+use clap::{ArgAction, ArgGroup, Args as ClapArgs, value_parser};
 
 use super::examples;
 use super::location::{
@@ -149,8 +149,7 @@ fn parse_log_id(text: &str) -> Result<u128, String> {
 }
 
 /// The flags of `read` that need one stream, or the log.
-const FLAGS_OF_ONE_SEQUENCE: [&str; 7] =
-    ["consumer", "from", "to", "visibility", "min_lsn", "log_id", "salvage"];
+const FLAGS_OF_ONE_SEQUENCE: [&str; 6] = ["consumer", "from", "to", "min_lsn", "log_id", "salvage"];
 
 /// The choices for `--visibility`.
 const VISIBILITIES: &[Choice<Visibility>] = &[
@@ -167,17 +166,19 @@ const VISIBILITIES: &[Choice<Visibility>] = &[
     },
     Choice {
         name: "durable",
-        help: "Records that are durable on the responding server. A failover may remove them",
+        help: "Records that are on the disk of this node. A failover may remove them",
         value: Visibility::Durable,
     },
 ];
 
 /// Print the records of a stream, a topic or a log, or follow new ones.
 ///
-/// With --server, the command prints committed records, unless --visibility selects others.
+/// The command prints committed records, unless --visibility selects others. A read of streams
+/// stops before the first record in an open Kafka transaction, and says so.
 ///
-/// With --dir, it prints durable records, even while another process writes to the log. If no
-/// process has the log open, it prints what crash recovery would keep. It never changes the log.
+/// With --dir, it works even while another process writes to the log, and never changes the log. If
+/// no process has the log open, it prints what crash recovery would keep. In the directory of a
+/// cluster's node, it stops at the last known commit, and exits with code 1 if records follow.
 ///
 /// At a corrupt record, the command stops with exit code 1.
 ///
@@ -199,9 +200,8 @@ pub(crate) struct ReadArgs {
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
-    /// Stream to read. Not with --visibility, --min-lsn or --log-id. [default: the whole log]
-    #[arg(long, value_name = "NAME",
-          conflicts_with_all = ["visibility", "min_lsn", "log_id"])]
+    /// Stream to read. Not with --min-lsn or --log-id. [default: the whole log]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["min_lsn", "log_id"])]
     pub(crate) stream: Option<String>,
     /// Topic to read: all its partitions, in the order of their appends.
     #[arg(long, value_name = "NAME", value_parser = parse_topic,
@@ -245,8 +245,8 @@ pub(crate) struct ReadArgs {
     /// Output format.
     #[arg(long, value_enum, default_value_t = RecordFormat::Raw)]
     pub(crate) format: RecordFormat,
-    /// Read consistency. Only with --server, and not with --stream. [default: committed]
-    #[arg(long, value_parser = one_of(VISIBILITIES))]
+    /// Read consistency. With --server, only for the whole log. [default: committed]
+    #[arg(long, value_parser = one_of(VISIBILITIES), conflicts_with = "salvage")]
     pub(crate) visibility: Option<Visibility>,
     /// Wait until the server has every record below this LSN. Use it to read your own writes from
     /// another server. Only with --server, and not with --stream.
@@ -256,15 +256,19 @@ pub(crate) struct ReadArgs {
     #[arg(long)]
     pub(crate) follow: bool,
     /// Stop or wait before the first record in an open Kafka transaction, like `read_committed`.
-    /// Only with --stream, --topic or --prefix.
-    #[arg(long, requires = "streams", conflicts_with = "salvage")]
+    /// --stable=false also prints records that may be aborted later. Only with --stream, --topic or
+    /// --prefix.
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1,
+          require_equals = true, default_value_t = true, default_missing_value = "true",
+          hide_possible_values = true, requires = "streams", conflicts_with = "salvage")]
     pub(crate) stable: bool,
     /// Expected ID of the log, as shown by `status --verbose`. The exit code is 1 if the log was
     /// recreated, so that its LSNs refer to other records. Only with --server.
     #[arg(long, value_name = "ID", value_parser = parse_log_id)]
     pub(crate) log_id: Option<u128>,
     /// Skip and report corrupt records, and records that a repair has marked as lost. The exit code
-    /// is 1 if any were skipped. Only with --dir. With --stream, no server may have the log open.
+    /// is 1 if any were skipped. Uncommitted records are printed too. Only with --dir. With
+    /// --stream, no server may have the log open.
     #[arg(long, conflicts_with_all = ["follow", "consumer"])]
     pub(crate) salvage: bool,
 }

@@ -101,13 +101,21 @@ pub(super) fn stream_reader(directory: &Path) -> Result<StreamReader, Failure> {
     Ok(reader)
 }
 
-/// Like [`stream_reader`]. A stable reader of a cluster's log gets only what a majority has,
-/// because the next leader may abort a transaction whose commit it lacks.
+/// Like [`damaged_log_reader`]. With `is_committed`, the reader of a cluster's log gets only what a
+/// majority is known to have.
+pub(super) fn log_reader_for(directory: &Path, is_committed: bool) -> Result<LogReader, Failure> {
+    if !is_committed || !has_other_voters(directory)? {
+        return damaged_log_reader(directory);
+    }
+    LogReader::open_committed(directory).map_err(|error| Failure::open(directory, &error))
+}
+
+/// Like [`log_reader_for`], for a [`stream_reader`].
 pub(super) fn stream_reader_for(
     directory: &Path,
-    is_stable: bool,
+    is_committed: bool,
 ) -> Result<StreamReader, Failure> {
-    if !is_stable || !has_other_voters(directory)? {
+    if !is_committed || !has_other_voters(directory)? {
         return stream_reader(directory);
     }
     let reader =

@@ -4,7 +4,7 @@
 //! selects the records to print, and `format` formats them. `holes` warns of missing keys, and
 //! `salvage` of the damage that hides records of a stream. `merged` reads several streams, and
 //! `last` finds their newest records, both through `source`. `period` checks the times, and
-//! `stable` what a directory has committed.
+//! `uncommitted` what a directory has committed.
 //!
 //! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
@@ -17,16 +17,16 @@ mod period;
 mod printer;
 mod salvage;
 mod source;
-mod stable;
 mod standby;
+mod uncommitted;
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_kafka::topic_stream;
+use cairnlog_kafka::{partition_of_stream, topic_stream};
 use cairnlog_replication::internals::{Nullable, ParsedStatus};
-use cairnlog_replication::{Client, ReadOptions, Reader, Visibility};
+use cairnlog_replication::{Client, ReadOptions, Reader, StreamInfo, Visibility};
 use tokio::time::timeout;
 
 use super::connecting;
@@ -43,10 +43,12 @@ use holes::ReceivedOffsets;
 use merged::Selection;
 use printer::Printer;
 use source::Source;
+use uncommitted::{Uncommitted, check_visibility, reads_committed};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &ReadArgs, completeness: &Completeness) -> Result<(), Failure> {
+    check_visibility(args)?;
     let mut printer = Printer::new(args, completeness)?;
     let topic = args.topic.as_deref().map(Selection::Topic);
     let result = match topic.or(args.prefix.as_deref().map(Selection::Prefix)) {
@@ -77,10 +79,26 @@ fn print_several(
             location.clone()
         }
     };
-    stable::await_commit(args, &location)?;
+    let uncommitted = Uncommitted::find(args, &location)?;
     let result = Streams::with(&location, Access::Consume, |streams| {
-        merged::print(args, &mut Source::open(streams, args.stable)?, selection, printer)
+        merged::print(args, &mut Source::open(streams, reads_committed(args))?, selection, printer)
     });
+    for info in result.iter().flatten().filter(|_| args.stable) {
+        if let Some(offset) = info.stable_sequence {
+            printer.report_open_transaction(&info.name, offset)?;
+        }
+    }
+    match (uncommitted, selection) {
+        (Some(uncommitted), Selection::Topic(topic)) => {
+            let first = topic_stream(topic)?;
+            let is_partition = |name: &str| partition_of_stream(name).0 == first;
+            uncommitted.report_in_streams(args, &first, is_partition, printer)?;
+        }
+        (Some(uncommitted), Selection::Prefix(prefix)) => {
+            uncommitted.report_in_streams(args, prefix, |_| true, printer)?;
+        }
+        (None, _) => {}
+    }
     // If any stream lacks last values in a directory, the one with the newest holes does.
     let with_holes = result.iter().flatten().filter(|info| info.removed_records > 0);
     let name = with_holes.max_by_key(|info| info.revision).map_or("", |info| &info.name);
@@ -96,10 +114,13 @@ fn print_stream_or_log(args: &ReadArgs, printer: &mut Printer<'_>) -> Result<(),
                 salvage::print_stream(args, path, name, printer, completeness)
             }
             location => {
-                stable::await_commit(args, location)?;
+                let uncommitted = Uncommitted::find(args, location)?;
                 let result = Streams::with(location, Access::Consume, |streams| {
                     print_stream(args, streams, name, printer)
                 });
+                if let Some(uncommitted) = uncommitted {
+                    uncommitted.report_in_streams(args, name, |other| other == name, printer)?;
+                }
                 salvage::report_hidden_records(args, location, name, printer, completeness)?;
                 result
             }
@@ -108,7 +129,12 @@ fn print_stream_or_log(args: &ReadArgs, printer: &mut Printer<'_>) -> Result<(),
             if !args.log.is_given() {
                 report_uncovered_logs(path, LeftOut::UseLogFlag);
             }
-            directory::print(args, path, printer)
+            let uncommitted = Uncommitted::find(args, &args.location)?;
+            let result = directory::print(args, path, printer);
+            if let Some(uncommitted) = uncommitted {
+                uncommitted.report_in_log(args, printer)?;
+            }
+            result
         }
         (Location::Servers(cluster), None) => {
             check_order(args.from.unwrap_or(Lsn::FIRST), args.to.unwrap_or(Lsn::MAX))?;
@@ -127,12 +153,7 @@ fn check_order(from: Lsn, to: Lsn) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_stream(
-    args: &ReadArgs,
-    streams: &Streams<'_>,
-    name: &str,
-    printer: &mut Printer<'_>,
-) -> Result<(), Failure> {
+fn report_single_partition(streams: &Streams<'_>, name: &str) {
     if let Some(Partition { topic, index }) =
         Partition::among_several(name, |first| streams.glance_at(first))
     {
@@ -141,10 +162,19 @@ fn print_stream(
              all partitions"
         ));
     }
+}
+
+fn print_stream(
+    args: &ReadArgs,
+    streams: &Streams<'_>,
+    name: &str,
+    printer: &mut Printer<'_>,
+) -> Result<(), Failure> {
+    report_single_partition(streams, name);
     // For a stream, `--from` and `--to` are sequence numbers, although they are parsed as LSNs.
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {
-        let info = streams.info_for_read(name, args.stable)?;
+        let info = streams.info_for_read(name, reads_committed(args))?;
         if let Some(skipped) = describe_skipped_records(&info, consumer) {
             printer.completeness.removed(skipped);
         }
@@ -158,13 +188,15 @@ fn print_stream(
     // With `--count 0`, the printer is done from the start, so the range is empty.
     let mut end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
     let mut searched = None;
+    let mut open_offset = None;
     if let Some(count) = args.last {
-        let info = streams.info_for_read(name, args.stable)?;
+        let info = streams.info_for_read(name, reads_committed(args))?;
         let present_end = end.min(if args.stable { info.stable_end() } else { info.sequences.end });
         let ranges = [(name, info.sequences.start..present_end)];
-        from = last::first_offsets(&Source::open(streams, args.stable)?, &ranges, count, printer)?
-            .pop();
+        let source = Source::open(streams, reads_committed(args))?;
+        from = last::first_offsets(&source, &ranges, count, printer)?.pop();
         if !printer.follows() {
+            open_offset = info.stable_sequence.filter(|open| args.stable && *open < end);
             end = present_end;
             searched = info.options.keys.is_some().then_some(info);
         }
@@ -175,6 +207,7 @@ fn print_stream(
         since_ms: printer.since_ms(),
         follows: printer.follows(),
         is_stable: args.stable,
+        is_committed: reads_committed(args),
     };
 
     let mut received = ReceivedOffsets::starting_at(from.unwrap_or(0));
@@ -186,17 +219,19 @@ fn print_stream(
         }
         printer.handle(event)
     })?;
+    if let Some(offset) = open_offset {
+        printer.report_open_transaction(name, offset)?;
+    }
 
+    let describe = || streams.info_for_read(name, reads_committed(args));
     if args.to.is_some() || args.until.is_some() {
         printer.flush()?;
         let end = if printer.is_done() { received.end() } else { end };
-        let describe = || {
-            let info = streams.info_for_read(name, args.stable)?;
-            Ok(if args.stable { info.stable_part().into_owned() } else { info })
-        };
-        received.report_holes(end, describe, printer.completeness);
+        let read_part =
+            |info: StreamInfo| if args.stable { info.stable_part().into_owned() } else { info };
+        received.report_holes(end, || describe().map(read_part), printer.completeness);
     } else if let Some(before) = searched
-        && holes::may_be_superseded(&before, &streams.info_for_read(name, args.stable)?)
+        && holes::may_be_superseded(&before, &describe()?)
     {
         holes::report_possible_holes(printer.completeness);
     }
@@ -219,7 +254,7 @@ async fn print_log_from_servers(
     options.min_lsn = args.min_lsn;
     options.log_id = args.log_id;
     options.visibility = args.visibility.unwrap_or_default();
-    let reads_committed = options.visibility == Visibility::Committed;
+    let is_committed = options.visibility == Visibility::Committed;
     if printer.since_ms() > 0 {
         let lsn = client.lsn_at_time(printer.since_ms()).await.map_err(read_failure)?;
         options.from = Some(args.from.map_or(lsn, |from| from.max(lsn)));
@@ -232,7 +267,7 @@ async fn print_log_from_servers(
     }
 
     print_records(client.read(options).await?, printer).await?;
-    if printer.printed_records() == 0 && args.count != Some(0) && reads_committed && !args.follow {
+    if printer.printed_records() == 0 && args.count != Some(0) && is_committed && !args.follow {
         // The server responded a moment ago, so a short time limit is enough.
         let _ = timeout(STATUS_TIMEOUT, report_missing_leader(&client, printer.completeness)).await;
     }

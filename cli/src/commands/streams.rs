@@ -64,6 +64,8 @@ pub(super) struct ReadRange {
     pub(super) follows: bool,
     /// Whether the stable end counts as the end of the stream.
     pub(super) is_stable: bool,
+    /// Whether a read of a directory leaves out the records that a failover can remove.
+    pub(super) is_committed: bool,
 }
 
 /// What a read passes to its handler.
@@ -72,6 +74,11 @@ pub(super) enum ReadEvent<'a> {
     Record(&'a OutputRecord<'a>),
     /// The next record has not arrived yet. The handler can flush its output, or end the read.
     Idle,
+    /// The read has ended before this offset of the stream, because of an open transaction.
+    OpenTransaction {
+        stream: &'a str,
+        offset: u64,
+    },
 }
 
 /// What a read's callback returns. `Break` ends the read without an error.
@@ -105,14 +112,14 @@ impl Streams<'_> {
         self.look_up(stream).map_err(|failure| self.point_to_topic(stream, failure))
     }
 
-    /// The stream as a read with this choice of `is_stable` finds it.
+    /// The stream as a read with this choice of [`ReadRange::is_committed`] finds it.
     pub(super) fn info_for_read(
         &self,
         stream: &str,
-        is_stable: bool,
+        is_committed: bool,
     ) -> Result<StreamInfo, Failure> {
         let Streams::Directory(directory) = self else { return self.readable_info(stream) };
-        let info = open::stream_reader_for(directory, is_stable)?.info(stream);
+        let info = open::stream_reader_for(directory, is_committed)?.info(stream);
         info.map_err(|error| self.point_to_topic(stream, error.into()))
     }
 
@@ -271,7 +278,7 @@ fn read_directory(
     mut handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
 ) -> Result<(), Failure> {
     let followed = FollowedDirectory::at(directory);
-    let mut reader = open::stream_reader_for(directory, range.is_stable)?;
+    let mut reader = open::stream_reader_for(directory, range.is_committed)?;
     let first = if range.since_ms > 0 {
         let first_since = reader.sequence_at_time(stream, range.since_ms)?;
         first_since.max(range.from.unwrap_or(0))
@@ -282,7 +289,7 @@ fn read_directory(
     };
 
     // The records end when their stream is deleted, even if a new stream gets the same name.
-    let mut records = reader.read(stream, first)?;
+    let mut records = read_from(&reader, stream, first, range.is_stable)?;
     let end_in = |info: &StreamInfo| {
         let wanted = range.end.unwrap_or(u64::MAX);
         if range.follows { wanted } else { wanted.min(info.sequences.end) }
@@ -301,15 +308,14 @@ fn read_directory(
                 info = current;
             }
         }
-        let stable_end = if range.is_stable { records.stable_end() } else { u64::MAX };
-        records.end_before(end_in(&info).min(stable_end));
+        records.end_before(end_in(&info));
         let next = records.next_record();
         if matches!(next, Err(StreamError::Superseded { .. })) {
             refresh(directory, range, &info, &mut reader, &mut records)?;
             let current = reader.info(stream)?;
             if current.id == info.id && current.revision != info.revision {
                 info = current;
-                records = reader.read(stream, records.next_sequence())?;
+                records = read_from(&reader, stream, records.next_sequence(), range.is_stable)?;
                 continue;
             }
         }
@@ -318,6 +324,9 @@ fn read_directory(
                 break;
             }
             continue;
+        }
+        if let Some(offset) = records.open_transaction().filter(|_| !range.follows) {
+            return handle(ReadEvent::OpenTransaction { stream, offset }).map(drop);
         }
         let may_grow = range.follows && records.ended_at().is_none();
         if !may_grow || handle(ReadEvent::Idle)?.is_break() {
@@ -328,6 +337,16 @@ fn read_directory(
         refresh(directory, range, &info, &mut reader, &mut records)?;
     }
     Ok(())
+}
+
+/// Reads a stream of a directory. `is_stable` is as in [`ReadRange`].
+fn read_from(
+    reader: &StreamReader,
+    stream: &str,
+    offset: u64,
+    is_stable: bool,
+) -> Result<StreamRecords, StreamError> {
+    if is_stable { reader.read(stream, offset) } else { reader.read_unstable(stream, offset) }
 }
 
 /// Makes `records` see the new records of the stream of `info`. After a rollback, they continue
@@ -343,7 +362,7 @@ fn refresh(
         Err(StreamError::Read(ReadError::Truncated { lsn, .. })) => lsn,
         result => return Ok(result?),
     };
-    *reader = open::stream_reader_for(directory, range.is_stable)?;
+    *reader = open::stream_reader_for(directory, range.is_committed)?;
     let name = &info.name;
     let current = reader.info(name)?;
     let is_same_stream = current.id == info.id && info.id < cut_lsn;
@@ -356,7 +375,7 @@ fn refresh(
              at offset {kept_end}"
         )));
     }
-    *records = reader.read(name, records.next_sequence())?;
+    *records = read_from(reader, name, records.next_sequence(), range.is_stable)?;
     Ok(())
 }
 
@@ -364,7 +383,7 @@ async fn read_servers(
     client: &Client,
     stream: &str,
     range: ReadRange,
-    handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
+    mut handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
 ) -> Result<(), Failure> {
     if let (Some(from), Some(end)) = (range.from, range.end)
         && from >= end
@@ -380,7 +399,12 @@ async fn read_servers(
         options = options.with_since_ms(range.since_ms);
     }
     let mut reader = client.read_stream(stream, options).await?;
-    forward_records(async || reader.next_record().await, handle).await
+    forward_records(async || reader.next_record().await, &mut handle).await?;
+    // The read is complete, also if a deletion or a trim makes this check fail.
+    match timeout(GLANCE_TIMEOUT, reader.open_transaction()).await {
+        Ok(Ok(Some(offset))) => handle(ReadEvent::OpenTransaction { stream, offset }).map(drop),
+        _ => Ok(()),
+    }
 }
 
 /// Passes the records that `next` receives from servers to `handle`.

@@ -71,7 +71,8 @@ fn a_node_that_was_down_or_replaced_catches_up() {
 
     let expected: String = (0..ROUNDS).map(lines).collect();
     for stream in STREAMS {
-        let stored = stdout_of(cairnlog("read", &cluster.directory(3)).args(["--stream", stream]));
+        let mut read = cairnlog("read --visibility durable", &cluster.directory(3));
+        let stored = stdout_of(read.args(["--stream", stream]));
         assert!(stored == expected.as_bytes(), "{stream}");
     }
 }

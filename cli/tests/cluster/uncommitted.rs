@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::common::http::{Response, exchange};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{Running, Scratch, assert_code, complaint};
+use crate::common::{Running, Scratch, assert_code, cairnlog, complaint};
 
 const PLAIN: &str = "Content-Type: text/plain\r\n";
 
@@ -183,4 +183,33 @@ fn a_deposed_leader_does_not_blame_the_backup() {
     deposed.wait_for_round("backup");
     let lines = deposed.log_lines();
     assert!(!lines.iter().any(|line| line.contains("backup_fails")), "{lines:#?}");
+}
+
+#[test]
+fn a_read_of_a_directory_stops_at_the_known_commit() {
+    let mut cluster = Cluster::manual(Loopback, &[]);
+    let directory = cluster.directory(1);
+    let read = |flags: &str| cairnlog(format!("read {flags}").trim(), &directory).output().unwrap();
+    create(&cluster.nodes[&1], "other");
+    create(&cluster.nodes[&1], "s");
+    append(&cluster.nodes[&1], "kept", "quorum");
+    assert_eq!(text(read("--stream s")), "kept\n", "the read waits for the stored commit");
+    cluster.kill(2);
+    cluster.kill(3);
+    append(&cluster.nodes[&1], "lost", "local");
+    cluster.kill(1);
+
+    for flags in ["", "--stream s", "--stream s --last 1", "--prefix s", "--topic s"] {
+        let output = read(flags);
+        assert_code(&output, 1);
+        assert!(output.stdout.ends_with(b"kept\n"), "{flags}: {output:?}");
+        assert!(complaint(&output).contains("--visibility durable"), "{output:?}");
+        let durable = read(&format!("--visibility durable {flags}"));
+        assert_code(&durable, 0);
+        assert!(durable.stdout.ends_with(b"lost\n"), "{flags}: {durable:?}");
+    }
+    // These reads lack nothing.
+    for flags in ["--stream other", "--stream s --to 1", "--stream s --count 1"] {
+        assert_code(&read(flags), 0);
+    }
 }

@@ -16,6 +16,8 @@ use super::{
 };
 use crate::common::serving::{Node, eventually, serve, serve_directory};
 use crate::common::{Running, SEGMENT, Scratch, assert_code, cairnlog, stdout_of};
+#[cfg(feature = "kafka")]
+use crate::kafka::transactions::producer::Producer;
 
 /// Appends pairs of another key's record and the customer's, and returns the bodies of the former.
 fn fill(mut append: Command, stream: &str, pairs: usize) -> String {
@@ -235,10 +237,25 @@ fn a_new_record_that_is_trimmed_unchecked_fails_the_erasure() {
     });
 }
 
+#[test]
+#[cfg(feature = "kafka")]
+#[ignore = "slow"]
+fn a_new_aborted_record_with_the_key_fails_the_erasure() {
+    assert_fails_after("although they were aborted", |node| {
+        let mut producer = Producer::init(node, "writer");
+        producer.send("shop", 0, Some(CUSTOMER), MARKER);
+        producer.abort();
+    });
+}
+
 /// While an erasure waits, the topic grows, and `change` appends a record with the key.
 fn assert_fails_after(expected: &str, change: impl FnOnce(&Node)) {
     let scratch = Scratch::new();
-    let node = serve(&scratch, &["--compact", "on"]);
+    let mut flags = vec!["--compact", "on"];
+    if cfg!(feature = "kafka") {
+        flags.extend(["--kafka", "127.0.0.1:0"]);
+    }
+    let node = serve(&scratch, &flags);
     let kept = fill(node.client("append"), "shop", 10);
     // The erasure waits for this consumer.
     stdout_of(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));

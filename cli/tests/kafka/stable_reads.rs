@@ -12,7 +12,7 @@ use super::{KAFKA, create_topic, json_of, run, start};
 use crate::common::http::{Response, exchange, open};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Running, Scratch, cairnlog, stdout_of};
+use crate::common::{Running, Scratch, assert_code, cairnlog, stdout_of};
 
 /// Writes the topic `a`, and returns the producer of its open transaction. A hole reaches the
 /// stable end, and more follow it.
@@ -40,7 +40,7 @@ fn read(mut command: Command, flags: &[&str]) -> String {
 }
 
 fn follow(mut command: Command) -> Running {
-    let mut reader = Running::start(command.args(["--stream", "a", "--stable", "--follow"]));
+    let mut reader = Running::start(command.args(["--stream", "a", "--follow"]));
     assert_eq!([reader.read_line(), reader.read_line()], ["one\n", "two\n"]);
     reader
 }
@@ -63,7 +63,10 @@ fn batch(connection: TcpStream) -> Value {
 
 fn check_batches(node: &Node) {
     for (query, expected) in [
-        ("seq_num=0", json!([200, [0, 1, 2, 4, 9], 10])),
+        ("stable=false&seq_num=0", json!([200, [0, 1, 2, 4, 9], 10])),
+        ("seq_num=0", json!([200, [0, 1, 2], 10])),
+        ("tail_offset=2", json!([200, [1, 2], 10])),
+        ("seq_num=3", json!([416, [], 10])),
         ("stable=true&seq_num=0", json!([200, [0, 1, 2], 3])),
         ("stable=true&timestamp=0", json!([200, [0, 1, 2], 3])),
         ("stable=true&tail_offset=2", json!([200, [1, 2], 3])),
@@ -78,6 +81,38 @@ fn check_batches(node: &Node) {
         assert_eq!(found, expected, "{query}");
     }
     check_other_routes(node);
+    check_reports(node);
+}
+
+/// Each route says where it has stopped.
+fn check_reports(node: &Node) {
+    let json_at = |path: &str| get(node, path).body.parse::<Value>().unwrap();
+    for path in ["records?seq_num=0", "records?seq_num=3", "records/tail"] {
+        let found = json_at(&format!("streams/a/{path}"));
+        assert_eq!(found["open_transaction"], json!({"seq_num": 4}), "{path}");
+    }
+    let durable = get(node, "stream/a");
+    assert_eq!(durable.body, "onetwo");
+    assert!(durable.head.contains("cairnlog-open-transaction: 4"), "{durable:?}");
+    let prefix = json_at("log/records?prefix=a");
+    assert_eq!(offsets_in(&prefix), [0, 1]);
+    assert_eq!(prefix["open_transaction"], json!({"stream": "a", "seq_num": 4}));
+}
+
+/// By default, `read` prints the committed records, and says why it has stopped.
+fn check_command(read: impl Fn() -> Command) {
+    for flags in ["--stream a", "--stream a --last 5", "--topic a", "--prefix a"] {
+        let output = read().args(flags.split(' ')).output().unwrap();
+        assert_code(&output, 0);
+        assert_eq!(output.stdout, b"one\ntwo\n", "{flags}");
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(said.matches("stopped before offset 4").count(), 1, "{flags}: {said}");
+        let all = stdout_of(read().args(flags.split(' ')).arg("--stable=false"));
+        assert_eq!(all, b"one\ntwo\nopen\n", "{flags}");
+    }
+    for flags in ["--stream a --to 4", "--stream a --count 2"] {
+        assert_eq!(read().args(flags.split(' ')).output().unwrap().stderr, b"", "{flags}");
+    }
 }
 
 fn get(node: &Node, path: &str) -> Response {
@@ -121,13 +156,12 @@ fn live_reads_of_durable_streams_wait_at_the_stable_end() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let mut producer = interleave(&node);
-    let poll =
-        |from: &str| get(&node, &format!("stream/a?stable=true&live=long-poll&offset={from}"));
+    let poll = |from: &str| get(&node, &format!("stream/a?live=long-poll&offset={from}"));
     let first = poll("-1");
     assert_eq!(first.body, "onetwo");
     assert_eq!(poll(next_offset(&first)).status, 204);
 
-    let events = open(&node.http, "GET /v1/stream/a?stable=true&live=sse&offset=-1", "", "");
+    let events = open(&node.http, "GET /v1/stream/a?live=sse&offset=-1", "", "");
     let mut lines = BufReader::new(events.unwrap()).lines().map(Result::unwrap);
     // The stream has no content type, so the data is in base64.
     let mut next_data = || {
@@ -170,18 +204,20 @@ fn a_stable_read_ends_before_an_open_transaction() {
     let node = start(&scratch, &[]);
     let mut producer = interleave(&node);
     assert_eq!(json_of(node.client("stream info a"))["stable_sequence"], 4);
-    assert_eq!(read(node.client("read"), &[]), "one\ntwo\nopen\n");
+    check_command(|| node.client("read"));
     assert_eq!(read(node.client("read"), &["--stable"]), "one\ntwo\n");
     assert_eq!(read(node.client("read"), &["--stable", "--from", "6"]), "");
     check_batches(&node);
     let waited = batch(request(&node, "stable=true&seq_num=3&wait=1", ""));
     assert_eq!(waited, json!([200, [], 3]));
+    // A client continues at the tail of a response without records.
+    assert_eq!(batch(request(&node, "seq_num=3&wait=1", "")), json!([200, [], null]));
     node.stop();
-    assert_eq!(read(cairnlog("read", &scratch.log()), &["--stable"]), "one\ntwo\n");
+    check_command(|| cairnlog("read", &scratch.log()));
 
     let node = start(&scratch, &[]);
     let mut reader = follow(cairnlog("read", &scratch.log()));
-    let waiting = request(&node, "stable=true&seq_num=3&wait=60", "");
+    let waiting = request(&node, "seq_num=3&wait=60", "");
     eventually("a commit", || {
         producer.reconnect(&node);
         match producer.try_commit() {
@@ -213,7 +249,7 @@ fn check_each_node(cluster: &Cluster<Loopback>) {
     let mut sessions = Vec::new();
     for node in cluster.nodes.values() {
         check_batches(node);
-        let mut events = Events::open(node, "stable=true&seq_num=0");
+        let mut events = Events::open(node, "seq_num=0");
         assert_eq!(events.through(2), [0, 1, 2]);
         sessions.push(events);
     }
@@ -236,7 +272,7 @@ fn a_stable_reader_shares_no_read_with_other_readers() {
     let mut producer = interleave(&node);
     producer.commit();
     let [mut plain, mut stable] =
-        ["seq_num=10", "stable=true&seq_num=10"].map(|query| Events::open(&node, query));
+        ["stable=false&seq_num=10", "seq_num=10"].map(|query| Events::open(&node, query));
     assert_eq!([plain.through(10), stable.through(10)], [[10], [10]]);
     producer.send("a", 0, None, "aborted");
     assert_eq!(plain.through(11), [11]);
@@ -300,7 +336,7 @@ fn a_worker_gets_several_transactions_at_once() {
 }
 
 #[test]
-fn durable_streams_and_prefixes_show_open_records_until_the_abort() {
+fn unstable_reads_show_open_records_until_the_abort() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let mut producer = interleave(&node);
@@ -310,15 +346,15 @@ fn durable_streams_and_prefixes_show_open_records_until_the_abort() {
         assert_eq!(response.status, 200, "{response:?}");
         response
     };
-    let prefix = || offsets_in(&get("log/records?prefix=a", "").body.parse().unwrap());
-    let before = get("stream/a?offset=-1", "");
+    let prefix = || offsets_in(&get("log/records?prefix=a&stable=false", "").body.parse().unwrap());
+    let before = get("stream/a?offset=-1&stable=false", "");
     let header = |name| before.head.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     assert_eq!(before.body, "onetwoopenlast");
     assert_eq!(prefix(), [0, 1, 4, 10]);
 
     producer.abort();
     let cached = format!("If-None-Match: {}\r\n", header("etag: "));
-    assert_eq!(get("stream/a?offset=-1", &cached).body, "onetwo");
+    assert_eq!(get("stream/a?offset=-1&stable=false", &cached).body, "onetwo");
     assert_eq!(prefix(), [0, 1]);
     assert_eq!(run(&node, "read", &["--stream", "a"]), "one\ntwo\n");
 
@@ -326,4 +362,29 @@ fn durable_streams_and_prefixes_show_open_records_until_the_abort() {
     producer.send("a", 0, None, "next");
     let resumed = get(&format!("stream/a?offset={}", header("stream-next-offset: ")), "");
     assert_eq!(resumed.body, "next");
+}
+
+#[test]
+fn a_prefix_waits_for_an_open_transaction() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut producer = interleave(&node);
+    let mut after = String::new();
+    let mut next_offsets = |wait: u32| {
+        let response = get(&node, &format!("log/records?prefix=a&after={after}&wait={wait}"));
+        let batch: Value = response.body.parse().unwrap();
+        after = batch["after"].as_str().unwrap().to_owned();
+        offsets_in(&batch)
+    };
+    assert_eq!(next_offsets(0), [0, 1]);
+    assert!(next_offsets(1).is_empty());
+    producer.commit();
+    assert_eq!(next_offsets(20), [4]);
+
+    producer.send("a", 0, None, "aborted");
+    assert!(next_offsets(0).is_empty());
+    producer.abort();
+    let last = producer.send("a", 0, None, "last");
+    producer.commit();
+    assert_eq!(next_offsets(20), [u64::try_from(last).unwrap()]);
 }

@@ -168,10 +168,17 @@ impl LogReader {
         Ok(LogReader { snapshot: Arc::new(snapshot), known_end, stops_at_commit: false })
     }
 
-    /// Leaves out the records from the stored commit LSN on, also after each refresh.
-    pub(crate) fn stop_at_commit(&mut self) -> Result<(), OpenError> {
-        self.stops_at_commit = true;
-        self.refresh()
+    /// Like [`LogReader::open`], for one of several replicas: leaves out the records from the
+    /// stored commit LSN on, also after each refresh.
+    ///
+    /// # Errors
+    /// As for [`LogReader::open`].
+    #[doc(hidden)]
+    pub fn open_committed(directory: impl AsRef<Path>) -> Result<LogReader, OpenError> {
+        let mut reader = LogReader::open(directory)?;
+        reader.stops_at_commit = true;
+        reader.refresh()?;
+        Ok(reader)
     }
 
     pub(crate) fn known_end(&self) -> Arc<KnownEnd> {
@@ -354,13 +361,16 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
 
 /// Like [`take_snapshot`], without the records that another leader may still replace.
 fn take_committed_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
-    // These are read first: a later value may refer to records that have replaced the snapshot's.
+    // The version precedes the commit LSN, so that a later commit causes another refresh.
+    let version = LogVersion::of(&*disk)?;
+    // These are read next: a later value may refer to records that have replaced the snapshot's.
     let failed = |error| IoFailure::new("read", &disk.describe(), error);
     let watermark = WatermarkStore::read(&*disk).map_err(failed)?;
     // A replica checkpoints only committed records, and its watermark can lag behind them.
     let checkpoint_lsns = checkpoint::list(&*disk, Kind::State).map_err(failed)?;
 
     let mut snapshot = take_snapshot(disk)?;
+    snapshot.version = version;
     let own_watermark = watermark.filter(|stored| stored.log_id == snapshot.superblock.log_id);
     let stored_lsn = own_watermark.map_or(Lsn::NONE, |stored| stored.commit_lsn);
     let commit_lsn = checkpoint_lsns.into_iter().fold(stored_lsn, Lsn::max);

@@ -48,6 +48,9 @@ pub struct KeySearch {
     stream_id: Option<Lsn>,
     timeline: Option<String>,
     removes: bool,
+    /// Whether the search also reads aborted and superseded records. Version 0.1.5 refuses it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    includes_holes: bool,
     first_sequence: u64,
     /// The first step lowers it to the committed end of the stream.
     end_sequence: u64,
@@ -112,6 +115,12 @@ impl KeySearch {
     #[must_use]
     pub fn of_later_records(&self) -> KeySearch {
         self.of_range(self.end_sequence..u64::MAX)
+    }
+
+    /// The same search, also among the aborted and superseded records that the files still have.
+    #[must_use]
+    pub fn including_holes(&self) -> KeySearch {
+        KeySearch { includes_holes: true, ..self.clone() }
     }
 
     fn of_range(&self, range: Range<u64>) -> KeySearch {
@@ -338,8 +347,10 @@ impl KeySearch {
         end_sequence: u64,
         mut visit: impl FnMut(&mut KeySearch, &StreamRecord) -> Result<(), StreamError>,
     ) -> Result<(), StreamError> {
-        self.next_sequence =
-            stream.holes().next_kept(self.next_sequence.max(stream.first_sequence));
+        self.next_sequence = self.next_sequence.max(stream.first_sequence);
+        if !self.includes_holes {
+            self.next_sequence = stream.holes().next_kept(self.next_sequence);
+        }
         if self.next_sequence >= end_sequence {
             return Ok(());
         }
@@ -355,6 +366,7 @@ impl KeySearch {
 
         let mut records = match replica.read_identified(&stream.name, stream.id, self.next_sequence)
         {
+            Ok(records) if self.includes_holes => records.including_holes(),
             Ok(records) => records,
             Err(error) => return self.handle_missing(replica, stream, error),
         };

@@ -63,9 +63,7 @@ impl StreamReader {
     /// As for [`StreamReader::open`].
     #[doc(hidden)]
     pub fn open_committed(directory: impl AsRef<Path>) -> Result<StreamReader, StreamError> {
-        let mut reader = LogReader::open(directory)?;
-        reader.stop_at_commit()?;
-        StreamReader::from_log_reader(reader)
+        StreamReader::from_log_reader(LogReader::open_committed(directory)?)
     }
 
     /// Whether streams or records of the log in a directory expire, by their settings or by an age
@@ -327,11 +325,20 @@ impl StreamReader {
         consumers
     }
 
-    /// Reads a stream from a sequence number on.
+    /// Reads a stream from a sequence number on. The read stops before the first record in an open
+    /// Kafka transaction, and [`StreamRecords::open_transaction`] then reports that record.
     ///
     /// # Errors
     /// [`StreamError::Unknown`], [`StreamError::Deleted`] or [`StreamError::OutOfRange`].
     pub fn read(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
+        self.read_unstable(stream, sequence).map(StreamRecords::stable)
+    }
+
+    /// Like [`StreamReader::read`], with the records of open transactions, which may be aborted.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::read`].
+    pub fn read_unstable(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
         StreamRecords::new(&self.streams, stream, sequence)
     }
 }

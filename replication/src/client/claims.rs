@@ -220,6 +220,8 @@ impl Client {
     async fn read_claimed(&self, claim: &Claim) -> Result<Vec<StreamRecord>, ClientError> {
         let mut options = StreamReadOptions::default().with_from(claim.first).with_to(claim.to);
         options.min_lsn = Some(claim.last_lsn.next());
+        // The leader has found these records stable, and a follower may not know that yet.
+        options.stable = false;
         let mut reader = self.read_stream(&claim.stream, options).await?;
         let mut records = Vec::new();
         while let Some(record) = reader.next_record().await? {

@@ -41,7 +41,8 @@ const REDIRECTS_MAX: u32 = 12;
 
 impl Client {
     /// Reads a stream from any server. The reader continues at another server if the connection
-    /// breaks. It skips the offsets of records that were removed by key or aborted.
+    /// breaks. It skips the offsets of records that were removed by key or aborted, and by default
+    /// it [stops before an open transaction](StreamReadOptions::stable).
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] if no server responded before the deadline. With a consumer,
@@ -145,15 +146,16 @@ impl Client {
         time_ms: u64,
     ) -> Result<u64, ClientError> {
         let options = StreamReadOptions::default().identified(info.id).after(info.last_lsn);
-        let mut reader =
-            self.read_stream(&info.name, options.with_since_ms(time_ms).with_count(1)).await?;
+        let options = options.with_since_ms(time_ms).with_count(1).with_stable(false);
+        let mut reader = self.read_stream(&info.name, options).await?;
         let first = reader.next_record().await?;
         Ok(first.map_or(info.sequences.end, |record| record.sequence.min(info.sequences.end)))
     }
 }
 
-/// What to read of a stream. The default reads all committed records that are kept.
-#[derive(Clone, Debug, Default)]
+/// What to read of a stream. The default reads all committed records that are kept, up to the first
+/// one in an open Kafka transaction.
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StreamReadOptions {
     pub(crate) start: StreamStart,
@@ -167,8 +169,25 @@ pub struct StreamReadOptions {
     /// Wait for more records at the end, until the stream is closed. Default: false.
     pub follows: bool,
     /// Treat the [stable end](StreamInfo::stable_end) as the end of the stream, like Kafka's
-    /// `read_committed`. The reader then gets no record that is aborted later. Default: false.
+    /// `read_committed`. The reader then gets no record that is aborted later. Default: true.
+    ///
+    /// [`StreamReader::open_transaction`] reports whether a read has ended there.
     pub stable: bool,
+}
+
+impl Default for StreamReadOptions {
+    fn default() -> StreamReadOptions {
+        StreamReadOptions {
+            start: StreamStart::default(),
+            id: None,
+            consumer: None,
+            min_lsn: None,
+            to: None,
+            count: None,
+            follows: false,
+            stable: true,
+        }
+    }
 }
 
 impl StreamReadOptions {
@@ -329,6 +348,27 @@ impl StreamReader {
                 }
             }
         }
+    }
+
+    /// After the last record: the offset of the next record, if an open Kafka transaction has kept
+    /// the read from returning it. This needs no leader.
+    ///
+    /// # Errors
+    /// As for [`next_record`](Self::next_record).
+    pub async fn open_transaction(&self) -> Result<Option<u64>, ClientError> {
+        let is_at_end = self.has_ended && self.received.is_empty();
+        if !self.stable || !is_at_end || self.remaining.count == Some(0) {
+            return Ok(None);
+        }
+        let StreamRead { ref stream, id, from, min_lsn, .. } = self.remaining;
+        let first = StreamReadOptions::default().with_count(1);
+        let rest = StreamReadOptions { start: from, id, min_lsn, to: self.to, ..first };
+
+        let mut unstable = self.client.read_stream(stream, rest.clone().with_stable(false)).await?;
+        let Some(next) = unstable.next_record().await? else { return Ok(None) };
+        // That record may only have been appended after the end of the read.
+        let mut stable = self.client.read_stream(stream, rest.after(next.record.lsn)).await?;
+        Ok(stable.next_record().await?.is_none().then_some(next.sequence))
     }
 
     /// Requests the relative start again, if `error` says that a trim has removed the record that

@@ -214,7 +214,7 @@ pub use network::{InvalidNetwork, TrustedNetwork};
 pub use node_streams::NodeStreams;
 pub use ordered::{OrderedWriter, Piece, PieceReceipt};
 pub use permissions::{Permission, PermissionDenied, Permissions};
-pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord};
+pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord, UnstableRecord};
 pub use read::{ReadCursor, ReadProgress, RecordView};
 pub use receipt::{PartReceipt, Receipt, Tail};
 pub use scope::{GroupAccess, NameSet, Operation, OperationGroups, ROOT_BASIN, Scope};

@@ -9,8 +9,8 @@
 //!  PREFIX-2. A reader reports that there are no more records only after it has scanned all records
 //!      that were acknowledged before the call. Test:
 //!      `a_lagging_node_reads_a_prefix_through_the_leader` in tests/node_streams/responses.rs.
-//!
-//! Bounds: [`REMOTE_READS_MAX`] reads on other nodes for one batch of one log.
+
+mod remote;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -23,17 +23,16 @@ use cairnlog_engine::streams::{FolderRecord as NamedRecord, StreamRecord};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use self::remote::scan_remotely;
 use super::NodeStreams;
 use super::read_index::ReadIndex;
 use super::route::{Need, local_log, with_time_limit};
-use crate::client::error::{ClientError, ErrorKind};
-use crate::client::handle::Client;
+use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
-use crate::client::options::ReadOptions;
 use crate::node::Log;
 use crate::node::read::watch::PrefixWatch;
 use crate::protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
-use crate::wire::prefix::{Located, Scan, Scanned};
+use crate::wire::prefix::{Isolation, Located, Scan, Scanned};
 
 /// The shortest time from a round without records to the next round.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
@@ -42,10 +41,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Once its wait time is over, a reader that has not reached the end of the logs keeps scanning for
 /// at most this long.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// One read on another node covers wanted records whose LSNs are at most this far apart.
-const GAP_MAX_RECORDS: u64 = 64;
-/// The maximum number of reads on other nodes for one scan.
-const REMOTE_READS_MAX: usize = 32;
 /// A scan counts as this many reads of its log. Besides the batch that it reads, it holds copies of
 /// the records, for which the caller can reserve memory only when it has got them.
 const READ_PERMITS_PER_SCAN: u32 = 4;
@@ -77,17 +72,32 @@ pub struct PrefixRecord {
 pub struct PrefixBatch {
     /// The records. Those of one log are in the order of that log.
     pub records: Vec<PrefixRecord>,
-    /// False if the reader has passed all records that were acknowledged before the call.
+    /// False if the reader has passed all records that were acknowledged before the call, except
+    /// those that wait for `open_transaction`.
     pub may_have_more: bool,
+    /// The record before which the reader has stopped in one log, until its transaction ends.
+    pub open_transaction: Option<UnstableRecord>,
+}
+
+/// A record at or after the [stable end](crate::StreamInfo::stable_end) of its stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnstableRecord {
+    /// The name of the stream.
+    pub stream: String,
+    /// The number of the record in the stream.
+    pub sequence: u64,
 }
 
 /// Reads the records of all streams whose names begin with a prefix.
-/// [`NodeStreams::open_prefix`] returns it. It skips commands, which fence or trim a stream.
+/// [`NodeStreams::open_prefix`] returns it. It skips commands, which fence or trim a stream. By
+/// default it stops before a record in an open Kafka transaction.
 #[derive(Debug)]
 pub struct PrefixReader {
     streams: NodeStreams,
     prefix: String,
     position: PrefixPosition,
+    isolation: Isolation,
     read_index: ReadIndex,
     /// True from the creation of the reader until its first batch, which can reuse the read index
     /// that was just obtained.
@@ -107,6 +117,7 @@ struct WatchedLog {
 struct Round {
     records: Vec<PrefixRecord>,
     is_at_end: bool,
+    open_transaction: Option<UnstableRecord>,
 }
 
 impl NodeStreams {
@@ -178,10 +189,19 @@ impl PrefixReader {
             streams: streams.clone(),
             prefix: prefix.to_owned(),
             position,
+            isolation: Isolation::Stable,
             read_index: streams.read_index(prefix).await?,
             is_read_index_fresh: true,
             watches: BTreeMap::new(),
         })
+    }
+
+    /// With `false`, the reader also returns the records of open Kafka transactions, which may be
+    /// aborted later. Default: `true`.
+    #[must_use]
+    pub fn with_stable(self, is_stable: bool) -> PrefixReader {
+        let isolation = if is_stable { Isolation::Stable } else { Isolation::Unstable };
+        PrefixReader { isolation, ..self }
     }
 
     /// The position after all records that the reader has returned or skipped.
@@ -207,21 +227,24 @@ impl PrefixReader {
             if Instant::now() < wait_until || !self.watches.is_empty() {
                 self.renew_watches()?;
             }
-            let Round { records, is_at_end } = self.read_round(records_max, bytes_max).await?;
+            let Round { records, is_at_end, open_transaction } =
+                self.read_round(records_max, bytes_max).await?;
             let now = Instant::now();
             if !records.is_empty() {
-                return Ok(PrefixBatch { records, may_have_more: true });
+                return Ok(PrefixBatch { records, may_have_more: true, open_transaction });
             }
 
             if !is_at_end {
                 if now >= wait_until + SEARCH_TIMEOUT {
-                    return Ok(PrefixBatch { records, may_have_more: true });
+                    return Ok(PrefixBatch { records, may_have_more: true, open_transaction });
                 }
             } else if now < wait_until {
                 // Scan again after the next change, or when the wait time is over.
-                let _ = timeout_at(wait_until, self.wait_for_change()).await;
+                // A trim or a deletion can remove open records, and wakes no reader.
+                let poll_at = open_transaction.map_or(wait_until, |_| now + POLL_INTERVAL);
+                let _ = timeout_at(wait_until.min(poll_at), self.wait_for_change()).await;
             } else if is_read_index_fresh {
-                return Ok(PrefixBatch { records, may_have_more: false });
+                return Ok(PrefixBatch { records, may_have_more: false, open_transaction });
             } else {
                 // If this node is partitioned, its replicas lack the latest records. So obtain a
                 // new read index from the leaders, and scan once more before reporting the end.
@@ -254,7 +277,7 @@ impl PrefixReader {
         let bytes_max = bytes_max / logs.len();
 
         let mut position = self.position.clone();
-        let mut round = Round { records: Vec::new(), is_at_end: true };
+        let mut round = Round { records: Vec::new(), is_at_end: true, open_transaction: None };
         for number in logs {
             if self.is_at_end_of_replica(number) {
                 continue;
@@ -287,6 +310,9 @@ impl PrefixReader {
                 position.0.insert(number, position_before(scanned.next));
             }
             round.is_at_end &= scanned.is_at_end;
+            if let Some(Located { stream, sequence, .. }) = scanned.unstable {
+                round.open_transaction = Some(UnstableRecord { stream, sequence });
+            }
         }
         self.position = position;
         Ok(round)
@@ -316,8 +342,9 @@ impl PrefixReader {
                 let replay_permit = replica.permit_for_scan(scan.from).await;
                 let permit =
                     Arc::clone(&log.read_permits).acquire_many_owned(READ_PERMITS_PER_SCAN).await;
+                let permits = (replay_permit, permit);
                 match replica
-                    .scan(scan.clone(), log.lineage_digest(), (replay_permit, permit))
+                    .scan(scan.clone(), self.isolation, log.lineage_digest(), permits)
                     .await
                 {
                     Ok(Some(scanned)) => return Ok(scanned),
@@ -327,7 +354,7 @@ impl PrefixReader {
                 }
             }
             let _permit = log.remote_scan_permits.acquire().await;
-            scan_remotely(node.client(), number, scan).await
+            scan_remotely(node.client(), number, scan, self.isolation).await
         };
         with_time_limit(scanned).await
     }
@@ -395,83 +422,6 @@ impl PrefixReader {
         let node = self.streams.log(number).ok()?.node().ok()?;
         local_log(&node, Need::RecordsBefore(self.read_index.lsn_of(number))).cloned()
     }
-}
-
-/// Asks the leader of log `number` for the LSNs of the matching records, and then reads those
-/// records from other nodes.
-async fn scan_remotely(
-    client: &Client,
-    number: u32,
-    scan: Scan,
-) -> Result<Scanned<NamedRecord>, ClientError> {
-    let located = match client.scan_at_leader(scan).await {
-        Err(error) if is_unsupported(&error) => {
-            return Err(ClientError::retryable(format!(
-                "cannot read log {number}: this node has no up-to-date replica of it, and the \
-                 leader's version is too old for a forwarded read. Use another node, or upgrade \
-                 the leader"
-            )));
-        }
-        result => result?,
-    };
-
-    let mut scanned = located.with(Vec::new());
-    let mut groups = located.records.chunk_by(|a, b| b.lsn.since(a.lsn) <= GAP_MAX_RECORDS);
-    for group in groups.by_ref().take(REMOTE_READS_MAX) {
-        fetch_group(client, group, &mut scanned.records).await?;
-    }
-    // If the limit on reads left groups unread, the next scan resumes at the first of them.
-    if let Some([first_unread, ..]) = groups.next() {
-        scanned.next = first_unread.lsn;
-        scanned.is_at_end = false;
-    }
-    Ok(scanned)
-}
-
-/// Whether this is how an older leader refuses a request that it does not support.
-fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error, ClientError::Final(_))
-        && matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Other)
-}
-
-/// Reads records that are near each other in the log, and adds them to `records`.
-async fn fetch_group(
-    client: &Client,
-    group: &[Located],
-    records: &mut Vec<NamedRecord>,
-) -> Result<(), ClientError> {
-    let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(()) };
-    let end = last.lsn.next();
-    let options = ReadOptions::default().with_from(first.lsn).with_to(end).with_min_lsn(end);
-    // Compaction may have removed unrelated records between the wanted ones.
-    let mut reader = client.read(options.with_skip_removed(true)).await?;
-
-    for wanted in group {
-        let record = loop {
-            match reader.next_record().await {
-                // Skip the unrelated records between the wanted ones.
-                Ok(Some(record)) if record.lsn < wanted.lsn => {}
-                Ok(Some(record)) if record.lsn == wanted.lsn => break record,
-                // The next scan of the leader skips the removed records, or reports their loss.
-                Ok(_) | Err(ClientError::Final(_)) => {
-                    return Err(ClientError::retryable(
-                        "records were deleted before this read reached them",
-                    ));
-                }
-                Err(error) => return Err(error),
-            }
-        };
-        let copy = StreamRecord::copied(
-            wanted.sequence,
-            record.lsn,
-            record.epoch,
-            record.time_ms,
-            &record,
-        )
-        .with_envelope(record.envelope());
-        records.push((Arc::from(wanted.stream.as_str()), copy));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -33,7 +33,8 @@ pub struct Delivered {
 /// What a front end should send to the client of a [`ReadSession`].
 #[derive(Debug)]
 pub enum SessionStep {
-    /// At least one record. The records already count as delivered.
+    /// At least one record, unless the chunk has [`Cutoff::Unencodable`]. The records already count
+    /// as delivered.
     Records(Arc<Chunk>),
     /// No record has arrived. Contains the current description of the stream.
     Heartbeat(Box<StreamInfo>),
@@ -109,7 +110,7 @@ impl<E: Encoder> ReadSession<E> {
         }
 
         if let Some(chunk) = self.next_chunk(request, heartbeat_interval).await? {
-            if chunk.records > 0 {
+            if chunk.records > 0 || chunk.cutoff == Some(Cutoff::Unencodable) {
                 self.idle_since = Instant::now();
                 self.delivered.records += chunk.records as u64;
                 self.delivered.metered_bytes += chunk.metered_bytes;

@@ -36,13 +36,33 @@ pub(crate) struct Scanned<R> {
     pub(crate) next: Lsn,
     /// Whether the scan has passed all records that were committed when it began.
     pub(crate) is_at_end: bool,
+    /// The record at `next`, if a stable scan has stopped before it. The node that reads for a
+    /// client finds it, so it is never sent.
+    #[serde(skip)]
+    pub(crate) unstable: Option<Located>,
+}
+
+/// Which records a scan returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    /// The scan stops before the first record at or after the stable end of its stream.
+    Stable,
+    /// The scan includes the records of open transactions.
+    Unstable,
 }
 
 impl<R> Scanned<R> {
     /// A copy of this result that has `records` instead of its own.
     pub(crate) fn with<T>(&self, records: Vec<T>) -> Scanned<T> {
         let Scanned { is_kept, lineage, next, is_at_end, .. } = *self;
-        Scanned { is_kept, lineage, records, next, is_at_end }
+        Scanned { is_kept, lineage, records, next, is_at_end, unstable: self.unstable.clone() }
+    }
+
+    /// Ends the scan before a record that has to wait for an open transaction.
+    pub(crate) fn stop_before(&mut self, record: Located) {
+        self.next = record.lsn;
+        self.is_at_end = true;
+        self.unstable = Some(record);
     }
 }
 
@@ -70,7 +90,8 @@ mod tests {
         );
         let records = vec![Located { stream: "a/b".to_owned(), sequence: 5, lsn: Lsn::new(6) }];
         let next = Lsn::new(7);
-        let scanned = Scanned { is_kept: true, lineage: 2, records, next, is_at_end: false };
+        let scanned =
+            Scanned { is_kept: true, lineage: 2, records, next, is_at_end: false, unstable: None };
         assert_eq!(
             serde_json::to_string(&scanned).unwrap(),
             r#"{"is_kept":true,"lineage":2,"records":[{"stream":"a/b","sequence":5,"lsn":6}],"next":7,"is_at_end":false}"#

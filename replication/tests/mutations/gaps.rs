@@ -4,7 +4,7 @@ use super::Mutation;
 
 const CLIENT_CURSOR: &str = "../../replication/src/client/cursor.rs";
 const CLIENT_READER: &str = "../../replication/src/client/reader.rs";
-const PREFIX: &str = "../../replication/src/frontend/prefix.rs";
+const PREFIX: &str = "../../replication/src/frontend/prefix/remote.rs";
 const READING: &str = "../../replication/src/server/reading.rs";
 const COMPARE: &str = "commands/digest/compare.rs";
 const SUBJECT: &str = "commands/digest/subject.rs";

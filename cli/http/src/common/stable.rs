@@ -1,22 +1,63 @@
-//! What a request with `stable=true` gets of a stream: the part before its first record in an open
-//! Kafka transaction.
+//! What a read gets of a stream with an open Kafka transaction. The *stable part* is the part
+//! before the first record in such a transaction.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
-use axum::http::Uri;
+use axum::body::Body;
+use axum::http::{Response, Uri};
 use cairnlog_replication::frontend::{NodeStreams, ReadCursor, RecordView};
 use cairnlog_replication::{Lsn, StreamInfo};
 
 use super::HttpError;
 use super::request::query_pairs;
+use super::response::header_value;
 
-/// Whether a query asks for the stable part, on a route that refuses no parameter. Only a clear
-/// denial gives up the guarantee.
-pub(crate) fn is_requested(uri: &Uri) -> bool {
-    query_pairs(uri).any(|(name, value)| {
-        name == "stable" && !matches!(value.to_ascii_lowercase().as_str(), "false" | "0" | "")
-    })
+/// The response header with the first offset in an open transaction, which the read does not pass.
+pub(crate) const OPEN_TRANSACTION: &str = "cairnlog-open-transaction";
+
+/// What the query parameter `stable` selects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    /// No parameter: the records of the stable part, and the tail of the whole stream.
+    #[default]
+    StableRecords,
+    /// `stable=true`: the end of the stable part also counts as the tail.
+    StablePart,
+    /// `stable=false`: all records, also those that may be aborted later.
+    Unstable,
+}
+
+impl Isolation {
+    /// For a route that refuses no parameter. Only a clear denial gives up the guarantee.
+    pub(crate) fn of_query(uri: &Uri) -> Isolation {
+        let mut isolation = Isolation::default();
+        for (_, value) in query_pairs(uri).filter(|(name, _)| name == "stable") {
+            match value.to_ascii_lowercase().as_str() {
+                "" => {}
+                "false" | "0" => isolation = Isolation::Unstable,
+                _ => return Isolation::StablePart,
+            }
+        }
+        isolation
+    }
+
+    /// Whether a read stops before the first record in an open transaction.
+    pub(crate) fn is_stable(self) -> bool {
+        self != Isolation::Unstable
+    }
+
+    /// The offset of that record, if the stream has one and a read stops before it.
+    pub(crate) fn open_transaction(self, info: &StreamInfo) -> Option<u64> {
+        info.stable_sequence.filter(|_| self.is_stable())
+    }
+
+    /// Adds [`OPEN_TRANSACTION`] to the response to a read that cannot reach the stream's end.
+    pub(crate) fn report(self, info: &StreamInfo, response: &mut Response<Body>) {
+        if let Some(sequence) = self.open_transaction(info) {
+            response.headers_mut().insert(OPEN_TRANSACTION, header_value(sequence));
+        }
+    }
 }
 
 /// The stable part of a stream. Like a whole stream, it never ends with a hole, so a reader that
@@ -73,12 +114,15 @@ mod tests {
 
     #[test]
     fn only_a_clear_denial_gives_up_the_guarantee() {
-        let asks = |query: &str| is_requested(&format!("/?{query}").parse().unwrap());
+        let parse = |query: &str| Isolation::of_query(&format!("/?{query}").parse().unwrap());
         for query in ["stable=true", "stable=1", "stable=yes", "stable=True&stable=false"] {
-            assert!(asks(query), "{query}");
+            assert_eq!(parse(query), Isolation::StablePart, "{query}");
         }
-        for query in ["", "stable=False", "stable=0", "stable=", "unstable=true&x=%"] {
-            assert!(!asks(query), "{query}");
+        for query in ["", "stable=", "unstable=true&x=%"] {
+            assert_eq!(parse(query), Isolation::StableRecords, "{query}");
+        }
+        for query in ["stable=False", "stable=0"] {
+            assert_eq!(parse(query), Isolation::Unstable, "{query}");
         }
     }
 }

@@ -23,6 +23,7 @@ use super::headers::{Continuation, TRUE, UP_TO_DATE, content_type_of};
 use super::messages::is_message;
 use super::offset::Offset;
 use crate::common::response::header_value;
+use crate::common::stable::Isolation;
 use crate::common::{Context, HttpError, Reply};
 
 const RESPONSE_BYTES: u64 = 64 << 20;
@@ -90,8 +91,7 @@ pub(super) struct CatchUp {
     pub(super) start: Offset,
     /// Whether the client needs a `Content-Length` to notice a truncated response.
     pub(super) needs_length: bool,
-    /// Whether the read stops before the first record in an open transaction.
-    pub(super) is_stable: bool,
+    pub(super) isolation: Isolation,
 }
 
 impl CatchUp {
@@ -125,6 +125,7 @@ impl CatchUp {
             self.set_body(&mut response, body);
         }
         response.headers_mut().insert(ETAG, header_value(etag));
+        self.isolation.report(&self.info, &mut response);
         // A client that may lack keys reads on (STREAMREAD-2).
         if end.offset.sequence() == last.sequence() && !may_lack_keys {
             response.headers_mut().insert(UP_TO_DATE, TRUE);
@@ -141,6 +142,7 @@ impl CatchUp {
         self.set_body(&mut response, Body::from(body));
         response.headers_mut().insert(ETAG, header_value(etag));
         response.headers_mut().insert(UP_TO_DATE, TRUE);
+        self.isolation.report(&self.info, &mut response);
         response
     }
 
@@ -161,7 +163,7 @@ impl CatchUp {
 
     /// The offset at which the client is up to date. Its start may lie beyond the stable end.
     async fn last_offset(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
-        let end = Offset::end_of_read(streams, &self.info, self.is_stable).await?;
+        let end = Offset::end_of_read(streams, &self.info, self.isolation.is_stable()).await?;
         Ok(if end.sequence() < self.start.sequence() { self.start } else { end })
     }
 

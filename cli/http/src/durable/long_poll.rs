@@ -41,9 +41,9 @@ pub(super) async fn respond(
     let from = read.start.sequence();
     let mut reader = context.reader(&read.info, from, BodyFormat::of(&read.info));
     // A reader that is caught up waits for new records. Any other reader returns immediately.
-    let end = if read.is_stable { read.info.stable_end() } else { read.info.sequences.end };
+    let end = read.isolation.open_transaction(&read.info).unwrap_or(read.info.sequences.end);
     reader.set_caught_up(from >= end);
-    reader.limits_mut().stable = read.is_stable;
+    reader.limits_mut().stable = read.isolation.is_stable();
     reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
 
     let request = ChunkRequest::new(MemoryBudget::UNCOUNTED_BYTES_MAX)
@@ -60,6 +60,7 @@ pub(super) async fn respond(
     let continuation = Continuation { offset: read.start, is_closed };
     let mut response = continuation.into_response(StatusCode::NO_CONTENT);
     response.headers_mut().insert(UP_TO_DATE, TRUE);
+    read.isolation.report(&read.info, &mut response);
     Ok(with_poll_headers(response, client_cursor, "no-store"))
 }
 
@@ -81,6 +82,8 @@ async fn respond_with_records(
     // looking up the stream.
     read.info.sequences.end = chunk.next_sequence;
     read.info.is_closed = chunk.is_closed;
+    // A transaction whose records the chunk has passed is over.
+    read.info.stable_sequence.take_if(|open| *open < chunk.next_sequence);
     if let Some(last) = chunk.last_record {
         read.info.last_lsn = last.lsn;
     }

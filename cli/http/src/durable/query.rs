@@ -3,8 +3,9 @@
 use axum::http::Uri;
 
 use super::offset::Start;
+use crate::common::HttpError;
 use crate::common::request::query_pairs;
-use crate::common::{HttpError, stable};
+use crate::common::stable::Isolation;
 
 /// How a read waits for new records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,13 +22,12 @@ pub(super) struct Query {
     pub(super) live: Option<LiveMode>,
     /// The cache-busting number that the client copied from its previous response.
     pub(super) cursor: Option<u64>,
-    /// Whether the read stops before the first record in an open transaction.
-    pub(super) is_stable: bool,
+    pub(super) isolation: Isolation,
 }
 
 impl Query {
     pub(super) fn parse(uri: &Uri) -> Result<Query, HttpError> {
-        let mut query = Query { is_stable: stable::is_requested(uri), ..Query::default() };
+        let mut query = Query { isolation: Isolation::of_query(uri), ..Query::default() };
         for (name, text) in query_pairs(uri) {
             match name.as_str() {
                 "offset" => match Start::parse(&text) {

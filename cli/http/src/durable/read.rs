@@ -22,7 +22,8 @@ use super::{condition, long_poll};
 use crate::access::needs_content_length;
 use crate::common::request::header;
 use crate::common::response::header_value;
-use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, stable};
+use crate::common::stable::Isolation;
+use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply};
 
 /// The longest time for which a cache may keep a response without revalidating it.
 const MAX_AGE_SECONDS: u64 = 60;
@@ -36,7 +37,8 @@ const TTL_DIVISOR: u64 = 8;
 pub(super) async fn head(context: &Context<'_>, name: &str, head: &Parts) -> Reply {
     context.permissions.check(Permission::Read, name)?;
     let info = context.streams.look(name, StreamUse::Look).await?;
-    let is_stable = stable::is_requested(&head.uri);
+    let isolation = Isolation::of_query(&head.uri);
+    let is_stable = isolation == Isolation::StablePart;
     let start = resolve_start(context.streams, &info, Start::Beginning, is_stable).await?;
     let offset = Offset::end_of_read(context.streams, &info, is_stable).await?;
     let end = Continuation { offset, is_closed: info.is_closed };
@@ -46,6 +48,7 @@ pub(super) async fn head(context: &Context<'_>, name: &str, head: &Parts) -> Rep
     // from GET's.
     *response.body_mut() = Body::from_stream(stream::empty::<io::Result<Bytes>>());
 
+    isolation.report(&info, &mut response);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, header_value(content_type_of(&info.settings)));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -99,10 +102,11 @@ async fn look_up_and_read(
 ) -> Reply {
     let requested_start = requested_start(query, resumed_at);
     let info = context.streams.look(name, StreamUse::Read).await?;
-    let is_stable = query.is_stable;
+    let isolation = query.isolation;
+    let is_stable = isolation.is_stable();
     let start = resolve_start(context.streams, &info, requested_start, is_stable).await?;
     let needs_length = needs_content_length(head.version, &head.headers);
-    let read = CatchUp { info, start, needs_length, is_stable };
+    let read = CatchUp { info, start, needs_length, isolation };
 
     match query.live {
         Some(LiveMode::Events) => {
@@ -113,7 +117,9 @@ async fn look_up_and_read(
                 is_reconnect: resumed_at.is_some(),
                 is_stable,
             };
-            events::respond(context, &read.info, subscription).await
+            let mut response = events::respond(context, &read.info, subscription).await?;
+            isolation.report(&read.info, &mut response);
+            Ok(response)
         }
         Some(LiveMode::LongPoll) => long_poll::respond(context, read, query.cursor).await,
         None => {

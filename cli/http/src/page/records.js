@@ -146,7 +146,7 @@ export class RecordList {
         }
         const path = `v1/streams/${encodeURIComponent(this.name)}/records`;
         /** @type {RecordBatch} */
-        const { records = [], tail } = await get(path, query, this.signal, { "s2-format": "base64" }).catch((error) => {
+        const { records = [], tail } = await get(path, { ...query, stable: "false" }, this.signal, { "s2-format": "base64" }).catch((error) => {
             if (!(error instanceof ResponseError)) throw error;
             // The record is too long for a response.
             if (error.body.next_seq_num) return { records: [{ seq_num: error.body.next_seq_num - 1 }] };

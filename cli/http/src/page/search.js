@@ -217,7 +217,7 @@ export class Search {
     async loadContent(stream, seq_num) {
         const path = `v1/streams/${encodeURIComponent(stream)}/records`;
         /** @type {RecordBatch} */
-        const { records = [] } = await get(path, { seq_num, count: 1 }, this.signal, { "s2-format": "base64" }).catch((error) => {
+        const { records = [] } = await get(path, { seq_num, count: 1, stable: "false" }, this.signal, { "s2-format": "base64" }).catch((error) => {
             // The record is too long for a response.
             if (error instanceof ResponseError && error.body.next_seq_num) return { records: [{ seq_num: error.body.next_seq_num - 1 }] };
             if (error instanceof ResponseError && error.body.tail) return {};

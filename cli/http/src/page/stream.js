@@ -153,7 +153,7 @@ const streamPath = () => `v1/streams/${encodeURIComponent(name)}`;
 async function offsetAt(timestamp, signal) {
     try {
         /** @type {RecordBatch} */
-        const { records } = await get(`${streamPath()}/records`, { timestamp, count: 1 }, signal, { "s2-format": "base64" });
+        const { records } = await get(`${streamPath()}/records`, { timestamp, count: 1, stable: "false" }, signal, { "s2-format": "base64" });
         return records?.[0]?.seq_num ?? null;
     } catch (error) {
         // The record is too long for a response.

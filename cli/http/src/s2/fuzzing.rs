@@ -35,7 +35,7 @@ pub fn read_query(uri: &Uri) -> Result<Value, u16> {
         "bytes": query.metered_bytes_max,
         "until": query.until_ms,
         "wait": query.wait_seconds,
-        "stable": query.is_stable,
+        "stable": query.isolation.is_stable(),
     });
     match query.start {
         Start::Sequence(sequence) => fields["seq_num"] = sequence.into(),

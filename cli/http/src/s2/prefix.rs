@@ -15,10 +15,10 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use cairnlog_replication::frontend::{
     MemoryBudget, NodeStreams, Permission, Permissions, PrefixBatch, PrefixPosition, PrefixReader,
-    PrefixRecord, Reservation, now_ms,
+    PrefixRecord, Reservation, UnstableRecord, now_ms,
 };
 use futures_util::stream;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::errors::{HISTORY_CHANGED, error_event, error_json};
@@ -35,6 +35,7 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     let prefix = fields.take_text("prefix");
     let after = fields.take_text("after").unwrap_or_default();
     let wait_seconds = fields.take_number("wait")?.unwrap_or(0);
+    let is_stable = fields.take_boolean("stable")?.unwrap_or(true);
     fields.finish()?;
     let Some(prefix) = prefix else {
         return Err(HttpError::invalid(
@@ -53,12 +54,13 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     let format = Format::of(headers)?;
 
     let read = PrefixRead {
-        reader: open(context.streams, &prefix, position).await?,
+        reader: open(context.streams, &prefix, position).await?.with_stable(is_stable),
         streams: context.streams.clone(),
         permissions: context.permissions.clone(),
         memory: context.resources.response_memory().clone(),
         prefix,
         format,
+        is_stable,
     };
     if wants_events {
         return Ok(read.respond_with_events());
@@ -97,13 +99,18 @@ struct PrefixRead {
     memory: MemoryBudget,
     prefix: String,
     format: Format,
+    is_stable: bool,
 }
 
 impl PrefixRead {
     async fn respond_once(mut self, wait: Duration) -> Reply {
         let (batch, mut reservation) = self.next_batch(wait).await?;
         let after = encode_position(self.reader.position());
-        let closing = format!("],\"after\":\"{after}\",\"has_more\":{}}}", batch.may_have_more);
+        let mut closing = format!("],\"after\":\"{after}\",\"has_more\":{}", batch.may_have_more);
+        if let Some(record) = &batch.open_transaction {
+            closing += &format!(",\"open_transaction\":{}", describe_unstable(record));
+        }
+        closing.push('}');
 
         let mut json = begin_response(self.format, batch.records.iter().map(to_log_record));
         json.extend_from_slice(closing.as_bytes());
@@ -126,11 +133,15 @@ impl PrefixRead {
     /// Returns one event for each record in the next batch, or a ping if no record arrives within
     /// [`PING_INTERVAL`].
     async fn next_events(&mut self) -> Result<Bytes, HttpError> {
-        let (PrefixBatch { records, .. }, mut reservation) = self.next_batch(PING_INTERVAL).await?;
+        let (PrefixBatch { records, open_transaction, .. }, mut reservation) =
+            self.next_batch(PING_INTERVAL).await?;
         if records.is_empty() {
             let id = encode_position(self.reader.position());
-            let ping = format!("id: {id}\nevent: ping\ndata: {{\"timestamp\":{}}}\n\n", now_ms());
-            return Ok(ping.into());
+            let mut ping = json!({"timestamp": now_ms()});
+            if let Some(record) = &open_transaction {
+                ping["open_transaction"] = describe_unstable(record);
+            }
+            return Ok(format!("id: {id}\nevent: ping\ndata: {ping}\n\n").into());
         }
 
         let mut events = Vec::new();
@@ -169,7 +180,8 @@ impl PrefixRead {
             deadline = Instant::now();
             drop(batch);
             reservation = self.memory.reserve_anew(reservation, bytes).await?;
-            self.reader = open(&self.streams, &self.prefix, start.clone()).await?;
+            let reader = open(&self.streams, &self.prefix, start.clone()).await?;
+            self.reader = reader.with_stable(self.is_stable);
         }
     }
 
@@ -183,6 +195,11 @@ impl PrefixRead {
         }
         bytes
     }
+}
+
+/// The field `open_transaction`: the record before which the read has stopped.
+fn describe_unstable(record: &UnstableRecord) -> Value {
+    json!({"stream": record.stream, "seq_num": record.sequence})
 }
 
 fn to_log_record(PrefixRecord { stream, record, .. }: &PrefixRecord) -> LogRecord<'_> {

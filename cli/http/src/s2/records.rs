@@ -11,7 +11,7 @@ use cairnlog_replication::frontend::{Encoder, RecordView};
 use serde::{Serialize, Serializer as _};
 use serde_json::json;
 
-use super::whole::{self, OutputRecord};
+use super::whole::{self, HeaderPair, OutputRecord};
 use crate::common::HttpError;
 use crate::common::request::header;
 
@@ -44,8 +44,10 @@ impl fmt::Display for Position {
 /// How the body and the headers of a record are represented as JSON strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Format {
-    /// As text. Bytes that are not UTF-8 become U+FFFD.
+    /// As text, if the request specifies no format. A read changes no byte that is not UTF-8.
     Text,
+    /// As text, with `s2-format: raw`. As in S2, bytes that are not UTF-8 become U+FFFD.
+    LossyText,
     /// As base64 with padding.
     Base64,
 }
@@ -54,7 +56,8 @@ impl Format {
     /// The format that a request specifies in `S2-Format`.
     pub(super) fn of(headers: &HeaderMap) -> Result<Format, HttpError> {
         match header(headers, "s2-format")? {
-            None | Some("raw") => Ok(Format::Text),
+            None => Ok(Format::Text),
+            Some("raw") => Ok(Format::LossyText),
             Some("base64") => Ok(Format::Base64),
             Some(other) => Err(HttpError::invalid(format!(
                 "s2-format: {other:?} is not supported: use raw or base64"
@@ -69,12 +72,17 @@ impl Format {
         })
     }
 
+    /// Whether a read in this format may write these bytes as a string.
+    pub(super) fn accepts_bytes(self, bytes: &[u8]) -> bool {
+        self != Format::Text || str::from_utf8(bytes).is_ok()
+    }
+
     /// Appends `bytes` to `json`, as a string. Makes no other copy of them.
     pub(super) fn write_string(self, bytes: &[u8], json: &mut Vec<u8>) {
         let serializer = &mut serde_json::Serializer::new(json);
         // Writing to a vector cannot fail.
         let _ = match self {
-            Format::Text => serializer.collect_str(&LossyText(bytes)),
+            Format::Text | Format::LossyText => serializer.collect_str(&LossyText(bytes)),
             Format::Base64 => serializer.collect_str(&Base64Display::new(bytes, &BASE64_STANDARD)),
         };
     }
@@ -143,9 +151,23 @@ impl Encoder for Format {
         if record.is_tombstone() {
             json.extend_from_slice(b"\"tombstone\":true,");
         }
-        json.extend_from_slice(b"\"body\":");
-        self.write_string(&record.body, json);
+        if record.is_command() && !self.accepts_bytes(&record.body) {
+            // The offset of a trim is binary, and must not stop the readers of a stream of texts.
+            json.extend_from_slice(b"\"body\":\"\",\"body_base64\":");
+            Format::Base64.write_string(&record.body, json);
+        } else {
+            json.extend_from_slice(b"\"body\":");
+            self.write_string(&record.body, json);
+        }
         json.push(b'}');
+    }
+
+    fn accepts(&self, record: RecordView<'_>) -> bool {
+        let record = OutputRecord::of(record);
+        let accepts_header =
+            |(name, value): HeaderPair<'_>| self.accepts_bytes(name) && self.accepts_bytes(value);
+        record.is_command()
+            || (self.accepts_bytes(&record.body) && record.headers().all(accepts_header))
     }
 
     fn separator(&self) -> &[u8] {

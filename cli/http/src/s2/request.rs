@@ -273,13 +273,14 @@ impl QueryFields {
         }
     }
 
-    /// An absent or empty parameter is false. The case is ignored, because Python writes `True`.
-    /// PHP writes `1` and `0`.
-    pub(super) fn take_boolean(&mut self, name: &str) -> Result<bool, HttpError> {
-        let Some(text) = self.take_text(name) else { return Ok(false) };
+    /// `None` if the parameter is absent or empty. The case is ignored, because Python writes
+    /// `True`. PHP writes `1` and `0`.
+    pub(super) fn take_boolean(&mut self, name: &str) -> Result<Option<bool>, HttpError> {
+        let text = self.take_text(name).unwrap_or_default();
         match text.to_ascii_lowercase().as_str() {
-            "true" | "1" => Ok(true),
-            "false" | "0" | "" => Ok(false),
+            "true" | "1" => Ok(Some(true)),
+            "false" | "0" => Ok(Some(false)),
+            "" => Ok(None),
             _ => Err(HttpError::bad_request(format!("{name}: {text:?} is not true or false"))),
         }
     }

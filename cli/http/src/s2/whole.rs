@@ -243,6 +243,10 @@ impl<'a> OutputRecord<'a> {
         stored.filter(|(_, header)| header.value.is_none()).map(|(position, _)| position)
     }
 
+    pub(super) fn is_command(&self) -> bool {
+        self.envelope.command().is_some()
+    }
+
     pub(super) fn is_tombstone(&self) -> bool {
         self.envelope.is_tombstone()
     }

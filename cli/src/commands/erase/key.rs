@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::KeySearch;
+use cairnlog_replication::StreamInfo;
 
 use super::partitions::Partitions;
 use super::report::Report;
@@ -16,8 +18,13 @@ use crate::output::print_message;
 /// Takes one step of a search, in a directory or on a leader.
 type Step<'a> = &'a dyn Fn(&KeySearch) -> Result<KeySearch, Failure>;
 
-/// Returns the offset of the first record of a stream.
-type FirstSequence<'a> = &'a dyn Fn(&str) -> Result<u64, Failure>;
+/// What the check of the records that were appended during an erasure needs.
+pub(super) struct LaterRecords<'a> {
+    pub(super) step: Step<'a>,
+    pub(super) describe: &'a dyn Fn(&str) -> Result<StreamInfo, Failure>,
+    /// The erasure covers the transactions that were aborted before this LSN.
+    pub(super) erased_lsn: Lsn,
+}
 
 /// The finished searches for a key, one for each stream.
 pub(super) struct FoundKey(Vec<KeySearch>);
@@ -69,18 +76,17 @@ impl FoundKey {
         self.0.iter().filter_map(KeySearch::describe_loss)
     }
 
-    /// Reports records with the key that were appended since the search, and new records that a
-    /// trim has hidden from this check. `partitions` are the present ones, because the topic may
-    /// have grown.
+    /// Reports records with the key that were appended since the search, also aborted ones, and new
+    /// records that a trim has hidden from this check. `partitions` are the present ones, because
+    /// the topic may have grown.
     pub(super) fn check_later_records(
         &self,
         partitions: Result<Option<Partitions>, Failure>,
-        step: Step<'_>,
-        first_sequence: FirstSequence<'_>,
+        records: &LaterRecords<'_>,
         report: &mut Report,
     ) {
         let problem = partitions
-            .and_then(|partitions| self.find_later_problem(partitions, step, first_sequence))
+            .and_then(|partitions| self.find_later_problem(partitions, records))
             .unwrap_or_else(|failure| {
                 let reason = failure.message.unwrap_or_default();
                 Some(format!("cannot check the new records: {reason}"))
@@ -93,20 +99,32 @@ impl FoundKey {
     fn find_later_problem(
         &self,
         partitions: Option<Partitions>,
-        step: Step<'_>,
-        first_sequence: FirstSequence<'_>,
+        records: &LaterRecords<'_>,
     ) -> Result<Option<String>, Failure> {
         let mut added = partitions.map(|topic| topic.remaining).unwrap_or_default();
         added.retain(|stream| self.0.iter().all(|search| search.stream() != stream.as_str()));
         let known = self.0.iter().map(KeySearch::of_later_records);
         let searches: Vec<_> = known.chain(added.iter().map(|name| KeySearch::new(name))).collect();
-        let later = finish("checking", searches.iter().cloned(), step)?;
+        let later = finish("checking", searches.iter().cloned(), records.step)?;
         if later.records() > 0 {
             let problem = "new records have the key: stop their writer, and erase the key again";
             return Ok(Some(problem.to_owned()));
         }
         for search in &searches {
-            if first_sequence(search.stream())? > search.unread().start {
+            let info = (records.describe)(search.stream())?;
+            if info.removed_records > 0 && info.revision >= records.erased_lsn {
+                let with_holes = std::iter::once(search.including_holes());
+                if finish("checking", with_holes, records.step)?.records() > 0 {
+                    return Ok(Some(format!(
+                        "new records of {:?} have the key, and the files keep them although they \
+                         were aborted or superseded: stop their writer, and run `cairnlog stream \
+                         erase` without a name",
+                        search.stream()
+                    )));
+                }
+            }
+            // This is described again, because a trim may have overtaken the second search too.
+            if (records.describe)(search.stream())?.sequences.start > search.unread().start {
                 return Ok(Some(format!(
                     "new records of {:?} were trimmed before their keys were checked, and the \
                      files still have them: stop any writer of the key, and run `cairnlog stream \

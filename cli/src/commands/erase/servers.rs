@@ -8,13 +8,13 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::KeySearch;
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, LogErasure,
-    StreamAppend,
+    StreamAppend, StreamInfo,
 };
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
-use super::key::FoundKey;
+use super::key::{FoundKey, LaterRecords};
 use super::partitions::Partitions;
 use super::report::{Report, Subject};
 use super::{PROGRESS_INTERVAL, backup, not_deleted, not_in_log, partitions};
@@ -85,12 +85,14 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
     backup::report_remembered(args, &mut report);
     if let (Some(removed), Some(key)) = (removed, args.key.bytes()) {
         let partitions = find_partitions(args, &client).map_err(Failure::from);
-        removed.check_later_records(
-            partitions,
-            &|search| step(&client, search, key),
-            &|stream| first_sequence(&client, stream),
-            &mut report,
-        );
+        // Only log 1 has transactions.
+        let first_log = logs.iter().find(|log| log.number == 1);
+        let records = LaterRecords {
+            step: &|search| step(&client, search, key),
+            describe: &|stream| describe(&client, stream),
+            erased_lsn: first_log.map_or(Lsn::MAX, |log| log.end_lsn),
+        };
+        removed.check_later_records(partitions, &records, &mut report);
     }
     for log in logs {
         log.client.close().await;
@@ -132,9 +134,8 @@ fn step(client: &Client, search: &KeySearch, key: &[u8]) -> Result<KeySearch, Fa
     Ok(block_in_place(|| Handle::current().block_on(client.search_key(search, key)))?)
 }
 
-fn first_sequence(client: &Client, stream: &str) -> Result<u64, Failure> {
-    let info = block_in_place(|| Handle::current().block_on(client.stream_info(stream)))?;
-    Ok(info.sequences.start)
+fn describe(client: &Client, stream: &str) -> Result<StreamInfo, Failure> {
+    Ok(block_in_place(|| Handle::current().block_on(client.stream_info(stream)))?)
 }
 
 /// Fails if an erasure of all logs would be refused because of its flags.

@@ -16,6 +16,7 @@ use cairnlog_engine::{LogReader, Lsn, LsnRange, Records, Verdict};
 use super::check_order;
 use super::format::OutputRecord;
 use super::printer::Printer;
+use super::uncommitted::reads_committed;
 use crate::args::{ReadArgs, RecordFormat};
 use crate::commands::new_history::FollowedDirectory;
 use crate::commands::open;
@@ -35,7 +36,7 @@ pub(super) fn print(
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
     let followed = FollowedDirectory::at(directory);
-    let reader = open::damaged_log_reader(directory)?;
+    let reader = open::log_reader_for(directory, reads_committed(args))?;
     let range = reader.range();
     let mut from = args.from.unwrap_or(range.start);
     let to = args.to.unwrap_or(Lsn::MAX);

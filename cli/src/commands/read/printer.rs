@@ -10,7 +10,7 @@ use crate::args::ReadArgs;
 use crate::commands::streams::{HandlerResult, ReadEvent};
 use crate::completeness::Completeness;
 use crate::exit::Failure;
-use crate::output;
+use crate::output::{self, print_message};
 
 pub(super) struct Printer<'a> {
     pub(super) completeness: &'a Completeness,
@@ -60,6 +60,10 @@ impl<'a> Printer<'a> {
                 }
                 output::is_stdout_closed()
             }
+            ReadEvent::OpenTransaction { stream, offset } => {
+                self.report_open_transaction(stream, offset)?;
+                true
+            }
         };
         Ok(if should_stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
@@ -107,6 +111,28 @@ impl<'a> Printer<'a> {
                 .completeness
                 .removed(format_args!("skipped {count} records that compaction has removed")),
         }
+    }
+
+    /// Prints that the read of a stream has ended before `offset`, unless it wants no more records.
+    pub(super) fn report_open_transaction(
+        &mut self,
+        stream: &str,
+        offset: u64,
+    ) -> Result<(), Failure> {
+        if !self.is_done() {
+            self.flush()?;
+            print_message(format_args!(
+                "the read of {stream:?} has stopped before offset {offset}, because a Kafka \
+                 transaction is open: use --follow to wait for its end, or --stable=false to print \
+                 records that may be aborted"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a record from this time precedes `--until`.
+    pub(super) fn is_before_end(&self, time_ms: u64) -> bool {
+        time_ms < self.period.until_ms
     }
 
     /// Whether to wait for more records at the end of the log.

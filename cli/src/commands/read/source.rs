@@ -50,11 +50,14 @@ impl Step {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn open(streams: &'a Streams<'_>, is_stable: bool) -> Result<Source<'a>, Failure> {
+    pub(super) fn open(
+        streams: &'a Streams<'_>,
+        is_committed: bool,
+    ) -> Result<Source<'a>, Failure> {
         Ok(match streams {
             Streams::Directory(path) => Source::Directory {
                 followed: FollowedDirectory::at(path),
-                reader: Box::new(RefCell::new(open::stream_reader_for(path, is_stable)?)),
+                reader: Box::new(RefCell::new(open::stream_reader_for(path, is_committed)?)),
             },
             Streams::Servers { runtime, client } => {
                 Source::Servers { runtime, client, describer: Describer::default() }
@@ -171,7 +174,7 @@ fn read_directory(
         None if step.since_ms > 0 => reader.sequence_at_time(stream, step.since_ms)?,
         None => info.sequences.start,
     };
-    let mut records = reader.read(stream, from)?;
+    let mut records = reader.read_unstable(stream, from)?;
     loop {
         let end = if step.is_stable { info.stable_end() } else { info.sequences.end };
         records.end_before(end.min(step.end.unwrap_or(u64::MAX)));
@@ -182,7 +185,7 @@ fn read_directory(
             let current = reader.info(stream)?;
             if current.id == info.id && current.revision != info.revision {
                 info = current;
-                records = reader.read(stream, records.next_sequence())?;
+                records = reader.read_unstable(stream, records.next_sequence())?;
                 continue;
             }
         }

@@ -94,7 +94,7 @@ fn read(
 ) -> Result<Vec<AbsentRecords>, Failure> {
     let name = &stream.info.name;
     let mut absent = Vec::new();
-    let mut records = reader.read(name, stream.info.sequences.start)?;
+    let mut records = reader.read_unstable(name, stream.info.sequences.start)?;
     loop {
         match records.next_record() {
             Ok(Some(record)) => {
@@ -111,7 +111,7 @@ fn read(
                     cause: UnseenCause::Lost,
                     is_at_start: sequence == stream.info.sequences.start,
                 });
-                records = reader.read(name, range.start)?;
+                records = reader.read_unstable(name, range.start)?;
             }
             Err(error) => return Err(error.into()),
         }

@@ -190,7 +190,8 @@ fn base64_applies_to_keys_and_headers() {
     assert_eq!(read["records"][0]["key"], record["key"]);
     assert_eq!(read["records"][0]["headers"], record["headers"]);
     let as_text = claim(&node, "raw");
-    assert_eq!(as_text["records"][0]["headers"], json!([["\u{fffd}", "\0\u{fffd}"], ["h", null]]));
+    assert_eq!(as_text["records"][0]["key_base64"], record["key"]);
+    assert_eq!(as_text["records"][0]["headers_base64"], record["headers"]);
     node.stop();
 }
 

@@ -1,6 +1,7 @@
 //! The S2 API, and appends to several streams, over HTTP.
 
 mod basins;
+mod binary;
 mod keys;
 mod responses;
 mod sessions;

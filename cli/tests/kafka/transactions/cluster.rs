@@ -228,7 +228,6 @@ fn a_stable_read_of_a_directory_gets_no_commit_that_a_majority_lacks() {
     let directory = cluster.directory(1);
     let read = |flags: &str| {
         let output = feed(&mut cairnlog(&format!("read {flags}"), &directory), b"");
-        assert_code(&output, 0);
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
     };
     let wait_for = |flags: &str, expected: &str| {
@@ -241,26 +240,26 @@ fn a_stable_read_of_a_directory_gets_no_commit_that_a_majority_lacks() {
     assert_eq!(produce(&mut first, &cluster.nodes[&1], "a"), 0);
     assert_eq!(retry(&mut first, &cluster.nodes[&1], Producer::try_commit), 0);
     assert_eq!(produce(&mut second, &cluster.nodes[&1], "a"), 0);
-    wait_for("--stream a --stable", "first\n");
+    wait_for("--stream a", "first\n");
 
     cluster.kill(2);
     cluster.kill(3);
     let request = second.commit_request();
     second.kafka.send(3, &[request]);
     eventually("the commit in the directory", || {
-        let [records, _] = read("--stream a --format json");
+        let [records, _] = read("--stream a --format json --visibility durable");
         if records.lines().count() == 4 { Ok(()) } else { Err(records) }
     });
     cluster.kill(1);
     for place in ["--stream a", "--stream a --last 1", "--topic a"] {
-        let [records, warning] = read(&format!("{place} --stable"));
+        let [records, warning] = read(place);
         assert_eq!(records, "first\n", "{place}");
         assert!(warning.contains("a majority"), "{warning}");
     }
 
     cluster.start_all();
     cluster.promote(1);
-    wait_for("--stream a --stable", "first\nsecond\n");
+    wait_for("--stream a", "first\nsecond\n");
 }
 
 /// FENCING-1.

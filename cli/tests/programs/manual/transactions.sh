@@ -19,6 +19,6 @@ producer.produce("invoices", b"stuck")
 os._exit(producer.flush())
 END
 echo later | cairnlog append --stream invoices
-equal "$(cairnlog read --stream invoices --stable --from 4)" ''
+equal "$(cairnlog read --stream invoices --from 4)" ''
 run end-a-stuck-transaction
-equal "$(cairnlog read --stream invoices --stable --from 4)" later
+equal "$(cairnlog read --stream invoices --from 4)" later

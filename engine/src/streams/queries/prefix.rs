@@ -4,6 +4,7 @@
 
 mod missing;
 mod read;
+mod stable;
 
 use std::sync::Arc;
 

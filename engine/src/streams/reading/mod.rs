@@ -53,6 +53,12 @@ pub struct StreamRecords {
     next_sequence: u64,
     /// The read ends before this sequence number.
     end_sequence: u64,
+    /// Whether the read stops before the first record in an open transaction.
+    is_stable: bool,
+    /// That record, as of `checked_lsn`. `u64::MAX` if there is none, or the read passes it.
+    open_sequence: u64,
+    /// Whether the read also returns the records in holes that the files still have.
+    includes_holes: bool,
     holes: HolesAhead,
     /// Neither a hole nor the end of the read comes before this sequence number.
     stop_sequence: u64,
@@ -108,6 +114,9 @@ impl StreamRecords {
             extents: stream.extents().collect(),
             next_sequence: sequence,
             end_sequence: u64::MAX,
+            is_stable: false,
+            open_sequence: u64::MAX,
+            includes_holes: false,
             holes: HolesAhead::default(),
             stop_sequence: u64::MAX,
             next_lsn_min: stream.first_lsn,
@@ -129,6 +138,18 @@ impl StreamRecords {
         self
     }
 
+    /// Makes a new reader of a snapshot stop before the first record in an open transaction.
+    pub(super) fn stable(mut self) -> StreamRecords {
+        self.is_stable = true;
+        self
+    }
+
+    /// Makes a new reader also return the records in holes that the files still have.
+    pub(super) fn including_holes(mut self) -> StreamRecords {
+        self.includes_holes = true;
+        self
+    }
+
     pub(super) fn stream_id(&self) -> Lsn {
         self.stream_id
     }
@@ -144,8 +165,15 @@ impl StreamRecords {
     #[doc(hidden)]
     #[must_use]
     pub fn stable_end(&self) -> u64 {
-        let committed = self.streams.committed_streams(&[self.stream_id]).pop();
-        committed.map_or(0, |stream| stream.stable_end())
+        self.streams.stable_end(self.stream_id)
+    }
+
+    /// The first record in an open Kafka transaction, if the read has stopped before it. See
+    /// [`StreamReader::read`](super::StreamReader::read).
+    #[must_use]
+    pub fn open_transaction(&self) -> Option<u64> {
+        let has_stopped = (self.open_sequence..self.end_sequence).contains(&self.next_sequence);
+        has_stopped.then_some(self.open_sequence)
     }
 
     /// The number of the next record, or of an earlier one that was removed by key or aborted.
@@ -171,7 +199,7 @@ impl StreamRecords {
 
     fn read_next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
         self.check_not_removed()?;
-        if !self.load_next()? {
+        if !self.load_next()? || self.next_sequence >= self.open_sequence {
             return self.check_end_is_known().map(|()| None);
         }
         let record = self.buffer.pop_front().expect("the next record was loaded");
@@ -429,7 +457,11 @@ impl StreamRecords {
         }
         self.checked_lsn = committed_lsn.min(live.table.end_lsn());
         let end = StreamEnd { lsn: stream.records_end(), sequence: range.end };
-        let has_holes = !stream.holes().is_empty() || self.has_saved_holes();
+        let has_holes =
+            !self.includes_holes && (!stream.holes().is_empty() || self.has_saved_holes());
+        if self.is_stable {
+            self.open_sequence = stream.first_open_sequence().unwrap_or(u64::MAX);
+        }
         drop(live);
 
         if has_holes {

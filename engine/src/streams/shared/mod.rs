@@ -28,6 +28,7 @@ use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::IoFailure;
 use crate::format::Superblock;
+use crate::format::version::LEVEL_TRANSACTIONS;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::RawReader;
@@ -221,6 +222,39 @@ impl Streams {
             assert!(stream.last_lsn < committed_lsn, "EXPIRY-5: a record is not committed");
         }
         streams
+    }
+
+    /// Like [`Streams::committed_streams`], but also clones a stream whose checkpoint is ahead of
+    /// the known commit LSN. That state is final too, but the index may lack its records.
+    pub(super) fn final_streams(&self, ids: &[Lsn]) -> Vec<Stream> {
+        let live = self.lock();
+        let mut final_lsn = live.table.settled_lsn().max(self.committed_lsn());
+        if live.table.unsettled() == 0 {
+            final_lsn = Lsn::MAX;
+        } else if self.may_be_replaced(&live) {
+            final_lsn = live.table.settled_lsn();
+        }
+        live.table.streams_before(ids, final_lsn)
+    }
+
+    /// No committed record before this sequence number is aborted later. 0 if the stream is gone.
+    pub(super) fn stable_end(&self, id: Lsn) -> u64 {
+        let live = self.lock();
+        // Most reads take this path, which clones no stream.
+        if live.table.unsettled() == 0 || !self.may_have_transactions() {
+            return live.table.find_by_id(id).map_or(0, Stream::stable_end);
+        }
+        drop(live);
+        self.final_streams(&[id]).pop().map_or(0, |stream| stream.stable_end())
+    }
+
+    /// Whether the log has the format level that transactions need.
+    pub(super) fn may_have_transactions(&self) -> bool {
+        let level = match &*self.view.lock() {
+            View::Live(shared) => shared.superblock.level(),
+            View::Snapshot(snapshot) => snapshot.level,
+        };
+        level >= LEVEL_TRANSACTIONS
     }
 
     /// Like [`Streams::committed_streams`], for the stream with this name.

@@ -1,5 +1,6 @@
 //! The end of a transaction, and what readers and other writers can do until then.
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{ClientConnection, ConsumerFilter, TransactionFault};
 use cairnlog_engine::streams::{
     Command, OptionsChange, ProducerBatch, StreamAppend, TimestampMode,
@@ -51,6 +52,24 @@ fn a_hole_carries_no_reader_into_an_open_transaction() {
     let [x, y] = ["x", "y"].map(|id| leader.start(id));
     leader.run([records("s", "a"), x.send("s", "b"), y.send("s", "c"), x.abort()]);
     assert_eq!([leader.stable_text("s"), leader.text("s")], ["a", "ac|"]);
+}
+
+/// PREFIXSTABLE-1.
+#[test]
+fn a_stable_page_has_no_record_that_is_aborted_after_its_read() {
+    let leader = Leader::new();
+    let x = leader.start("x");
+    leader.run([records("s", "a"), x.send("s", "b"), records("s", "c")]);
+    let (page, _) = leader.streams.read_folder("s", Lsn::FIRST, (10, 1000)).unwrap();
+    let stable_part = || {
+        let mut kept = page.clone();
+        let first_unstable = leader.streams.keep_stable(&mut kept);
+        let sequences: Vec<u64> = kept.iter().map(|(_, record)| record.sequence).collect();
+        (sequences, first_unstable.map(|(_, record)| record.sequence))
+    };
+    assert_eq!(stable_part(), (vec![0], Some(1)));
+    leader.run([x.abort()]);
+    assert_eq!(stable_part(), (vec![0, 2], None));
 }
 
 /// STAGING-1.

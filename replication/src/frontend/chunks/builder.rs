@@ -31,6 +31,8 @@ pub(super) enum StopReason {
     Complete,
     /// The record is beyond the reader's limits.
     Limited,
+    /// The encoder does not accept the record.
+    Refused,
     /// The chunk has a part of the record. `delivered_bytes` includes the earlier parts.
     Split { delivered_bytes: usize },
     /// The record was left out, because its remaining `bytes` exceed the capacity.
@@ -127,6 +129,10 @@ impl<E: Encoder> ChunkBuilder<E> {
             }
             return ControlFlow::Break(());
         }
+        if !self.encoder.accepts(record) {
+            self.stop_reason = StopReason::Refused;
+            return ControlFlow::Break(());
+        }
         if bytes > MemoryBudget::UNCOUNTED_BYTES_MAX
             && let Some(encoded_bytes) = self.encoder.encoded_bytes_max(record)
         {
@@ -158,6 +164,9 @@ impl<E: Encoder> ChunkBuilder<E> {
     pub(super) fn build(mut self) -> (Chunk, StopReason) {
         if self.stop_reason == StopReason::Limited {
             self.chunk.cutoff = Some(Cutoff::Limit);
+        }
+        if self.stop_reason == StopReason::Refused && self.chunk.last_record.is_none() {
+            self.chunk.cutoff = Some(Cutoff::Unencodable);
         }
         (self.chunk, self.stop_reason)
     }

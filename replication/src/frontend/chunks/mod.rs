@@ -51,6 +51,12 @@ pub trait Encoder: Clone + Eq + Hash + Send + Sync + 'static {
         false
     }
 
+    /// Whether [`encode`](Self::encode) keeps this record intact. If not, the chunk ends before it,
+    /// and the next chunk has only [`Cutoff::Unencodable`]. By default each record is accepted.
+    fn accepts(&self, _record: RecordView<'_>) -> bool {
+        true
+    }
+
     /// The bytes between two records of a chunk. By default there are none.
     fn separator(&self) -> &[u8] {
         b""
@@ -201,8 +207,9 @@ pub enum Cutoff {
         /// The length of the record.
         bytes: usize,
     },
-    /// The format cannot represent the records of this chunk, so the chunk must not be sent. Only
-    /// [`Encoder::finish`] sets this.
+    /// The format cannot represent the records of this chunk, so the chunk must not be sent.
+    /// Either [`Encoder::finish`] sets this, or the chunk has no records because the encoder does
+    /// not [accept](Encoder::accepts) the next one.
     Unencodable,
 }
 

@@ -12,7 +12,7 @@ use cairnlog_engine::streams::FolderRecord;
 use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::protocol::history::HistoryPosition;
-use crate::wire::prefix::{Located, Scan, Scanned};
+use crate::wire::prefix::{Isolation, Located, Scan, Scanned};
 
 /// The maximum number of records whose LSNs a leader looks up for another node in one request.
 const LOCATED_RECORDS_MAX: usize = 1000;
@@ -26,6 +26,7 @@ impl Log {
     pub(crate) async fn scan(
         self: &Arc<Self>,
         scan: Scan,
+        isolation: Isolation,
         own_lineage: u32,
         permit: impl Send + 'static,
     ) -> Result<Option<Scanned<FolderRecord>>, RequestError> {
@@ -45,6 +46,7 @@ impl Log {
             records: Vec::new(),
             next: from,
             is_at_end: false,
+            unstable: None,
         };
         if !is_kept || records_max == 0 {
             return Ok(Some(empty));
@@ -59,10 +61,19 @@ impl Log {
 
         let read = self.records_view(move |streams| {
             let _permit = permit;
-            streams.read_folder(&prefix, from, (records_max, bytes_max))
+            let (mut records, next) =
+                streams.read_folder(&prefix, from, (records_max, bytes_max))?;
+            let unstable = match isolation {
+                Isolation::Stable => streams.keep_stable(&mut records),
+                Isolation::Unstable => None,
+            };
+            let mut scanned = Scanned { records, next, is_at_end: next >= end_lsn, ..empty };
+            if let Some(record) = unstable {
+                scanned.stop_before(place_of(&record));
+            }
+            Ok(scanned)
         });
-        let Some((records, next)) = read.await? else { return Ok(None) };
-        Ok(Some(Scanned { records, next, is_at_end: next >= end_lsn, ..empty }))
+        read.await
     }
 
     /// On the leader: scans the log for another node, including every record acknowledged so far,
@@ -78,15 +89,14 @@ impl Log {
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
         let lineage = self.run_blocking(Log::lineage).await?;
         let permits = (self.permit_for_scan(scan.from).await, permit.await);
-        let Some(scanned) = self.scan(scan, lineage, permits).await? else {
+        let Some(scanned) = self.scan(scan, Isolation::Unstable, lineage, permits).await? else {
             return Err(self.not_leading().into());
         };
 
-        let located = scanned.records.iter().map(|(stream, record)| Located {
-            stream: stream.to_string(),
-            sequence: record.sequence,
-            lsn: record.record.lsn,
-        });
-        Ok(scanned.with(located.collect()))
+        Ok(scanned.with(scanned.records.iter().map(place_of).collect()))
     }
+}
+
+fn place_of((stream, record): &FolderRecord) -> Located {
+    Located { stream: stream.to_string(), sequence: record.sequence, lsn: record.record.lsn }
 }

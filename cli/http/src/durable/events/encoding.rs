@@ -28,6 +28,8 @@ pub(super) enum Encoding {
     /// requires this conversion, so reads from the beginning use this encoding.
     LenientText,
     Base64,
+    /// The array of [`Encoding::Json`] in base64, for records that are not UTF-8.
+    JsonInBase64,
 }
 
 impl Encoding {
@@ -47,11 +49,25 @@ impl Encoding {
         }
     }
 
+    /// The encoding for the records that this one cannot represent.
+    pub(super) fn in_base64(self) -> Encoding {
+        if self.is_array() { Encoding::JsonInBase64 } else { Encoding::Base64 }
+    }
+
+    pub(super) fn is_base64(self) -> bool {
+        matches!(self, Encoding::Base64 | Encoding::JsonInBase64)
+    }
+
+    fn is_array(self) -> bool {
+        matches!(self, Encoding::Json | Encoding::JsonInBase64)
+    }
+
     /// Whether an event with this encoding delivers `records` intact.
     fn can_encode(self, records: &[u8]) -> bool {
         let has_no_carriage_return = |text: &str| !text.contains('\r');
         match self {
-            Encoding::Json | Encoding::Base64 => true,
+            Encoding::Base64 | Encoding::JsonInBase64 => true,
+            Encoding::Json => str::from_utf8(records).is_ok(),
             Encoding::Text => str::from_utf8(records).is_ok_and(has_no_carriage_return),
             Encoding::LenientText => str::from_utf8(records)
                 .is_ok_and(|text| text.split("\r\n").all(has_no_carriage_return)),
@@ -71,6 +87,7 @@ impl Encoding {
                 event.push_str("\n\n");
                 return;
             }
+            Encoding::JsonInBase64 => BASE64_STANDARD.encode([b"[", records, b"]"].concat()).into(),
         };
         if data.contains('\r') {
             data = data.replace("\r\n", "\n").into();
@@ -95,13 +112,14 @@ impl Encoder for Encoding {
     }
 
     fn separator(&self) -> &[u8] {
-        if *self == Encoding::Json { b"," } else { b"" }
+        if self.is_array() { b"," } else { b"" }
     }
 
     /// [`Self::finish`] holds the record, the event, and at most one more copy.
     fn encoded_bytes_max(&self, record: RecordView<'_>) -> Option<usize> {
         let line_ends = match self {
             Encoding::Base64 => 0,
+            Encoding::JsonInBase64 => return Some(4 * record.bytes.len()),
             _ => record.bytes.iter().filter(|byte| matches!(byte, b'\n' | b'\r')).count(),
         };
         Some(3 * record.bytes.len() + line_ends * "data: ".len())
@@ -141,6 +159,7 @@ mod tests {
         );
         assert_eq!(event(Encoding::Json, "1,\n2"), "event: data\ndata:[1,\ndata:2]\n\n");
         assert_eq!(event(Encoding::Base64, "a"), "event: data\ndata:YQ==\n\n");
+        assert_eq!(event(Encoding::JsonInBase64, "1"), "event: data\ndata:WzFd\n\n");
         assert_eq!(event(Encoding::Text, ""), "event: data\ndata:\n\n");
     }
 
@@ -156,6 +175,7 @@ mod tests {
                 assert!(!encoding.can_encode(text), "{text:?}");
             }
         }
+        assert!(!Encoding::Json.can_encode(b"\"M\xfcller\""));
         assert!(!Encoding::Text.can_encode(b"a\r\nb\r\n"));
         assert!(Encoding::LenientText.can_encode(b"a\r\nb\r\n"));
     }

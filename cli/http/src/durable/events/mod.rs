@@ -84,7 +84,7 @@ pub(super) async fn respond(
     // whether base64 is needed.
     let mut first_chunk = events.read_first_chunk().await?;
     if first_chunk.as_deref().is_some_and(is_unencodable) {
-        events.reader = open_reader(Encoding::Base64);
+        events.reader = open_reader(events.reader.encoder().in_base64());
         first_chunk = events.read_first_chunk().await?;
     }
 
@@ -105,7 +105,7 @@ pub(super) async fn respond(
         Some((event, events))
     }));
     response.extensions_mut().insert(Resumable);
-    if encoding == Encoding::Base64 {
+    if encoding.is_base64() {
         let headers = response.headers_mut();
         headers.insert("stream-sse-data-encoding", HeaderValue::from_static("base64"));
     }

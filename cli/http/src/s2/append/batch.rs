@@ -46,7 +46,7 @@ impl Record {
                 "headers: a value is null, which S2 does not support: use /v1/log/append",
             ));
         }
-        if format == Format::Text {
+        if format != Format::Base64 {
             return Ok(());
         }
         self.body = Format::decode_base64("body", &self.body)?;

@@ -26,6 +26,7 @@ use serde_json::json;
 
 use super::live::{self, LiveRead, Step};
 use super::query::{Query, Start};
+use super::record_is_binary;
 use crate::common::request::header;
 use crate::common::{Context, HttpError, Reply, response};
 use crate::s2::errors::{HISTORY_CHANGED, error_event, error_json};
@@ -48,7 +49,7 @@ pub(super) async fn respond(
         query.start = Start::Sequence(last_event.next_sequence);
     }
     let delivered = last_event.map(|id| id.delivered).unwrap_or_default();
-    let read = LiveRead::open(context, info, &query, BatchEncoder(format), delivered).await?;
+    let mut read = LiveRead::open(context, info, &query, BatchEncoder(format), delivered).await?;
 
     let from = read.session.reader().next_sequence();
     let is_at_closed_end = info.is_closed && from == info.sequences.end;
@@ -58,8 +59,19 @@ pub(super) async fn respond(
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
 
+    // Only an error status keeps an `EventSource` from reconnecting to a binary record for ever.
+    let mut first_step = None;
+    let end = query.isolation.open_transaction(info).unwrap_or(info.sequences.end);
+    if format == Format::Text && from < end {
+        match Box::pin(read.next_step(BATCH_OPENING)).await {
+            Ok(Step::Refused(sequence)) => return Err(record_is_binary(sequence)),
+            step => first_step = Some(step),
+        }
+    }
+
     let pings_have_id = query.start_follows_tail();
-    let events = EventStream { read, pings_have_id, last_id: last_event, has_ended: false };
+    let events =
+        EventStream { read, first_step, pings_have_id, last_id: last_event, has_ended: false };
     Ok(response::events(stream::unfold(events, |mut events| async {
         let event = events.next_event().await?;
         Some((event, events))
@@ -193,6 +205,10 @@ impl Encoder for BatchEncoder {
         self.0.encode(record, output);
     }
 
+    fn accepts(&self, record: RecordView<'_>) -> bool {
+        self.0.accepts(record)
+    }
+
     fn separator(&self) -> &[u8] {
         self.0.separator()
     }
@@ -222,6 +238,8 @@ impl Encoder for BatchEncoder {
 /// Produces the events of one response.
 struct EventStream {
     read: LiveRead<BatchEncoder>,
+    /// The step that was read before the headers were sent.
+    first_step: Option<Result<Step, HttpError>>,
     /// Whether the URL alone would resume at another record (S2EVENTS-3). Other readers get no such
     /// id, because nodes of older versions refuse [`NO_LAST_SEQUENCE`].
     pings_have_id: bool,
@@ -243,14 +261,20 @@ impl EventStream {
     }
 
     async fn try_next_event(&mut self) -> Result<Bytes, HttpError> {
-        match self.read.next_step(BATCH_OPENING).await? {
+        let step = match self.first_step.take() {
+            Some(step) => step?,
+            None => self.read.next_step(BATCH_OPENING).await?,
+        };
+        match step {
             Step::Batch(chunk) => {
                 let position = self.position_after(&chunk);
                 let trailer = self.id_line(chunk.next_sequence, position) + "\n";
                 Ok(self.read.session.reader().with_trailer(chunk, trailer.as_bytes()).await?)
             }
-            Step::Tail(tail) => {
-                let ping = json!({"timestamp": now_ms(), "tail": tail});
+            Step::Refused(sequence) => Err(record_is_binary(sequence)),
+            Step::Tail(end) => {
+                let mut ping = json!(end);
+                ping["timestamp"] = now_ms().into();
                 let next_sequence = self.read.session.reader().next_sequence();
                 let id_line = if self.pings_have_id {
                     Box::pin(self.id_line_before(next_sequence)).await

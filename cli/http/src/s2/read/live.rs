@@ -10,7 +10,9 @@ use cairnlog_replication::frontend::{
 };
 
 use super::query::Query;
+use super::tail::StreamEnd;
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long};
+use crate::common::stable::Isolation;
 use crate::common::{Context, HttpError};
 use crate::s2::records::{Position, position};
 use crate::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
@@ -23,8 +25,10 @@ const IDLE_SECONDS_MAX: u64 = 24 * 3600;
 pub(super) enum Step {
     /// At least one record.
     Batch(Arc<Chunk>),
+    /// The encoder does not accept the record at this offset.
+    Refused(u64),
     /// No record has arrived.
-    Tail(Position),
+    Tail(StreamEnd),
     /// The read has reached a limit of its query, or the end of a closed stream.
     Complete,
 }
@@ -33,6 +37,7 @@ pub(super) struct LiveRead<E> {
     pub(super) session: ReadSession<E>,
     /// The timestamp of the record just before the reader's position, if known.
     last_time_ms: Option<u64>,
+    isolation: Isolation,
 }
 
 impl<E: Encoder> LiveRead<E> {
@@ -52,14 +57,14 @@ impl<E: Encoder> LiveRead<E> {
         }
         reader.limits_mut().until_stream_time_ms = query.until_ms;
         reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
-        reader.limits_mut().stable = query.is_stable;
+        reader.limits_mut().stable = query.isolation.is_stable();
 
         let mut limits = SessionLimits::default();
         limits.records = query.records_max;
         limits.metered_bytes = query.metered_bytes_max;
         limits.idle_timeout = idle_timeout(query);
         let session = ReadSession::new(reader, context.permissions.clone(), limits, delivered);
-        Ok(LiveRead { session, last_time_ms: None })
+        Ok(LiveRead { session, last_time_ms: None, isolation: query.isolation })
     }
 
     /// Waits for the next step. The bytes of a batch begin with `opening`.
@@ -67,6 +72,9 @@ impl<E: Encoder> LiveRead<E> {
         let request = self.batch_request().with_header(opening);
         let from = self.session.reader().next_sequence();
         match self.session.next_step(request, PING_INTERVAL).await? {
+            SessionStep::Records(chunk) if chunk.records == 0 => {
+                Ok(Step::Refused(chunk.next_sequence))
+            }
             SessionStep::Records(chunk) => {
                 self.last_time_ms = chunk.last_record.map(|last| last.stream_time_ms);
                 Ok(Step::Batch(chunk))
@@ -76,7 +84,7 @@ impl<E: Encoder> LiveRead<E> {
                     // The reader has skipped records.
                     self.last_time_ms = None;
                 }
-                Ok(Step::Tail(self.tail(&info).await?))
+                Ok(Step::Tail(StreamEnd::at(self.tail(&info).await?, &info, self.isolation)))
             }
             SessionStep::RecordTooLong { sequence, bytes } => {
                 Err(record_too_long(&self.session.reader().info().name, sequence, bytes))

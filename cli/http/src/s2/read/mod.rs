@@ -4,6 +4,9 @@
 //! Invariants
 //!  S2READ-1. A read that finds records returns at least one, or is refused.
 //!      Test: `a_long_record_names_the_other_door` in tests/http/s2/mod.rs.
+//!  S2READ-2. A read that specifies no format changes no byte: it ends before a binary record, and
+//!      is refused if it starts there. Test: `a_read_ends_before_a_binary_record` in
+//!      tests/http/s2/binary.rs.
 //!
 //! Bounds: a response or an event contains one batch. While memory is scarce, a batch is limited to
 //! [`SMALL_BATCH_BYTES`], or to a single record if that record is longer.
@@ -21,14 +24,16 @@ use cairnlog_replication::frontend::{MemoryBudget, Operation, StreamUse};
 use serde_json::json;
 
 use self::query::Query;
+use self::tail::StreamEnd;
 use super::BATCH_BYTES_MAX;
 use super::protobuf::RecordEncoder;
-use super::records::{Format, position};
+use super::records::Format;
 use super::request::{is_session, wants_events, wants_protobuf};
 use super::streams::OnDemand;
 use super::whole::RECORD_OVERHEAD_BYTES;
 use crate::common::codec;
-use crate::common::{Context, HttpError, Reply, response, stable};
+use crate::common::stable::Isolation;
+use crate::common::{Context, HttpError, Reply, response};
 
 /// The longest record that fits into a batch, with the metered size of its headers.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;
@@ -47,9 +52,14 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
 
     let info = OnDemand::for_read(&head.headers).describe(context, name, StreamUse::Read).await?;
     if is_session(&head.headers) {
-        session::respond(context, &info, &query, head).await
+        let mut response = session::respond(context, &info, &query, head).await?;
+        query.isolation.report(&info, &mut response);
+        Ok(response)
     } else if wants_events {
-        events::respond(context, &info, query, format, &head.headers).await
+        let isolation = query.isolation;
+        let mut response = events::respond(context, &info, query, format, &head.headers).await?;
+        isolation.report(&info, &mut response);
+        Ok(response)
     } else if wants_protobuf(&head.headers) {
         once::respond(context, info, &query, RecordEncoder, codec::preferred(&head.headers)).await
     } else {
@@ -61,14 +71,18 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
 pub(super) async fn get_tail(context: &Context<'_>, name: &str, head: &Parts) -> Reply {
     context.permissions.check_operation(Operation::CheckTail, name)?;
     let info = OnDemand::for_read(&head.headers).describe(context, name, StreamUse::Look).await?;
-    let tail = if info.stable_sequence.is_some() && stable::is_requested(&head.uri) {
-        let end = stable::end(context.streams, &info).await?;
-        position(end.sequence, end.last_record.map_or(0, |last| last.stream_time_ms))
-    } else {
-        tail::to_json(context.streams, &info).await?
-    };
-    let json = json!({"tail": tail});
-    Ok(response::json(StatusCode::OK, json.to_string()))
+    let end = StreamEnd::of(context.streams, &info, Isolation::of_query(&head.uri)).await?;
+    Ok(response::json(StatusCode::OK, json!(end).to_string()))
+}
+
+/// The error for a read without a format whose next record is not text (S2READ-2).
+fn record_is_binary(sequence: u64) -> HttpError {
+    let message = format!(
+        "the record at offset {sequence} has bytes that are not UTF-8, which a JSON string cannot \
+         carry: read from seq_num={sequence} with the header `s2-format: base64`"
+    );
+    let json = json!({"code": "invalid", "message": message, "seq_num": sequence});
+    HttpError::invalid(message).with_json(json)
 }
 
 /// The error for a read whose next record, of length `bytes`, does not fit into a batch (S2READ-1).

@@ -14,14 +14,18 @@ use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Encoder, Operation, StreamUse};
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::query::Query;
-use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
+use super::tail::StreamEnd;
+use super::{
+    FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_is_binary, record_too_long,
+};
 use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 use crate::s2::BATCH_RECORDS_MAX;
 use crate::s2::protobuf::{self, RecordEncoder};
-use crate::s2::records::{Format, Position, RECORDS_OPENING, position};
+use crate::s2::records::{Format, RECORDS_OPENING, position};
 use crate::wire::codec::Codec;
 
 /// A larger `wait` is reduced to this value, as in S2.
@@ -32,7 +36,7 @@ pub(super) trait BatchFormat: Encoder + Copy {
     const OPENING: &'static [u8];
 
     /// Completes a batch after its records.
-    fn close(tail: Position, batch: &mut Vec<u8>);
+    fn close(end: StreamEnd, batch: &mut Vec<u8>);
 
     fn response(batch: Bytes) -> Response<Body>;
 }
@@ -40,8 +44,15 @@ pub(super) trait BatchFormat: Encoder + Copy {
 impl BatchFormat for Format {
     const OPENING: &'static [u8] = RECORDS_OPENING;
 
-    fn close(tail: Position, batch: &mut Vec<u8>) {
-        batch.extend_from_slice(format!("],\"tail\":{tail}}}").as_bytes());
+    fn close(end: StreamEnd, batch: &mut Vec<u8>) {
+        batch.push(b']');
+        if let Some(tail) = end.tail {
+            batch.extend_from_slice(format!(",\"tail\":{tail}").as_bytes());
+        }
+        if let Some(open) = end.open_transaction {
+            batch.extend_from_slice(format!(",\"open_transaction\":{}", json!(open)).as_bytes());
+        }
+        batch.push(b'}');
     }
 
     fn response(batch: Bytes) -> Response<Body> {
@@ -52,8 +63,10 @@ impl BatchFormat for Format {
 impl BatchFormat for RecordEncoder {
     const OPENING: &'static [u8] = b"";
 
-    fn close(tail: Position, batch: &mut Vec<u8>) {
-        protobuf::put_tail(tail, batch);
+    fn close(end: StreamEnd, batch: &mut Vec<u8>) {
+        if let Some(tail) = end.tail {
+            protobuf::put_tail(tail, batch);
+        }
     }
 
     fn response(batch: Bytes) -> Response<Body> {
@@ -91,7 +104,11 @@ pub(super) async fn respond<F: BatchFormat>(
     let mut attempts = 1;
     loop {
         match read.read_batch(&info).await {
-            Ok(batch) => return compressed_response::<F>(context, batch, codec).await,
+            Ok(batch) => {
+                let mut response = compressed_response::<F>(context, batch, codec).await?;
+                query.isolation.report(&info, &mut response);
+                return Ok(response);
+            }
             // The first records were trimmed after the lookup, so look up the stream again and
             // retry.
             Err(http_error)
@@ -135,35 +152,38 @@ impl<F: BatchFormat> BatchRead<'_, F> {
     /// Reads the records and the tail. Both reflect the snapshot in `info` (S2ONCE-1).
     async fn read_batch(&self, info: &StreamInfo) -> Result<Bytes, HttpError> {
         let streams = self.context.streams;
-        let info = &*self.query.visible_part(streams, info).await?;
-        let chunk = self.read_records(info).await?;
+        let isolation = self.query.isolation;
+        let visible = self.query.visible_part(streams, info).await?;
+        let chunk = self.read_records(&visible).await?;
         // The token may have been revoked while the request was waiting.
         streams.confirm(self.context.permissions).await?;
         self.context.permissions.check_operation(Operation::Read, &info.name)?;
 
         // If the batch includes the stream's last record, that record supplies the tail's timestamp
         // without a lookup.
-        let tail = match &chunk {
+        let end = match &chunk {
             Some(Chunk { last_record: Some(last), next_sequence, .. })
-                if *next_sequence == info.sequences.end =>
+                if *next_sequence == visible.sequences.end =>
             {
-                match streams.look_if_superseded(info).await? {
-                    Some(current) => {
-                        let current = self.query.visible_part(streams, &current).await?;
-                        tail::to_json(streams, &current).await?
+                match streams.look_if_superseded(&visible).await? {
+                    Some(current) => StreamEnd::of(streams, &current, isolation).await?,
+                    None if *next_sequence == info.sequences.end => {
+                        let tail = position(info.sequences.end, last.stream_time_ms);
+                        StreamEnd::at(tail, info, isolation)
                     }
-                    None => position(info.sequences.end, last.stream_time_ms),
+                    None => StreamEnd::of(streams, info, isolation).await?,
                 }
             }
-            _ => tail::to_json(streams, info).await?,
+            _ => StreamEnd::of(streams, info, isolation).await?,
         };
 
         let Some(mut chunk) = chunk else {
             let mut batch = F::OPENING.to_vec();
-            F::close(tail, &mut batch);
+            let wants_only_tail = self.query.records_max == Some(0);
+            F::close(if wants_only_tail { end } else { end.without_records() }, &mut batch);
             return Ok(batch.into());
         };
-        F::close(tail, &mut chunk.bytes);
+        F::close(end, &mut chunk.bytes);
         Ok(chunk.into_bytes())
     }
 
@@ -191,6 +211,9 @@ impl<F: BatchFormat> BatchRead<'_, F> {
         let chunk = reader.read(request).await?;
         if let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff {
             return Err(record_too_long(&info.name, chunk.next_sequence, bytes));
+        }
+        if chunk.cutoff == Some(Cutoff::Unencodable) {
+            return Err(record_is_binary(chunk.next_sequence));
         }
         if chunk.records == 0
             && from >= info.stable_end()

@@ -7,7 +7,8 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{NodeStreams, now_ms};
 
 use super::tail;
-use crate::common::{HttpError, stable};
+use crate::common::HttpError;
+use crate::common::stable::{self, Isolation};
 use crate::s2::request::QueryFields;
 
 /// Where a client wants a read to begin.
@@ -33,8 +34,7 @@ pub(in crate::s2) struct Query {
     pub(in crate::s2) until_ms: Option<u64>,
     /// How long to wait for records.
     pub(in crate::s2) wait_seconds: Option<u64>,
-    /// Whether the read stops before the first record in an open transaction.
-    pub(in crate::s2) is_stable: bool,
+    pub(in crate::s2) isolation: Isolation,
 }
 
 impl Query {
@@ -67,12 +67,16 @@ impl Query {
 
         let query = Query {
             start,
-            clamp_to_tail: fields.take_boolean("clamp")?,
+            clamp_to_tail: fields.take_boolean("clamp")?.unwrap_or(false),
             records_max: fields.take_number("count")?,
             metered_bytes_max: fields.take_number("bytes")?,
             until_ms,
             wait_seconds: fields.take_number("wait")?,
-            is_stable: fields.take_boolean("stable")?,
+            isolation: match fields.take_boolean("stable")? {
+                None => Isolation::StableRecords,
+                Some(true) => Isolation::StablePart,
+                Some(false) => Isolation::Unstable,
+            },
         };
         fields.finish()?;
         Ok(query)
@@ -103,7 +107,11 @@ impl Query {
         streams: &NodeStreams,
         info: &'a StreamInfo,
     ) -> Result<Cow<'a, StreamInfo>, HttpError> {
-        if self.is_stable { stable::part(streams, info).await } else { Ok(Cow::Borrowed(info)) }
+        if self.isolation.is_stable() {
+            stable::part(streams, info).await
+        } else {
+            Ok(Cow::Borrowed(info))
+        }
     }
 
     /// Refuses a read that starts at the tail and does not wait. `from` is its first sequence.
@@ -113,15 +121,15 @@ impl Query {
         info: &StreamInfo,
         from: u64,
     ) -> Result<(), HttpError> {
-        let info = &*self.visible_part(streams, info).await?;
+        let end = self.visible_part(streams, info).await?.sequences.end;
         let waits = self.wait_seconds.is_some_and(|seconds| seconds > 0);
         // If the requested records were removed, 416 would wrongly suggest that the client has
         // missed nothing, so the client gets an empty batch instead.
         let has_missed_records = matches!(self.start, Start::Sequence(start) if start < from);
-        if from < info.sequences.end || self.records_max == Some(0) || waits || has_missed_records {
+        if from < end || self.records_max == Some(0) || waits || has_missed_records {
             return Ok(());
         }
-        Err(tail::out_of_range_error(streams, info).await)
+        Err(tail::out_of_range_error(streams, info, self.isolation).await)
     }
 
     /// Resolves the start to the sequence number of the first record to read.
@@ -134,7 +142,7 @@ impl Query {
         let visible = self.visible_part(streams, info).await?;
         match self.start {
             Start::Sequence(sequence) if sequence > retained.end && !self.clamp_to_tail => {
-                Err(tail::out_of_range_error(streams, &visible).await)
+                Err(tail::out_of_range_error(streams, info, self.isolation).await)
             }
             Start::Sequence(sequence) if sequence > retained.end => Ok(visible.sequences.end),
             // If the requested records were removed, the read begins at the oldest remaining
@@ -144,7 +152,7 @@ impl Query {
                 let sequence = streams.sequence_at_timestamp(info, time_ms).await?;
                 // A time in the future is past the tail.
                 if sequence == retained.end && time_ms > now_ms() && !self.clamp_to_tail {
-                    return Err(tail::out_of_range_error(streams, &visible).await);
+                    return Err(tail::out_of_range_error(streams, info, self.isolation).await);
                 }
                 Ok(sequence)
             }

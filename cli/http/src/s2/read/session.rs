@@ -14,6 +14,7 @@ use futures_util::stream;
 
 use super::live::{self, LiveRead, Step};
 use super::query::Query;
+use super::record_is_binary;
 use crate::common::request::Closing;
 use crate::common::{Context, HttpError, Reply, codec};
 use crate::s2::frames;
@@ -62,9 +63,12 @@ async fn next_frame(read: &mut LiveRead<FrameEncoder>) -> Result<Option<Bytes>, 
             )))
         }
         Step::Batch(chunk) => Ok(Some(read.session.reader().with_trailer(chunk, b"").await?)),
-        Step::Tail(tail) => {
+        Step::Refused(sequence) => Err(record_is_binary(sequence)),
+        Step::Tail(end) => {
             let mut batch = Vec::new();
-            protobuf::put_tail(tail, &mut batch);
+            if let Some(tail) = end.tail {
+                protobuf::put_tail(tail, &mut batch);
+            }
             Ok(Some(frame::encode(&batch, None).into()))
         }
         Step::Complete => Ok(None),

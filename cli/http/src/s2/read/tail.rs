@@ -2,34 +2,79 @@
 //! timestamp of its last record.
 
 use axum::http::StatusCode;
+use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::NodeStreams;
-use cairnlog_replication::{ClientError, StreamInfo};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::common::HttpError;
+use crate::common::stable::{self, Isolation, OPEN_TRANSACTION};
 use crate::s2::records::{Position, position};
 
-/// Returns the tail of the stream snapshot `info` as it appears in JSON. The timestamp is 0 if
-/// there is no last record.
-pub(super) async fn to_json(
-    streams: &NodeStreams,
-    info: &StreamInfo,
-) -> Result<Position, ClientError> {
-    if info.stable_sequence >= Some(info.sequences.end) {
-        // The stable part of a description does not locate its last record.
-        return Ok(position(info.sequences.end, 0));
-    }
-    let time_ms = streams.last_stream_time(info).await?;
-    Ok(position(info.sequences.end, time_ms.unwrap_or(0)))
+/// What a response says about the end of a stream.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct StreamEnd {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tail: Option<Position>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) open_transaction: Option<OpenTransaction>,
 }
 
-/// The error for a read that begins at or after the tail: a 416 that reports the tail. If the tail
-/// cannot be read, returns the read error instead.
-pub(super) async fn out_of_range_error(streams: &NodeStreams, info: &StreamInfo) -> HttpError {
-    match to_json(streams, info).await {
-        Ok(tail) => {
-            HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, "").with_json(json!({"tail": tail}))
+/// The first record in an open transaction, which the read does not pass.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct OpenTransaction {
+    pub(super) seq_num: u64,
+}
+
+impl StreamEnd {
+    /// The end of the stream snapshot `info`. The timestamp is 0 if there is no last record.
+    pub(super) async fn of(
+        streams: &NodeStreams,
+        info: &StreamInfo,
+        isolation: Isolation,
+    ) -> Result<StreamEnd, HttpError> {
+        let tail = if isolation == Isolation::StablePart && info.stable_sequence.is_some() {
+            let end = stable::end(streams, info).await?;
+            position(end.sequence, end.last_record.map_or(0, |last| last.stream_time_ms))
+        } else {
+            position(info.sequences.end, streams.last_stream_time(info).await?.unwrap_or(0))
+        };
+        Ok(StreamEnd::at(tail, info, isolation))
+    }
+
+    /// Like [`StreamEnd::of`], for a caller that knows the tail.
+    pub(super) fn at(tail: Position, info: &StreamInfo, isolation: Isolation) -> StreamEnd {
+        let open = isolation.open_transaction(info);
+        StreamEnd {
+            tail: Some(tail),
+            open_transaction: open.map(|seq_num| OpenTransaction { seq_num }),
         }
-        Err(error) => error.into(),
+    }
+
+    /// The end for a response without records. A client continues at the tail of such a response,
+    /// so a tail beyond an open transaction would make it skip the records of that transaction.
+    pub(super) fn without_records(mut self) -> StreamEnd {
+        if let Some(open) = self.open_transaction {
+            self.tail.take_if(|tail| tail.seq_num > open.seq_num);
+        }
+        self
+    }
+}
+
+/// The error for a read that begins at or after the last record that it may get: a 416 that reports
+/// the tail. If the tail cannot be read, returns the read error instead.
+pub(super) async fn out_of_range_error(
+    streams: &NodeStreams,
+    info: &StreamInfo,
+    isolation: Isolation,
+) -> HttpError {
+    let end = match StreamEnd::of(streams, info, isolation).await {
+        Ok(end) => end,
+        Err(http_error) => return http_error,
+    };
+    let http_error = HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, "").with_json(json!(end));
+    match end.open_transaction {
+        Some(open) => http_error.with_header(OPEN_TRANSACTION, open.seq_num),
+        None => http_error,
     }
 }
