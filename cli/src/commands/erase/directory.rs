@@ -83,7 +83,7 @@ fn count_key_in_stream(
     let mut count = 0;
     let mut start = 0;
     loop {
-        let result = reader.read(stream, start).and_then(|mut records| {
+        let result = reader.read_unstable(stream, start).and_then(|mut records| {
             while let Some(record) = records.next_record()? {
                 count += u64::from(record.record.envelope().key() == Some(key));
             }
