@@ -10,7 +10,7 @@
 //! The dialing node replaces a connection before its maximum age, and when either node has a new
 //! certificate. Otherwise the gap could look like the loss of a leader. Tests:
 //! `s3_a_connection_is_replaced_before_it_ends` in tests/callers.rs, and
-//! `a_renewal_in_time_does_not_interrupt_a_cluster` in cli/tests/certificates/ending.rs.
+//! `nodes_replace_their_connections_after_a_renewal` in cli/tests/certificates/ending.rs.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
