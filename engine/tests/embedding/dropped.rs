@@ -254,6 +254,7 @@ fn a_new_ordered_appender_continues_after_a_loss() {
     let appender = log.in_order();
     appender.append_buffered(CHANGE).unwrap();
     appender.sync().unwrap();
+    assert_reported(log.sync());
 
     // A commit that bypasses the appender does not follow a loss either.
     appender.append_buffered(CHANGE).unwrap();
