@@ -18,6 +18,7 @@
 //! | `transactions` | coordinates transactions, and lists them |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
 //! | `partitions`, `topics` | how topics are stored in streams |
+//! | `removal` | counts the records that a change deletes |
 //! | `keys`, `guards`, `skew`, `configs`, `config_names` | the settings and notes of partitions |
 //! | `restoring`, `remnants` | topics that a restore has not finished, or that lack partition 0 |
 //! | `producers` | the ids and epochs of producers |
@@ -55,6 +56,7 @@ mod produce;
 mod producers;
 mod refusal;
 mod remnants;
+pub mod removal;
 mod requests;
 mod restoring;
 mod search;

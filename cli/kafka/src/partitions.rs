@@ -190,12 +190,18 @@ impl Partitions {
         self.add(broker, (self.count..count).collect(), count).await
     }
 
-    /// Creates each of `count` partitions that is missing, without records.
-    pub(super) async fn complete(&self, broker: &Broker, count: i32) -> Result<(), Refusal> {
+    /// Fails if [`Partitions::complete`] would.
+    pub(super) fn check_completion(&self, count: i32) -> Result<(), Refusal> {
         if count < self.count {
             return Err(self.cannot_shrink());
         }
         check_count(count)?;
+        self.check_not_restoring()
+    }
+
+    /// Creates each of `count` partitions that is missing, without records.
+    pub(super) async fn complete(&self, broker: &Broker, count: i32) -> Result<(), Refusal> {
+        self.check_completion(count)?;
         let mut missing: BTreeSet<i32> = (0..count).collect();
         for info in self.existing() {
             missing.remove(&partition_of_stream(&info.name).1);

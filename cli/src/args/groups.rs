@@ -46,7 +46,7 @@ pub(crate) enum GroupCommand {
         /// offset beyond all partitions is refused.
         #[arg(long, value_name = "PLACE", value_parser = parse_target)]
         to: SeekTarget,
-        /// Print the new offsets, and change nothing. The group may be running.
+        /// Print the new offsets, and change nothing. Exits with 1 if the group is running.
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
@@ -62,7 +62,7 @@ pub(crate) enum GroupCommand {
     Delete {
         #[command(flatten)]
         selected: GroupSelection,
-        /// Print the offsets that would be deleted, and change nothing. The group may be running.
+        /// Print the offsets, and change nothing. Exits with 1 if the deletion would be refused.
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]

@@ -1,5 +1,7 @@
 //! `group`: list, describe, move and delete the groups of Kafka clients and of workers.
 
+use std::collections::BTreeMap;
+
 use cairnlog_kafka::operator::OperatorErrorKind;
 use cairnlog_kafka::operator::groups::{
     DeleteGroup, DescribeGroup, GroupChange, GroupList, GroupReport, ListGroups, ListMembers,
@@ -15,6 +17,7 @@ use crate::exit::Failure;
 use crate::output::human::{or_dash, time};
 use crate::output::{print_as, print_message, table};
 
+const NOTHING_CHANGED: &str = "nothing was changed, because of --dry-run";
 /// The refusal for a running group names this many members.
 const NAMED_MEMBERS_MAX: usize = 5;
 
@@ -36,6 +39,7 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), Failure> {
                 to: *to,
                 topics: selected.topics.clone(),
                 streams: selected.streams.clone(),
+                offsets: BTreeMap::new(),
                 is_dry_run: *dry_run,
             };
             seek(&request, servers)?;
@@ -63,6 +67,7 @@ fn seek(request: &SeekGroup, servers: &Servers) -> Result<(), Failure> {
     let is_new = may_create && is_missing(&servers.cluster, group)?;
     let change = ask(&servers.cluster, request)?;
     print_change(&change, servers.format)?;
+    check_refusal(&change)?;
 
     if is_new {
         let verb = if *is_dry_run { "would create" } else { "created" };
@@ -75,7 +80,7 @@ fn seek(request: &SeekGroup, servers: &Servers) -> Result<(), Failure> {
         }
     }
     if *is_dry_run {
-        report_dry_run(&change);
+        print_message(NOTHING_CHANGED);
     }
     Ok(())
 }
@@ -102,8 +107,9 @@ fn preview_delete(request: DeleteGroup, servers: &Servers) -> Result<(), Failure
     let group = request.group.clone();
     let change = ask(&servers.cluster, &PreviewDeleteGroup(request))?;
     print_change(&change, servers.format)?;
+    check_refusal(&change)?;
     print_message(format_args!("would delete {}", describe_deletion(&group, &change)));
-    report_dry_run(&change);
+    print_message(NOTHING_CHANGED);
     Ok(())
 }
 
@@ -113,11 +119,9 @@ fn describe_deletion(group: &str, change: &GroupChange) -> String {
     format!("{count} {noun} of the group {group:?}, and no records")
 }
 
-fn report_dry_run(change: &GroupChange) {
-    if let Some(reason) = &change.refusal {
-        print_message(format_args!("warning: without --dry-run, this would fail: {reason}"));
-    }
-    print_message("nothing was changed, because of --dry-run");
+/// A dry run fails as the change would, but only after it has printed the offsets.
+fn check_refusal(change: &GroupChange) -> Result<(), Failure> {
+    change.refusal.clone().map_or(Ok(()), |reason| Err(Failure::no(reason)))
 }
 
 /// Fails if Kafka clients would overwrite the offset that a command is going to change.

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::connecting;
 use super::facts::plain;
 use super::location::status_of_log;
-use super::removal::{Compacted, Removal};
+use super::removal::{Compacted, Removal, Report};
 use super::status::query_cluster;
 use super::streams::PAGE_STREAMS;
 use crate::args::{Cluster, Format, LogCommand, LogLimitArgs, Servers};

@@ -1,21 +1,21 @@
-//! Counts the records that a new or resumed limit, a trim or a deletion removes from streams and
-//! partitions.
-//!
-//! The count needs only descriptions and searches by time. So a dry run sends no change, which a
-//! server that does not know dry runs would execute.
+//! Counts and reports the records that a new or resumed limit, a trim or a deletion removes from
+//! streams, in a directory or on servers. `cairnlog_kafka::removal` has the arithmetic, which the
+//! previews of the server use too.
 
 use std::collections::BTreeSet;
-use std::iter::Sum;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
+use std::time::Instant;
 
-use cairnlog_kafka::operator::topics::PartitionDescription;
+use cairnlog_kafka::operator::preview::EXPIRY_IS_PAUSED;
+use cairnlog_kafka::removal::{COUNT_TIME_MAX, Count, Kept};
+pub(super) use cairnlog_kafka::removal::{Removal, Stored, lowered};
 use cairnlog_kafka::{Retention, keeps_last_values, partition_of_stream};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{StreamInfo, StreamReadOptions};
 use serde_json::json;
 
 use super::open;
-use super::streams::Streams;
+use super::streams::{ReadEvent, ReadRange, Streams};
 use crate::args::Format;
 use crate::exit::Failure;
 use crate::output::human::size;
@@ -28,201 +28,140 @@ pub(super) const NOTHING_CHANGED: &str =
 /// The number of streams that [`Losses`] names.
 const NAMED_STREAMS_MAX: usize = 10;
 
-/// A stream or a partition before the change.
-pub(super) struct Stored<'a> {
-    stream: &'a str,
-    offsets: Range<u64>,
-    /// Fewer than the offsets, if the stream has holes.
-    records: u64,
-    bytes: u64,
-    retention: Retention,
+/// Does the reads for the count of one change.
+pub(super) struct Counter<'a> {
+    streams: &'a Streams<'a>,
+    deadline: Instant,
 }
 
-impl<'a> From<&'a StreamInfo> for Stored<'a> {
-    fn from(info: &'a StreamInfo) -> Stored<'a> {
-        let settings = &info.settings;
-        Stored {
-            stream: &info.name,
-            offsets: info.sequences.clone(),
-            records: info.kept_records(),
-            bytes: info.bytes,
-            retention: Retention { seconds: settings.retain_seconds, bytes: settings.retain_bytes },
-        }
-    }
-}
-
-impl<'a> From<&'a PartitionDescription> for Stored<'a> {
-    fn from(partition: &'a PartitionDescription) -> Stored<'a> {
-        let offset_count = partition.next.saturating_sub(partition.first);
-        Stored {
-            stream: &partition.stream,
-            offsets: partition.first..partition.next,
-            records: offset_count.saturating_sub(partition.removed_records),
-            bytes: partition.bytes,
-            retention: Retention {
-                seconds: partition.retain_seconds,
-                bytes: partition.retain_bytes,
-            },
-        }
-    }
-}
-
-impl Stored<'_> {
-    pub(super) fn all(&self) -> Removal {
-        self.before(self.offsets.end)
+impl<'a> Counter<'a> {
+    pub(super) fn new(streams: &'a Streams<'a>) -> Counter<'a> {
+        Counter { streams, deadline: Instant::now() + COUNT_TIME_MAX }
     }
 
     /// The records before an offset.
-    pub(super) fn before(&self, offset: u64) -> Removal {
-        let Range { start, end } = self.offsets;
-        let offset_count = end.saturating_sub(start);
-        let removed = offset.min(end).saturating_sub(start);
-        Removal {
-            records: share(self.records, removed, offset_count),
-            bytes: share(self.bytes, removed, offset_count),
-            records_before: self.records,
-            is_estimate: self.records < offset_count && (1..offset_count).contains(&removed),
-        }
-    }
-
-    /// Whether `new` has a limit that is lower than the present one.
-    pub(super) fn is_shortened_by(&self, new: Retention) -> bool {
-        lowered(self.retention.seconds, new.seconds).is_some()
-            || lowered(self.retention.bytes, new.bytes).is_some()
+    pub(super) fn before(&self, info: &StreamInfo, first_offset: u64) -> Removal {
+        self.count(info, Kept { first_offset, bytes_max: None })
     }
 
     /// The records that are beyond the lowered limits of `new` at this moment.
-    pub(super) fn beyond(&self, new: Retention, streams: &Streams<'_>) -> Result<Removal, Failure> {
-        let mut removal = self.before(self.offsets.start);
-        if let Some(seconds) = lowered(self.retention.seconds, new.seconds)
-            && self.records > 0
+    pub(super) fn beyond(&self, info: &StreamInfo, new: Retention) -> Result<Removal, Failure> {
+        let lowered = Stored::from(info).lowered_limits(new);
+        let mut first_offset = info.sequences.start;
+        if let Some(seconds) = lowered.seconds
+            && info.kept_records() > 0
         {
             let time_ms = now_ms().saturating_sub(seconds.saturating_mul(1000));
-            removal = self.before(self.first_appended_since(time_ms, streams)?);
+            first_offset = first_appended_since(self.streams, info, time_ms)?;
         }
-        if let Some(limit) = lowered(self.retention.bytes, new.bytes) {
-            let bytes = self.bytes.saturating_sub(limit);
-            let records = share(self.records, bytes, self.bytes);
-            if records > removal.records {
-                removal = Removal { records, bytes, is_estimate: true, ..removal };
-            }
-        }
-        Ok(removal)
-    }
-
-    /// Retention goes by the time of the append, not by the timestamp that a client has set.
-    pub(super) fn first_appended_since(
-        &self,
-        time_ms: u64,
-        streams: &Streams<'_>,
-    ) -> Result<u64, Failure> {
-        match streams {
-            Streams::Directory(directory) => {
-                Ok(open::stream_reader(directory)?.sequence_at_time(self.stream, time_ms)?)
-            }
-            Streams::Servers { runtime, client } => runtime.block_on(async {
-                let options = StreamReadOptions::default().with_since_ms(time_ms).with_count(1);
-                let first = client.read_stream(self.stream, options).await?.next_record().await?;
-                Ok(first.map_or(self.offsets.end, |record| record.sequence))
-            }),
-        }
-    }
-}
-
-/// The new limit, if it is lower than the present one.
-pub(super) fn lowered(present: Option<u64>, new: Option<u64>) -> Option<u64> {
-    new.filter(|new| present.is_none_or(|present| *new < present))
-}
-
-/// `amount` times `part / whole`, rounded up. `part` is at most `whole`.
-fn share(amount: u64, part: u64, whole: u64) -> u64 {
-    let share = (u128::from(amount) * u128::from(part)).div_ceil(u128::from(whole.max(1)));
-    u64::try_from(share).unwrap_or(amount)
-}
-
-/// What a change removes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Removal {
-    records: u64,
-    /// Assumes that all records of a stream have the same size.
-    bytes: u64,
-    records_before: u64,
-    /// Whether `records` is an estimate too.
-    is_estimate: bool,
-}
-
-impl Sum for Removal {
-    fn sum<I: Iterator<Item = Removal>>(removals: I) -> Removal {
-        removals.fold(Removal::default(), |sum, removal| Removal {
-            records: sum.records.saturating_add(removal.records),
-            bytes: sum.bytes.saturating_add(removal.bytes),
-            records_before: sum.records_before.saturating_add(removal.records_before),
-            is_estimate: sum.is_estimate || removal.is_estimate,
-        })
-    }
-}
-
-impl Removal {
-    /// The records of a log before an LSN. A log deletes only whole segments, so it may keep some.
-    pub(super) fn of_log(lsns: Range<u64>, end: u64) -> Removal {
-        let records = end.min(lsns.end).saturating_sub(lsns.start);
-        let records_before = lsns.end.saturating_sub(lsns.start);
-        Removal { records, bytes: 0, records_before, is_estimate: false }.estimated()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.records == 0
-    }
-
-    pub(super) fn estimated(self) -> Removal {
-        Removal { is_estimate: self.records > 0, ..self }
+        Ok(self.count(info, Kept { first_offset, bytes_max: lowered.bytes }))
     }
 
     /// For the records beyond a new retention: says if those past an age limit have to wait.
-    pub(super) fn note_pause(self, streams: &Streams<'_>) -> Removal {
+    pub(super) fn note_pause(&self, removal: Removal) {
         // If the look fails, the count stands, which is the worse case.
-        let is_paused = || match streams {
+        let is_paused = || match self.streams {
             Streams::Directory(path) => open::stream_reader(path).is_ok_and(|log| !log.expires()),
             Streams::Servers { runtime, client } => {
                 runtime.block_on(client.streams_expire()).is_ok_and(|expires| !expires)
             }
         };
-        if !self.is_empty() && is_paused() {
-            print_message(
-                "expiry is paused: a limit by age deletes its records only after `cairnlog stream \
-                 resume-expiry`",
-            );
+        if !removal.is_empty() && is_paused() {
+            print_message(EXPIRY_IS_PAUSED);
         }
-        self
     }
 
-    /// `subject` is the stream or topic, such as `the topic orders`.
-    pub(super) fn describe(&self, subject: &str) -> String {
+    /// A record that cannot be read must not prevent the change, so the count then stops early.
+    fn count(&self, info: &StreamInfo, kept: Kept) -> Removal {
+        let mut count = Count::new(Stored::from(info), kept);
+        while let Some(window) = count.poll_window() {
+            match self.read_lengths(&info.name, window) {
+                Ok(Some(lengths)) => count.handle_lengths(&lengths),
+                Ok(None) => break,
+                Err(failure) => {
+                    let reason = failure.message.unwrap_or_default();
+                    print_message(format_args!("warning: cannot count all records: {reason}"));
+                    break;
+                }
+            }
+        }
+        count.removal()
+    }
+
+    /// `None` after the deadline.
+    fn read_lengths(&self, name: &str, window: Range<u64>) -> Result<Option<Vec<usize>>, Failure> {
+        let has_time = || Instant::now() < self.deadline;
+        let range = ReadRange {
+            from: Some(window.start),
+            end: Some(window.end),
+            is_stable: false,
+            ..ReadRange::default()
+        };
+        let mut lengths = Vec::new();
+        self.streams.read(name, range, |event| {
+            if let ReadEvent::Record(record) = event {
+                lengths.push(record.envelope.encoded().len() + record.data.len());
+            }
+            Ok(if has_time() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(has_time().then_some(lengths))
+    }
+}
+
+/// Retention goes by the time of the append, not by the timestamp that a client has set.
+pub(super) fn first_appended_since(
+    streams: &Streams<'_>,
+    info: &StreamInfo,
+    time_ms: u64,
+) -> Result<u64, Failure> {
+    match streams {
+        Streams::Directory(directory) => {
+            Ok(open::stream_reader(directory)?.sequence_at_time(&info.name, time_ms)?)
+        }
+        Streams::Servers { runtime, client } => runtime.block_on(async {
+            let options = StreamReadOptions::default().with_since_ms(time_ms).with_count(1);
+            let mut reader = client.read_stream(&info.name, options.with_stable(false)).await?;
+            Ok(reader.next_record().await?.map_or(info.sequences.end, |record| record.sequence))
+        }),
+    }
+}
+
+/// The texts about a [`Removal`]. `subject` is the stream or topic, such as `the topic orders`.
+pub(super) trait Report {
+    fn describe(&self, subject: &str) -> String;
+
+    /// Prints the result of a dry run.
+    fn print_preview(&self, subject: &str, format: Format) -> Result<(), Failure>;
+}
+
+impl Report for Removal {
+    fn describe(&self, subject: &str) -> String {
         let Removal { records, records_before, .. } = self;
         let about = if self.is_estimate { "about " } else { "" };
+        let bound = match self.uncounted_records {
+            0 => String::new(),
+            _ => format!(", and at most {},", self.records_max()),
+        };
         let bytes = match self.bytes {
             0 => String::new(),
             _ => format!(" (about {})", size(self.bytes)),
         };
-        format!("{about}{records} of {records_before} records{bytes} from {subject}")
+        format!("{about}{records}{bound} of {records_before} records{bytes} from {subject}")
     }
 
-    /// Prints the result of a dry run.
-    pub(super) fn print_preview(&self, subject: &str, format: Format) -> Result<(), Failure> {
+    fn print_preview(&self, subject: &str, format: Format) -> Result<(), Failure> {
         let text = format!("would delete {} now\n{NOTHING_CHANGED}\n", self.describe(subject));
-        let json = json!({
+        let mut json = json!({
             "done": false,
             "records": self.records,
             "bytes": self.bytes,
             "records_before": self.records_before,
             "estimated": self.is_estimate,
         });
+        if self.uncounted_records > 0 {
+            json["records_max"] = self.records_max().into();
+        }
         print_as(format, &text, &json)
-    }
-
-    /// Tells the user what a trim or a deletion has removed.
-    pub(super) fn report_deleted(&self, subject: &str) {
-        print_message(format_args!("deleted {}", self.describe(subject)));
     }
 }
 
@@ -294,6 +233,17 @@ impl Compacted {
     }
 }
 
+/// Tells the user what a trim or a deletion has removed.
+pub(super) fn report_deletion(counted: Result<Removal, Failure>, subject: &str) {
+    print_message(match counted {
+        Ok(removal) => format!("deleted {}", removal.describe(subject)),
+        Err(failure) => format!(
+            "the records that were deleted from {subject} cannot be counted: {}",
+            failure.message.unwrap_or_default()
+        ),
+    });
+}
+
 /// Tells the user what a new retention removes. The change has succeeded, so the command does not
 /// fail if the count has.
 pub(super) fn report_retention(counted: Result<Removal, Failure>, subject: &str) {
@@ -305,19 +255,4 @@ pub(super) fn report_retention(counted: Result<Removal, Failure>, subject: &str)
             failure.message.unwrap_or_default()
         ),
     });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_count_among_holes_is_an_estimate() {
-        let retention = Retention { seconds: None, bytes: None };
-        let stored = Stored { stream: "a", offsets: 100..200, records: 50, bytes: 500, retention };
-        let text = |offset| stored.before(offset).describe("a");
-        assert_eq!(text(7), "0 of 50 records from a");
-        assert_eq!(text(120), "about 10 of 50 records (about 100 B) from a");
-        assert_eq!(text(u64::MAX), "50 of 50 records (about 500 B) from a");
-    }
 }

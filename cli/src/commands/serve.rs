@@ -147,6 +147,15 @@ fn http_config(args: &ServeArgs, config: &ServerConfig) -> Result<HttpServerConf
     })
 }
 
+/// Tells the other nodes where this one serves HTTP, so that their web UI can link to it.
+fn advertise_http(config: &mut ServerConfig, listen: &str, bound: SocketAddr) {
+    let Some(as_peer) = config.peers.get(&config.node).and_then(|own| own.first()) else { return };
+    let address = if bound.ip().is_unspecified() { as_peer.as_str() } else { listen };
+    let (host, _) = address.rsplit_once(':').unwrap_or_default();
+    let advertised = format!("{host}:{}", bound.port());
+    config.advertised.insert("http".to_owned(), vec![advertised]);
+}
+
 /// Returns `None` without `--trust-network`.
 fn trusted_networks_warning(args: &ServeArgs, http_address: SocketAddr) -> Option<String> {
     if args.trusted_networks.is_empty() {
@@ -191,6 +200,7 @@ async fn serve(
     if let Some(text) = trusted_networks_warning(args, http_address) {
         event_log.announce(warning(text));
     }
+    advertise_http(&mut config, &args.http, http_address);
     let http_config = http_config(args, &config)?;
     let access = Arc::clone(&http_config.access);
     let kafka =

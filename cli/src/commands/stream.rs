@@ -128,11 +128,11 @@ fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
             warning.iter().for_each(print_message);
             return preview::dry_run(streams, command, name, target.format);
         }
-        let before = preview::info_before(streams, command)?;
+        let before = preview::look_before(streams, command)?;
         execute(streams, command, stream, target.format)?;
         warning.iter().for_each(print_message);
         match stream {
-            Some(name) => print_outcome(streams, command, name, before.as_ref(), target.format),
+            Some(name) => print_outcome(streams, command, name, before, target.format),
             None => Ok(()),
         }
     })
@@ -144,7 +144,7 @@ fn print_outcome(
     streams: &Streams<'_>,
     command: &StreamCommand,
     name: &str,
-    before: Option<&StreamInfo>,
+    before: Option<preview::Before>,
     format: Format,
 ) -> Result<(), Failure> {
     if matches!(command, StreamCommand::Create { .. } | StreamCommand::Set { .. }) {
@@ -161,7 +161,7 @@ fn print_outcome(
         print_info(&streams.info(name)?, format)?;
     }
     if let Some(before) = before {
-        preview::report(streams, command, before);
+        preview::report(command, before);
     }
 
     if matches!(command, StreamCommand::Trim { .. }) {

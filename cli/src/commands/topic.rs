@@ -48,11 +48,11 @@ pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result
     if command.is_dry_run() {
         return preview::dry_run(topic, &change);
     }
-    let before = preview::describe_before(topic, &change)?;
+    let before = preview::look_before(topic, &change)?;
     let request = ChangeTopic { topic: topic.name.clone(), change };
     let changed = ask(&topic.servers.cluster, &request)?;
-    if let Some(before) = &before {
-        preview::report(&topic.servers.cluster, &request.change, before, &changed);
+    if let Some(before) = before {
+        preview::report(&request, before);
     }
     let text = match request.change {
         TopicChange::Delete => {

@@ -57,7 +57,8 @@ fn dry_runs_change_no_topic(node: &Node) {
         // Retention ignores the timestamps.
         ("topic set a --keep-for 2w", 0),
         ("topic set a --keep-for unlimited --keep-bytes 10G", 0),
-        ("topic set a --keep-bytes 1B", 30),
+        // A size limit keeps the record that exceeds it.
+        ("topic set a --keep-bytes 1B", 28),
         ("topic set a --keep-bytes 1B --set cleanup.policy=compact", 0),
         ("topic trim a --before 4", 8),
         ("topic trim a --before end --partition 1", 20),
@@ -74,7 +75,6 @@ fn dry_runs_change_no_topic(node: &Node) {
     assert_says(node.client("topic trim a --before 11 --dry-run"), 1, "ends at offset 10");
     assert_says(node.client("topic trim a --before 1 --partition 2 --dry-run"), 1, "partition 2");
     assert_says(node.client("topic set a --set retention.ms=x --dry-run"), 2, "a whole number");
-    assert_says(node.client("topic set a --unset retention.ms --dry-run"), 0, "not counted");
     assert_says(node.client("topic delete b --dry-run"), 1, "does not exist");
     assert_eq!(json_of(node.client("topic describe a")), before);
 }
@@ -101,6 +101,7 @@ fn a_released_server_executes_no_dry_run() {
     let serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
     let node = Node::start_ready(&mut of_program(&release_of_format_8(), &serve));
     dry_runs_change_no_topic(&node);
+    assert_says(node.client("topic set a --unset retention.ms --dry-run"), 0, "not counted");
     assert_says(node.client("topic trim a --before 1970-01-02 --dry-run"), 2, "too old");
 }
 
@@ -139,7 +140,7 @@ fn a_stream_says_what_it_loses() {
         ("set a --keep-for 1w", 30),
         ("set a --keep-for 2w", 0),
         ("set a --keep-for 1w --keep-bytes 900B", 30),
-        ("set a --keep-for 1w --keep-bytes 500B", 50),
+        ("set a --keep-for 1w --keep-bytes 500B", 49),
         ("trim a --before 40", 40),
         ("delete a", 100),
     ] {
@@ -155,6 +156,37 @@ fn a_stream_says_what_it_loses() {
     assert_says(cairnlog("stream trim a --before 10", &log), 0, "deleted 10 of 100 records");
     assert_says(cairnlog("stream set a --keep-for 1w", &log), 0, "deletes 20 of 90 records");
     assert_says(cairnlog("stream delete a", &log), 0, "from the stream \"a\"");
+}
+
+/// REMOVAL-1.
+#[test]
+fn a_size_limit_counts_the_real_lengths() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let lines = "small\n".repeat(10_000) + &format!("{}\n", "x".repeat(50_000)).repeat(20);
+    stdout_of(&mut node.client("topic create topic --partitions 1"));
+    for name in ["stream", "topic"] {
+        text(feed(&mut node.client(&format!("append --create --stream {name}")), lines.as_bytes()));
+        let set = || node.client(&format!("{name} set {name} --keep-bytes 920kB"));
+        assert_eq!(would_delete(set()), 10_001, "{name}");
+        assert_says(set(), 0, "deletes 10001 of 10020 records");
+        eventually("the trim", || {
+            let left = would_delete(node.client(&format!("{name} delete {name}")));
+            if left == 19 { Ok(()) } else { Err(left.to_string()) }
+        });
+    }
+}
+
+#[test]
+fn a_dry_run_counts_the_default_retention_of_the_server() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &["--kafka-keep-for", "1s"]);
+    stdout_of(&mut node.client("topic create a --partitions 1 --keep-for 1d"));
+    text(feed(&mut node.client("append --stream a"), b"1\n2\n"));
+    eventually("records that are a second old", || {
+        let records = would_delete(node.client("topic set a --unset retention.ms"));
+        if records == 2 { Ok(()) } else { Err(records.to_string()) }
+    });
 }
 
 #[test]

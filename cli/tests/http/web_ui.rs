@@ -182,6 +182,64 @@ fn a_follower_changes_a_whole_topic_and_seeks_its_group() {
 }
 
 #[test]
+fn a_follower_previews_changes_and_names_the_other_nodes() {
+    let cluster = Cluster::automatic(Loopback, &[]);
+    let leader = cluster.leader();
+    let browser = Browser::of(&cluster.nodes[&(leader % 3 + 1)]);
+    let post = |route: &str, request: Value| {
+        browser.succeed("POST", &format!("/page/api/{route}"), &request.to_string())
+    };
+    let create = json!({"topic": "pay", "change": {"create": {"partitions": 2, "settings": {}}}});
+    assert_eq!(post("preview-topic", create.clone())["partitions"], 2);
+    post("change-topic", create.clone());
+    let [previewed, executed] = ["preview-topic", "change-topic"]
+        .map(|route| browser.send("POST", &format!("/page/api/{route}"), &create.to_string()));
+    assert_eq!((previewed.0, &previewed), (409, &executed));
+
+    browser.create("pay", 4);
+    browser.create("pay2", 9);
+    assert_eq!(browser.column("lag", ("topic", "pay"), "consumers", "lag"), json!([4]));
+    for (route, subject) in [("preview-topic", "topic"), ("preview-stream", "stream")] {
+        let preview = post(route, json!({subject: "pay", "change": "delete"}));
+        assert_eq!(preview["removal"]["records"], 5);
+        assert_eq!(preview["groups"], json!(["mailer"]));
+    }
+    let seek = json!({"group": "mailer", "to": "end", "topics": ["pay"], "offsets": {"pay": 3}});
+    assert_eq!(post("seek-group", seek)["offsets"][0]["after"], 3);
+
+    let link = json!({"node_id": leader, "address": cluster.nodes[&leader].http});
+    eventually("the address of the leader", || {
+        let others = browser.get("cluster", &[])["other_nodes"].clone();
+        if others.as_array().unwrap().contains(&link) { Ok(()) } else { Err(others.to_string()) }
+    });
+}
+
+#[test]
+fn a_backup_is_restorable_from_its_first_record_while_its_object_grows() {
+    let scratch = Scratch::new();
+    let url = scratch.path().join("backup");
+    let url = url.to_str().unwrap();
+    let node = serve(&scratch, &["--backup-to", url, "--backup-interval-seconds", "1"]);
+    let browser = Browser::of(&node);
+    for bytes in [1, 700_000] {
+        let records = [json!({"body": "x".repeat(bytes)})];
+        browser.append(&json!([{"stream": format!("{bytes}"), "create": true, "records": records}]));
+        eventually("the period of `backup list`", || {
+            let log = browser.get("cluster", &[])["logs"][0].clone();
+            let period = &log["backup"]["restorable"];
+            if period["end_lsn"].as_u64() < log["commit_lsn"].as_u64() {
+                return Err(log.to_string());
+            }
+            let listed = stdout_of(bare("backup list --format json --from").arg(url));
+            let listed: Value = serde_json::from_slice(&listed).unwrap();
+            let is_same = period["first_ms"] == listed["restorable_after_ms"];
+            if is_same { Ok(()) } else { Err(format!("{period} {listed}")) }
+        });
+    }
+    node.stop();
+}
+
+#[test]
 fn a_page_of_another_origin_changes_nothing() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

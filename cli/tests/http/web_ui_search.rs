@@ -67,7 +67,8 @@ fn a_follower_pages_through_a_topic_in_order() {
     assert_eq!(times(json!({"key": "0x6b37", "text": "ORDER 5"})), [507]);
     assert_eq!(times(json!({"text": "trace: t12."})), [12]);
     assert_eq!(times(json!({"from_ms": 299, "until_ms": 302})), [301, 300, 299]);
-    assert!(times(json!({"from_ms": 302, "until_ms": 299})).is_empty());
+    let reversed = json!({"source": {"topic": "shop.orders"}, "from_ms": 302, "until_ms": 299});
+    assert_eq!(browser.send("POST", "/page/api/search", &reversed.to_string()).0, 400);
     let commands = json!({"source": {"stream": "shop/orders"}, "text": "ada"});
     assert_eq!(found(&browser, commands, "offset").len(), 1);
 

@@ -235,7 +235,7 @@ fn a_kafka_group_is_moved_unless_it_runs() {
 }
 
 #[test]
-fn a_running_group_has_dry_runs_and_loses_only_unsubscribed_topics() {
+fn a_running_group_fails_dry_runs_and_loses_only_unsubscribed_topics() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
@@ -250,10 +250,12 @@ fn a_running_group_has_dry_runs_and_loses_only_unsubscribed_topics() {
 
     let member = join(&mut kafka);
     for command in ["seek billing --to end", "delete billing", "delete billing --topic a"] {
-        let said = messages(node.client(&format!("group {command} --dry-run")), 0);
-        assert!(said.contains("would fail") && said.contains(&member), "{said}");
+        let said = messages(node.client(&format!("group {command} --dry-run")), 1);
+        assert!(said.contains(&member), "{said}");
+        assert_eq!(said, messages(node.client(&format!("group {command}")), 1));
     }
-    let preview = json_of(node.client("group seek billing --to end --dry-run"));
+    let output = node.client("group seek billing --to end --dry-run --format json").output();
+    let preview: serde_json::Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
     assert_eq!(preview["offsets"][0]["after"], 1);
     for selection in ["--topic a,b", "--stream a"] {
         let said = messages(node.client(&format!("group delete billing {selection}")), 1);

@@ -69,6 +69,7 @@ pub use error::RestoreError;
 use error::{compacted_error, to_log_error, unavailable_error};
 pub use extent::{BackupExtent, backup_extents};
 use job::Job;
+pub(super) use select::first_batch_since;
 pub use select::first_record_ms;
 use select::{SelectedLog, select_logs};
 #[cfg(feature = "sim")]

@@ -100,6 +100,21 @@ impl NodeStreams {
         doubtful
     }
 
+    /// Whether a restore has paused expiry in the log of this stream.
+    ///
+    /// # Errors
+    /// The log cannot be read at the moment.
+    pub async fn is_expiry_paused(&self, info: &StreamInfo) -> Result<bool, ClientError> {
+        let node = self.log(info.log)?.node()?;
+        let expires = match route(&node, Need::Stream(info)) {
+            Route::Local(replica) => {
+                replica.with_streams(|streams| Ok(streams.expires().0)).await?
+            }
+            Route::Remote(client) => client.streams_expire().await?,
+        };
+        Ok(!expires)
+    }
+
     /// The list of logs as this node knows it, without asking a leader.
     #[doc(hidden)]
     #[must_use]

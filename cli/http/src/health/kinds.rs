@@ -103,8 +103,7 @@ const SETTINGS: &str = "reference/settings.md#settings-that-must-agree";
 
 kinds! {
     /// Too few voters respond for the log to accept appends.
-    NoQuorum: "no_quorum", Down, Cluster,
-        "cairnlog recover --config FILE", "run/emergencies.md#quorum-is-lost";
+    NoQuorum: "no_quorum", Down, Cluster, START, "run/emergencies.md#quorum-is-lost";
     /// A voter or the witness does not respond.
     Unreachable: "unreachable", AtRisk, Cluster, START, NODE_DOWN;
     /// A server does not respond, but no voter is missing.

@@ -272,8 +272,7 @@ impl Cause {
     /// The next command, and when or where to run it.
     fn advice(&self) -> String {
         let lead = match self.kind {
-            Kind::NoQuorum => "Next, only if they are gone for good, on a stopped survivor",
-            Kind::Unreachable => "Next, on each missing node",
+            Kind::NoQuorum | Kind::Unreachable => "Next, on each missing node",
             Kind::WithoutKafka | Kind::SettingsDiffer => "Next, after you correct the setting",
             _ => "Next",
         };

@@ -56,9 +56,16 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
         "verdict": Verdict::of(&health).to_json(),
         "logs": logs,
         "replicas": describe_replicas(&health, &unreachable),
+        "other_nodes": statuses[1..].iter().filter_map(describe_address).collect::<Value>(),
         "samples": monitor.history_json(),
         "events": describe_events(monitor, permissions),
     })
+}
+
+/// Where a node serves the web UI. `None` for a node of version 0.1.5, which does not report it.
+fn describe_address(status: &ParsedStatus) -> Option<Value> {
+    let address = status.json["advertised"]["http"][0].as_str()?;
+    Some(json!({"node_id": status.node_id, "address": address}))
 }
 
 /// The newest events. Their fields can name any stream, consumer or group, so a client that may not

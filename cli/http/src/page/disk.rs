@@ -4,7 +4,8 @@ use axum::http::Uri;
 use cairnlog_replication::frontend::Permissions;
 use serde_json::{Value, json};
 
-use super::streams::{PAGE_ROWS, parameter};
+use super::operator::parameter;
+use super::streams::PAGE_ROWS;
 use crate::monitoring::Monitor;
 
 pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions, uri: &Uri) -> Value {

@@ -11,12 +11,15 @@ mod tree;
 
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode};
-use cairnlog_kafka::operator::groups::{DeleteGroup, ListGroups, SeekGroup};
-use cairnlog_kafka::operator::topics::{ChangeTopic, ListTopics};
+use cairnlog_kafka::operator::groups::{DeleteGroup, ListGroups, PreviewDeleteGroup};
+use cairnlog_kafka::operator::preview::PreviewStream;
+use cairnlog_kafka::operator::topics::{ChangeTopic, ListTopics, PreviewTopic};
 use cairnlog_kafka::operator::{ListClients, Operator};
 
 pub(super) use self::files::File;
-use self::operator::{ask, change, choose_partition, describe_group, describe_topic, receive_json};
+use self::operator::{
+    ask, change, choose_partition, describe_group, describe_topic, receive_json, seek_group,
+};
 use super::common::request::check_query_encoding;
 use super::common::{Context, HttpError, Reply, response};
 use super::monitoring::Monitor;
@@ -37,6 +40,9 @@ pub(super) enum Route {
     Group,
     Groups,
     Lag,
+    PreviewDeleteGroup,
+    PreviewStream,
+    PreviewTopic,
     Search,
     SeekGroup,
     Topic,
@@ -57,6 +63,9 @@ impl Route {
             "/page/api/group" => Route::Group,
             "/page/api/groups" => Route::Groups,
             "/page/api/lag" => Route::Lag,
+            "/page/api/preview-delete-group" => Route::PreviewDeleteGroup,
+            "/page/api/preview-stream" => Route::PreviewStream,
+            "/page/api/preview-topic" => Route::PreviewTopic,
             "/page/api/search" => Route::Search,
             "/page/api/seek-group" => Route::SeekGroup,
             "/page/api/topic" => Route::Topic,
@@ -68,8 +77,11 @@ impl Route {
 
     fn check_method(self, method: &Method) -> Result<(), HttpError> {
         let is_change = matches!(self, Route::ChangeTopic | Route::DeleteGroup | Route::SeekGroup);
+        let is_preview =
+            matches!(self, Route::PreviewDeleteGroup | Route::PreviewStream | Route::PreviewTopic);
         // Keys and cursors can be too long for a URL.
-        let has_body = is_change || matches!(self, Route::ChoosePartition | Route::Search);
+        let has_body =
+            is_change || is_preview || matches!(self, Route::ChoosePartition | Route::Search);
         if has_body && method != Method::POST {
             return Err(HttpError::method_not_allowed("POST"));
         }
@@ -98,19 +110,24 @@ pub(super) async fn respond(
         Route::ChoosePartition => choose_partition(context, &head, body).await?,
         Route::Clients => ask(context, operator, &ListClients { max: CLIENTS_MAX }).await?,
         Route::Cluster => cluster::describe(monitor, context.permissions).await,
-        Route::Consumers => streams::describe(context, uri).await?,
+        Route::Consumers => streams::describe(context, operator, uri).await?,
         Route::DeleteGroup => change::<DeleteGroup>(context, operator, &head, body).await?,
         Route::Disk => disk::describe(monitor, context.permissions, uri).await,
         Route::Group => describe_group(context, operator, uri).await?,
         Route::Groups => ask(context, operator, &ListGroups {}).await?,
-        Route::Lag => streams::rank_consumers(context, uri).await?,
+        Route::Lag => streams::rank_consumers(context, operator, uri).await?,
+        Route::PreviewDeleteGroup => {
+            change::<PreviewDeleteGroup>(context, operator, &head, body).await?
+        }
+        Route::PreviewStream => change::<PreviewStream>(context, operator, &head, body).await?,
+        Route::PreviewTopic => change::<PreviewTopic>(context, operator, &head, body).await?,
         Route::Search => {
             // `_received` keeps the memory of the request reserved during the search.
             let (request, _received) =
                 receive_json(context, &head, body, search::REQUEST_BYTES_MAX).await?;
             search::step(context, operator, request).await?
         }
-        Route::SeekGroup => change::<SeekGroup>(context, operator, &head, body).await?,
+        Route::SeekGroup => seek_group(context, operator, &head, body).await?,
         Route::Topic => describe_topic(context, operator, uri).await?,
         Route::Topics => ask(context, operator, &ListTopics::default()).await?,
         Route::Tree => tree::list(context, uri).await?,

@@ -4,8 +4,8 @@
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
-use cairnlog_kafka::operator::groups::DescribeGroup;
-use cairnlog_kafka::operator::topics::DescribeTopic;
+use cairnlog_kafka::operator::groups::{DescribeGroup, SeekGroup};
+use cairnlog_kafka::operator::topics::{DescribeTopic, TopicDescription};
 use cairnlog_kafka::operator::{Operator, OperatorError, OperatorErrorKind, Request};
 use cairnlog_kafka::{RESTORING_TYPE, Topic, partition_for_key, stream_of_partition, topic_stream};
 use cairnlog_replication::frontend::{Permission, StreamUse, now_ms};
@@ -13,13 +13,20 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::streams::parameter;
 use crate::common::body::ReceivedBody;
-use crate::common::request::header;
+use crate::common::request::{header, query_pairs};
 use crate::common::{Context, HttpError, body};
 
 /// A decoded request is outside of the memory budget, so it has to be short.
 const CHANGE_BYTES_MAX: usize = 16 << 10;
+/// A seek also has the offsets of its preview, for up to 5,000 streams.
+const SEEK_BYTES_MAX: usize = 512 << 10;
+
+/// The value of a query parameter. `None` if it is absent or empty.
+pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
+    let (_, value) = query_pairs(uri).find(|(key, _)| key == name)?;
+    (!value.is_empty()).then_some(value)
+}
 
 pub(super) async fn ask<R: Request>(
     context: &Context<'_>,
@@ -31,6 +38,21 @@ pub(super) async fn ask<R: Request>(
     Ok(json!(response))
 }
 
+pub(super) async fn find_topic(
+    context: &Context<'_>,
+    operator: &Operator,
+    topic: String,
+) -> Result<TopicDescription, HttpError> {
+    let peer = context.caller.client_address();
+    operator.ask(context.permissions, peer, &DescribeTopic { topic }).await.map_err(http_error)
+}
+
+/// The limits of a log, which also apply to a stream without limits of its own.
+pub(super) fn log_limits(operator: &Operator, log: u32) -> Value {
+    let retention = operator.log_retention(log);
+    json!({"retain_seconds": retention.seconds, "retain_bytes": retention.bytes})
+}
+
 pub(super) async fn describe_topic(
     context: &Context<'_>,
     operator: &Operator,
@@ -38,7 +60,9 @@ pub(super) async fn describe_topic(
 ) -> Result<Value, HttpError> {
     let topic = parameter(uri, "topic").unwrap_or_default();
     let stream = topic_stream(&topic).map_err(HttpError::bad_request)?;
-    let mut json = ask(context, operator, &DescribeTopic { topic }).await?;
+    let description = find_topic(context, operator, topic).await?;
+    let mut json = json!(description);
+    json["log_limits"] = log_limits(operator, description.summary.log);
     json["may_change"] = context.permissions.allows(Permission::Manage, &stream).into();
     json["may_append"] = context.permissions.allows(Permission::Append, &stream).into();
     Ok(json)
@@ -56,7 +80,7 @@ pub(super) async fn describe_group(
     Ok(json)
 }
 
-/// Makes the change that `content` describes.
+/// Makes or previews the change that `content` describes.
 pub(super) async fn change<R: Request + Send>(
     context: &Context<'_>,
     operator: &Operator,
@@ -64,6 +88,17 @@ pub(super) async fn change<R: Request + Send>(
     content: Body,
 ) -> Result<Value, HttpError> {
     let (request, _received) = receive_json::<R>(context, head, content, CHANGE_BYTES_MAX).await?;
+    ask(context, operator, &request).await
+}
+
+pub(super) async fn seek_group(
+    context: &Context<'_>,
+    operator: &Operator,
+    head: &Parts,
+    content: Body,
+) -> Result<Value, HttpError> {
+    let (request, _received) =
+        receive_json::<SeekGroup>(context, head, content, SEEK_BYTES_MAX).await?;
     ask(context, operator, &request).await
 }
 

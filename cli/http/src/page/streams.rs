@@ -3,28 +3,31 @@
 //! Bounds: a page has at most [`PAGE_ROWS`] rows.
 
 use axum::http::Uri;
+use cairnlog_kafka::operator::Operator;
 use cairnlog_kafka::{partition_of_stream, topic_of_stream};
 use cairnlog_replication::frontend::{
     ConsumerFilter, ConsumerQuery, Permission, StreamUse, TOPIC_NOTE,
 };
 use serde_json::{Value, json};
 
-use crate::common::request::query_pairs;
+use super::operator::{find_topic, log_limits, parameter};
 use crate::common::{Context, HttpError};
 
 pub(super) const PAGE_ROWS: usize = 50;
 
-/// The value of a query parameter. `None` if it is absent or empty.
-pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
-    let (_, value) = query_pairs(uri).find(|(key, _)| key == name)?;
-    (!value.is_empty()).then_some(value)
-}
-
-/// A page of all consumers, with the greatest lag first. `next` is the parameter `after` of the
-/// next page.
-pub(super) async fn rank_consumers(context: &Context<'_>, uri: &Uri) -> Result<Value, HttpError> {
+/// A page of all consumers, or of those of the parameter `topic`, with the greatest lag first.
+/// `next` is the parameter `after` of the next page.
+pub(super) async fn rank_consumers(
+    context: &Context<'_>,
+    operator: &Operator,
+    uri: &Uri,
+) -> Result<Value, HttpError> {
     let mut query = ConsumerQuery::default();
     query.search = parameter(uri, "search").unwrap_or_default();
+    if let Some(topic) = parameter(uri, "topic") {
+        let partitions = find_topic(context, operator, topic).await?.streams;
+        query.streams = Some(partitions.into_iter().map(|partition| partition.stream).collect());
+    }
     // One additional consumer shows whether there is a next page.
     query.max = PAGE_ROWS + 1;
     if let Some(after) = parameter(uri, "after") {
@@ -56,7 +59,11 @@ pub(super) async fn rank_consumers(context: &Context<'_>, uri: &Uri) -> Result<V
 
 /// Describes a stream: its log, its settings, its consumers, and their claims, which are the ranges
 /// of records that are currently leased to workers.
-pub(super) async fn describe(context: &Context<'_>, uri: &Uri) -> Result<Value, HttpError> {
+pub(super) async fn describe(
+    context: &Context<'_>,
+    operator: &Operator,
+    uri: &Uri,
+) -> Result<Value, HttpError> {
     let name = parameter(uri, "stream").unwrap_or_default();
     context.permissions.check(Permission::Read, &name)?;
 
@@ -70,6 +77,7 @@ pub(super) async fn describe(context: &Context<'_>, uri: &Uri) -> Result<Value, 
         "topic": topic_of_stream(first).filter(|_| is_partition),
         "may_change": context.permissions.allows(Permission::Manage, &name),
         "log": info.log,
+        "log_limits": log_limits(operator, info.log),
         "first": info.sequences.start,
         "end": info.sequences.end,
         "removed": info.removed_records,

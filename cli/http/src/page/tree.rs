@@ -8,7 +8,8 @@ use cairnlog_replication::frontend::{ConsumerFilter, TreeEntry};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::streams::{PAGE_ROWS, parameter};
+use super::operator::parameter;
+use super::streams::PAGE_ROWS;
 use crate::common::{Context, HttpError};
 
 const STREAMS_MAX: usize = 5000;

@@ -3,6 +3,7 @@
 
 mod clients;
 pub mod groups;
+pub mod preview;
 mod request;
 pub mod topics;
 pub mod transactions;
@@ -22,13 +23,16 @@ use self::clients::ListOwnClients;
 use self::groups::{
     DeleteGroup, DescribeGroup, ListGroups, ListMembers, PreviewDeleteGroup, SeekGroup,
 };
+use self::preview::PreviewStream;
 use self::request::Call;
 pub use self::request::{OperatorError, OperatorErrorKind, Request};
-use self::topics::{ChangeTopic, DescribeTopic, ListTopics, PreviewTrim};
+use self::topics::{ChangeTopic, DescribeTopic, ListTopics, PreviewTopic, PreviewTrim};
 use self::transactions::{AbortTransaction, FindOldest, ListTransactions};
 use crate::broker::{Broker, Client};
 use crate::cluster::Address;
+use crate::configs::Retention;
 use crate::groups::Groups;
+use crate::topics::log_retention;
 
 /// The time in which the other nodes have to respond to [`Operator::ask_others`].
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -87,6 +91,11 @@ impl Operator {
         permissions.allows(Permission::Append, &(self.broker.config.group_permission_name)(group))
     }
 
+    /// The limits of a log, which apply to all of its streams.
+    pub fn log_retention(&self, log: u32) -> Retention {
+        log_retention(&self.broker, log)
+    }
+
     /// `certificate` is that of a command. Only a node may speak for another client.
     async fn respond(
         self: Arc<Self>,
@@ -111,6 +120,8 @@ impl Operator {
             match self.monitor.administer_leader(call.encode()).await {
                 // An older leader has no handlers, but accepts the appends of this node's.
                 Err(error) if error.needs_upgrade() => {}
+                // A preview changes nothing, so this node can stand in for an older leader.
+                Ok(text) if call.name == PreviewTopic::NAME && lacks_previews(&text) => {}
                 result => return Ok(result?),
             }
         }
@@ -149,6 +160,12 @@ impl Operator {
             PreviewTrim::NAME => {
                 encode(topics::handlers::preview_trim(client, from_value(request)?).await)
             }
+            PreviewTopic::NAME => {
+                encode(topics::preview::preview(&self.groups, client, from_value(request)?).await)
+            }
+            PreviewStream::NAME => {
+                encode(preview::preview_stream(&self.groups, client, from_value(request)?).await)
+            }
             ListClients::NAME => encode(clients::list(self, client, from_value(request)?).await),
             ListOwnClients::NAME => encode(clients::list_own(client, &from_value(request)?)),
             ListGroups::NAME => encode(groups::report::list(&self.groups, client).await),
@@ -180,6 +197,10 @@ impl Operator {
             }
         })
     }
+}
+
+fn lacks_previews(response: &str) -> bool {
+    PreviewTopic::decode(response).is_err_and(|error| error.is_unknown_request::<PreviewTopic>())
 }
 
 fn encode<T: Serialize>(result: Result<T, OperatorError>) -> String {

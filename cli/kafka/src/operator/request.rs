@@ -102,6 +102,12 @@ impl OperatorError {
     pub fn new(kind: OperatorErrorKind, text: impl Into<String>) -> OperatorError {
         OperatorError { kind, text: text.into() }
     }
+
+    /// Whether the server is too old for the request `R`.
+    #[must_use]
+    pub fn is_unknown_request<R: Request>(&self) -> bool {
+        self.text.contains(&format!("`{}`", R::NAME))
+    }
 }
 
 impl fmt::Display for OperatorError {

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::warning;
 use crate::commands::open;
-use crate::commands::removal::{Compacted, Losses, Removal, Stored, lowered};
+use crate::commands::removal::{Compacted, Losses, Removal, Report, Stored, lowered};
 use crate::commands::streams::{PAGE_STREAMS, for_each_page};
 use crate::exit::Failure;
 

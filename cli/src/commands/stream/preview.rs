@@ -6,7 +6,9 @@ use serde_json::json;
 
 use super::check_json;
 use crate::args::{Format, StreamCommand, StreamSettingArgs};
-use crate::commands::removal::{NOTHING_CHANGED, Stored, report_retention};
+use crate::commands::removal::{
+    Counter, NOTHING_CHANGED, Removal, Report, Stored, report_deletion, report_retention,
+};
 use crate::commands::streams::Streams;
 use crate::exit::Failure;
 use crate::output::human::{duration, time};
@@ -20,25 +22,36 @@ pub(super) fn dry_run(
     format: Format,
 ) -> Result<(), Failure> {
     let info = streams.info(name)?;
-    let stored = Stored::from(&info);
-    let removal = match command {
-        StreamCommand::Set { settings, .. } => {
-            check_settings(streams, &info, settings)?;
-            stored.beyond(retention_after(&info, settings), streams)?.note_pause(streams)
-        }
+    match command {
+        StreamCommand::Set { settings, .. } => check_settings(streams, &info, settings)?,
         StreamCommand::Trim { before, .. } if *before > info.sequences.end => {
             let end = info.sequences.end;
             return Err(Failure::no(format!(
                 "cannot trim before offset {before}: the stream {name:?} ends at offset {end}"
             )));
         }
-        StreamCommand::Trim { before, .. } => {
-            warn_of_abort(&info, *before, "would be");
-            stored.before(*before)
+        StreamCommand::Trim { before, .. } => warn_of_abort(&info, *before, "would be"),
+        _ => {}
+    }
+    count(streams, command, &info)?.print_preview(&subject(&info), format)
+}
+
+/// What the command removes from the stream, before it is executed.
+fn count(
+    streams: &Streams<'_>,
+    command: &StreamCommand,
+    info: &StreamInfo,
+) -> Result<Removal, Failure> {
+    let counter = Counter::new(streams);
+    Ok(match command {
+        StreamCommand::Set { settings, .. } => {
+            let removal = counter.beyond(info, retention_after(info, settings))?;
+            counter.note_pause(removal);
+            removal
         }
-        _ => stored.all(),
-    };
-    removal.print_preview(&subject(&info), format)
+        StreamCommand::Trim { before, .. } => counter.before(info, *before),
+        _ => Stored::from(info).all(),
+    })
 }
 
 /// Prints what `stream remove-consumer` would delete.
@@ -99,24 +112,30 @@ fn warn_of_abort(info: &StreamInfo, before: u64, verb: &str) {
     }
 }
 
-/// The stream before a command that may remove records.
-pub(super) fn info_before(
+/// A stream before a command that may remove records. Afterwards, they cannot be counted.
+pub(super) struct Before {
+    info: StreamInfo,
+    counted: Result<Removal, Failure>,
+}
+
+pub(super) fn look_before(
     streams: &Streams<'_>,
     command: &StreamCommand,
-) -> Result<Option<StreamInfo>, Failure> {
-    Ok(match command {
+) -> Result<Option<Before>, Failure> {
+    let info = match command {
         StreamCommand::Set { stream, .. } => Some(streams.info(&stream.name)?),
         // These may succeed for a stream that cannot be described.
         StreamCommand::Trim { stream, .. } | StreamCommand::Delete { stream, .. } => {
             streams.info(&stream.name).ok()
         }
         _ => None,
-    })
+    };
+    Ok(info.map(|info| Before { counted: count(streams, command, &info), info }))
 }
 
-/// Tells the user what the command has removed from the stream that was as in `info`.
-pub(super) fn report(streams: &Streams<'_>, command: &StreamCommand, info: &StreamInfo) {
-    let stored = Stored::from(info);
+/// Tells the user what the command has removed.
+pub(super) fn report(command: &StreamCommand, before: Before) {
+    let info = &before.info;
     match command {
         StreamCommand::Set { settings, .. } => {
             warn_of_expiry(&info.settings, &settings.applied_to(info.settings.clone()), "will");
@@ -128,17 +147,15 @@ pub(super) fn report(streams: &Streams<'_>, command: &StreamCommand, info: &Stre
                     "compaction by key will also delete the stored records that are superseded",
                 );
             }
-            let retention = retention_after(info, settings);
-            if stored.is_shortened_by(retention) {
-                let counted = stored.beyond(retention, streams);
-                report_retention(counted.map(|due| due.note_pause(streams)), &subject(info));
+            if Stored::from(info).is_shortened_by(retention_after(info, settings)) {
+                report_retention(before.counted, &subject(info));
             }
         }
-        StreamCommand::Trim { before, .. } => {
-            stored.before(*before).report_deleted(&subject(info));
-            warn_of_abort(info, *before, "is");
+        StreamCommand::Trim { before: offset, .. } => {
+            report_deletion(before.counted, &subject(info));
+            warn_of_abort(info, *offset, "is");
         }
-        _ => stored.all().report_deleted(&subject(info)),
+        _ => report_deletion(before.counted, &subject(info)),
     }
 }
 

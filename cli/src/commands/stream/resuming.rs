@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 
 use crate::args::{Format, Location, Target};
 use crate::commands::location::{LogLocation, of_all_logs, status_of_log};
-use crate::commands::removal::{Losses, Removal, Stored};
+use crate::commands::removal::{Losses, Removal, Report, Stored, first_appended_since};
 use crate::commands::serve::new_limits::Limits;
 use crate::commands::streams::{Access, PAGE_STREAMS, Streams, for_each_page};
 use crate::commands::{connecting, open, server_logs};
@@ -293,7 +293,7 @@ impl<'a> PausedLog<'a> {
         let time_ms = self.time_before(seconds);
         Ok(stored.before(match &self.source {
             Source::Directory { reader, .. } => reader.sequence_at_time(&info.name, time_ms)?,
-            Source::Servers { .. } => stored.first_appended_since(time_ms, self.streams)?,
+            Source::Servers { .. } => first_appended_since(self.streams, info, time_ms)?,
         }))
     }
 

@@ -3,114 +3,128 @@
 use std::collections::BTreeMap;
 
 use cairnlog_kafka::Retention;
-use cairnlog_kafka::operator::Request;
+use cairnlog_kafka::operator::preview::{EXPIRY_IS_PAUSED, Preview};
 use cairnlog_kafka::operator::topics::{
-    DescribeTopic, PartitionDescription, PreviewTrim, TopicChange, TopicDescription, TrimPoint,
+    ChangeTopic, DescribeTopic, PartitionDescription, PreviewTopic, PreviewTrim, TopicChange,
+    TopicDescription, TrimPoint, TrimPreview,
 };
 
 use crate::args::{Cluster, Location, NamedTopic};
 use crate::commands::operator::{ask, try_ask};
-use crate::commands::removal::{Removal, Stored, report_retention};
+use crate::commands::removal::{Counter, Report, Stored, report_deletion, report_retention};
 use crate::commands::streams::{Access, Streams};
 use crate::exit::Failure;
 use crate::output::print_message;
 
 /// Prints what the change would remove. The change itself is never sent.
 pub(super) fn dry_run(topic: &NamedTopic, change: &TopicChange) -> Result<(), Failure> {
-    let cluster = &topic.servers.cluster;
-    let before = ask(cluster, &DescribeTopic { topic: topic.name.clone() })?;
-    let after = before.with_settings_of(change)?;
-    let removal = match change {
-        TopicChange::Delete => before.streams.iter().map(|found| Stored::from(found).all()).sum(),
-        TopicChange::Trim { before: point, partitions } => {
-            count_trimmed(cluster, &before, *point, partitions)?
-        }
-        _ => count_beyond_limits(cluster, &before, &after)?,
-    };
-    for warning in &after.warnings {
+    let preview = try_preview(topic, change)??;
+    for warning in &preview.warnings {
         print_message(format_args!("warning: {warning}"));
     }
-    removal.print_preview(&subject(&before), topic.servers.format)
+    if !preview.groups.is_empty() {
+        let names = Vec::from_iter(preview.groups.iter().map(|name| format!("{name:?}")));
+        print_message(format_args!("these groups read the topic: {}", names.join(", ")));
+    }
+    preview.removal.print_preview(&subject(&topic.name), topic.servers.format)
 }
 
-/// The topic before a change whose response does not show what it removes. If the server refuses
-/// the description, the change reports the cause, or succeeds without a count.
-pub(super) fn describe_before(
+/// The preview of a change whose response does not show what it removes. Afterwards, the records
+/// cannot be counted. If the preview fails, the change reports the cause, or succeeds without it.
+pub(super) fn look_before(
     topic: &NamedTopic,
     change: &TopicChange,
-) -> Result<Option<TopicDescription>, Failure> {
-    match change {
-        TopicChange::Configure(_) | TopicChange::Force(_) | TopicChange::Trim { .. } => {
-            Ok(try_ask(&topic.servers.cluster, &DescribeTopic { topic: topic.name.clone() })?.ok())
-        }
-        _ => Ok(None),
-    }
+) -> Result<Option<Result<Preview, Failure>>, Failure> {
+    let may_remove = matches!(
+        change,
+        TopicChange::Configure(_) | TopicChange::Force(_) | TopicChange::Trim { .. }
+    );
+    may_remove.then(|| try_preview(topic, change)).transpose()
 }
 
 /// Tells the user what the change has removed.
-pub(super) fn report(
-    cluster: &Cluster,
-    change: &TopicChange,
-    before: &TopicDescription,
-    after: &TopicDescription,
-) {
-    if matches!(change, TopicChange::Trim { .. }) {
-        let removed = pairs(before, after).map(|(stored, now)| stored.before(now.first));
-        removed.sum::<Removal>().report_deleted(&subject(before));
-    } else if pairs(before, after).any(|(stored, now)| stored.is_shortened_by(retention_of(now))) {
-        report_retention(count_beyond_limits(cluster, before, after), &subject(before));
+pub(super) fn report(request: &ChangeTopic, before: Result<Preview, Failure>) {
+    let subject = subject(&request.topic);
+    if matches!(request.change, TopicChange::Trim { .. }) {
+        report_deletion(before.map(|preview| preview.removal), &subject);
+        return;
+    }
+    match before {
+        Ok(preview) if preview.is_shortened => {
+            if preview.warnings.iter().any(|warning| warning == EXPIRY_IS_PAUSED) {
+                print_message(EXPIRY_IS_PAUSED);
+            }
+            report_retention(Ok(preview.removal), &subject);
+        }
+        Ok(_) => {}
+        Err(failure) => report_retention(Err(failure), &subject),
     }
 }
 
-/// Each partition before and after a change.
-fn pairs<'a>(
-    before: &'a TopicDescription,
-    after: &'a TopicDescription,
-) -> impl Iterator<Item = (Stored<'a>, &'a PartitionDescription)> {
-    before.streams.iter().filter_map(|earlier| {
-        let later = after.streams.iter().find(|later| later.partition == earlier.partition)?;
-        Some((Stored::from(earlier), later))
+/// The outer error is that of reaching a server.
+fn try_preview(
+    topic: &NamedTopic,
+    change: &TopicChange,
+) -> Result<Result<Preview, Failure>, Failure> {
+    let cluster = &topic.servers.cluster;
+    let request = PreviewTopic(ChangeTopic { topic: topic.name.clone(), change: change.clone() });
+    Ok(match try_ask(cluster, &request)? {
+        Err(error) if error.is_unknown_request::<PreviewTopic>() => predict(cluster, &request.0),
+        result => result.map_err(Failure::from),
     })
 }
 
-fn count_beyond_limits(
-    cluster: &Cluster,
-    before: &TopicDescription,
-    after: &TopicDescription,
-) -> Result<Removal, Failure> {
-    with_streams(cluster, |streams| {
-        let counts =
-            pairs(before, after).map(|(stored, now)| stored.beyond(retention_of(now), streams));
-        let removal = counts.sum::<Result<Removal, Failure>>()?;
-        Ok(removal.note_pause(streams))
+/// For a server up to version 0.1.5, which does not know [`PreviewTopic`].
+fn predict(cluster: &Cluster, request: &ChangeTopic) -> Result<Preview, Failure> {
+    let before = ask(cluster, &DescribeTopic { topic: request.topic.clone() })?;
+    let after = before.with_settings_of(&request.change)?;
+    let mut preview = Preview { warnings: after.warnings, ..Preview::default() };
+    let mut first_kept = BTreeMap::new();
+    if let TopicChange::Trim { before: point, partitions } = &request.change {
+        let trim = plan_trim(cluster, &before, *point, partitions)?;
+        preview.warnings.extend(trim.warnings);
+        first_kept = trim.first_kept;
+    }
+    Streams::with(&Location::Servers(cluster.clone()), Access::Read, |streams| {
+        let counter = Counter::new(streams);
+        for partition in &after.streams {
+            let info = streams.info(&partition.stream)?;
+            let stored = Stored::from(&info);
+            let new =
+                Retention { seconds: partition.retain_seconds, bytes: partition.retain_bytes };
+            let removal = match request.change {
+                TopicChange::Delete => stored.all(),
+                TopicChange::Trim { .. } => {
+                    counter.before(&info, first_kept.get(&info.name).copied().unwrap_or(0))
+                }
+                _ => counter.beyond(&info, new)?,
+            };
+            preview.is_shortened |= stored.is_shortened_by(new);
+            preview.removal = [preview.removal, removal].into_iter().sum();
+        }
+        if preview.is_shortened {
+            counter.note_pause(preview.removal);
+        }
+        Ok(preview)
     })
 }
 
 /// The server finds the offsets, with the function that the trim calls.
-fn count_trimmed(
+fn plan_trim(
     cluster: &Cluster,
     topic: &TopicDescription,
     before: TrimPoint,
     chosen: &[i32],
-) -> Result<Removal, Failure> {
+) -> Result<TrimPreview, Failure> {
     let request =
         PreviewTrim { topic: topic.summary.name.clone(), before, partitions: chosen.to_vec() };
-    let first_kept = match try_ask(cluster, &request)? {
-        Err(error) if error.text.contains(&format!("`{}`", PreviewTrim::NAME)) => {
-            first_kept_without_search(topic, &request)?
+    match try_ask(cluster, &request)? {
+        Err(error) if error.is_unknown_request::<PreviewTrim>() => {
+            let first_kept = first_kept_without_search(topic, &request)?;
+            Ok(TrimPreview { first_kept, warnings: Vec::new() })
         }
-        result => {
-            let preview = result?;
-            for warning in &preview.warnings {
-                print_message(format_args!("warning: {warning}"));
-            }
-            preview.first_kept
-        }
-    };
-    let count = |found: &PartitionDescription| {
-        Stored::from(found).before(first_kept.get(&found.stream).copied().unwrap_or(found.first))
-    };
-    Ok(topic.streams.iter().map(count).sum())
+        result => Ok(result?),
+    }
 }
 
 /// For a server of version 0.1.4, which does not know [`PreviewTrim`].
@@ -121,7 +135,7 @@ fn first_kept_without_search(
     let chosen = &request.partitions;
     let exists = |index: i32| topic.streams.iter().any(|found| found.partition == index);
     if let Some(index) = chosen.iter().find(|index| !exists(**index)) {
-        return Err(Failure::no(format!("{} has no partition {index}", subject(topic))));
+        return Err(Failure::no(format!("{} has no partition {index}", subject(&request.topic))));
     }
     let mut first_kept = BTreeMap::new();
     for PartitionDescription { partition, stream, next, .. } in &topic.streams {
@@ -146,17 +160,6 @@ fn first_kept_without_search(
     Ok(first_kept)
 }
 
-fn with_streams(
-    cluster: &Cluster,
-    count: impl FnOnce(&Streams<'_>) -> Result<Removal, Failure>,
-) -> Result<Removal, Failure> {
-    Streams::with(&Location::Servers(cluster.clone()), Access::Read, count)
-}
-
-fn retention_of(partition: &PartitionDescription) -> Retention {
-    Retention { seconds: partition.retain_seconds, bytes: partition.retain_bytes }
-}
-
-fn subject(topic: &TopicDescription) -> String {
-    format!("the topic {}", topic.summary.name)
+fn subject(topic: &str) -> String {
+    format!("the topic {topic}")
 }

@@ -7,7 +7,7 @@
 //! A ranking as of an earlier LSN also copies the streams that have changed since.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
 use serde::{Deserialize, Serialize};
@@ -91,6 +91,8 @@ impl RankedConsumer {
 pub struct ConsumerQuery {
     /// Include only consumers whose name, or whose stream's name, contains this text.
     pub search: String,
+    /// Include only the consumers of these streams.
+    pub streams: Option<BTreeSet<String>>,
     /// Begin after this rank, which is the last one of the previous page.
     pub after: Option<ConsumerRank>,
     /// The maximum number of consumers in the page.
@@ -131,6 +133,11 @@ struct PageBuilder<'a> {
 
 impl PageBuilder<'_> {
     fn add(&mut self, stream: Option<&str>, positions: &Positions, retained: &Range<u64>) {
+        if let Some(wanted) = &self.query.streams
+            && !stream.is_some_and(|name| wanted.contains(name))
+        {
+            return;
+        }
         let search = self.query.search.as_str();
         let stream_matches = stream.unwrap_or_default().contains(search);
         for consumer in positions.iter() {

@@ -231,7 +231,7 @@ impl Outline {
 
 /// Finds the first non-empty batch in `object` that was appended at or after `time_ms`, or that
 /// covers such a batch.
-fn first_batch_since(
+pub(in crate::backup) fn first_batch_since(
     store: &dyn Store,
     object: &Object,
     time_ms: u64,

@@ -4,18 +4,22 @@
 //! store that deletes by age. It changes nothing: the next listing repairs what it finds.
 //!
 //! Invariants, with their tests in scrub/tests/probing.rs
-//!  BACKUPPROBE-1. A probe lists nothing and downloads no object, and no page that the last probe
-//!      has read. Test: `a_probe_costs_the_same_in_a_large_backup`.
+//!  BACKUPPROBE-1. A probe lists nothing, and downloads no page that the last probe has read. It
+//!      downloads only the object with the first record, until it knows the time of that record.
+//!      Test: `a_probe_costs_the_same_in_a_large_backup`.
 //!  BACKUPPROBE-2. An object counts as missing only if the manifest still lists it afterwards.
 //!      Test: `an_erasure_during_a_probe_is_no_damage`.
 
 use std::ops::Range;
+
+use cairnlog_engine::Lsn;
 
 use super::first_needed_segment;
 use crate::backup::manifest::{
     Checkpoint, Head, MANIFEST, Object, PageId, PageTexts, Span, checkpoint_in, objects_in,
 };
 use crate::backup::pages::{read_head, read_page};
+use crate::backup::restore::first_batch_since;
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Copied};
 
@@ -49,6 +53,16 @@ pub(crate) struct Findings {
 pub(crate) struct Probe {
     /// The pages that the last probe has used.
     pages: PageTexts,
+    first_record: Option<FirstRecord>,
+}
+
+/// What a probe has read of the log's first record.
+#[derive(Debug)]
+struct FirstRecord {
+    lineage_id: u128,
+    object: Object,
+    /// `None` if the object is corrupt or in cold storage.
+    time_ms: Option<u64>,
 }
 
 /// Reads the pages for one look at the manifest.
@@ -93,7 +107,11 @@ impl Probe {
         let oldest = objects.first();
         let horizon_lsn = head.last_horizon_lsn().get();
         let first = if span.start.is_none() && horizon_lsn == 0 {
-            let time_ms = oldest.map(|oldest| oldest.last_ms).filter(|ms| *ms > 0);
+            let object = objects.iter().find(|object| object.end.lsn > Lsn::FIRST);
+            let time_ms =
+                object.filter(|object| object.start.lsn <= Lsn::FIRST).and_then(|object| {
+                    first_record_ms(&mut self.first_record, store, lineage_id, object)
+                });
             Some(Point { lsn: span.start_place().lsn.get().max(1), time_ms })
         } else {
             pages.first_checkpoint_from(horizon_lsn, span, &paged.checkpoints)?
@@ -172,6 +190,30 @@ impl Pages<'_> {
         };
         Ok(self.used.entry(id).or_insert(text).as_str())
     }
+}
+
+/// The time of the first record in `object`, as `backup list` reports it. The manifest has only the
+/// time of the object's last batch, which moves while the object grows.
+fn first_record_ms(
+    cache: &mut Option<FirstRecord>,
+    store: &dyn Store,
+    lineage_id: u128,
+    object: &Object,
+) -> Option<u64> {
+    if let Some(known) = cache
+        && known.lineage_id == lineage_id
+        && (known.time_ms.is_some() || known.object == *object)
+    {
+        return known.time_ms;
+    }
+    let time_ms = match first_batch_since(store, object, 0) {
+        Ok(batch) => batch.map(|batch| batch.time_ms),
+        // The next probe tries again.
+        Err(error) if error.may_pass() => return None,
+        Err(_) => None,
+    };
+    *cache = Some(FirstRecord { lineage_id, object: object.clone(), time_ms });
+    time_ms
 }
 
 /// Begins with what every restore to the end needs.

@@ -136,7 +136,7 @@ fn a_leader_without_followers_is_down_unless_it_may_degrade() {
     let expected = "\
 down: No node that responds can append to log 1.
 - nodes 2, 3: not connected; only 1
-  Next, only if they are gone for good, on a stopped survivor: cairnlog recover --config FILE
+  Next, on each missing node: systemctl start cairnlog
   Manual: run/emergencies.md#quorum-is-lost
 ";
     assert_eq!(judge(&[node(1, &alone)], &[]).to_string(), expected);

@@ -7,12 +7,12 @@ mod filter;
 mod rank;
 mod scan;
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use cairnlog_kafka::operator::Operator;
-use cairnlog_kafka::operator::topics::DescribeTopic;
 use cairnlog_kafka::{
     PARTITIONS_MAX, start_for_timestamp, stream_of_partition, topic_of_stream, topic_stream,
 };
@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use self::filter::Filter;
 use self::scan::{Cursor, Found, Unsearched};
-use super::operator::http_error;
+use super::operator::find_topic;
 use crate::common::{Context, HttpError};
 
 /// Enough for the cursor and the ends of a topic with the most partitions.
@@ -57,7 +57,7 @@ enum Source {
     Stream(String),
 }
 
-/// Where a partition ended when a search began.
+/// The stable end of a partition when a search began.
 #[derive(Serialize, Deserialize)]
 struct End {
     partition: i32,
@@ -77,6 +77,9 @@ pub(super) async fn step(
         Source::Stream(stream) => stream.clone(),
     };
     context.permissions.check(Permission::Read, &first)?;
+    if search.from_ms.zip(search.until_ms).is_some_and(|(from_ms, until_ms)| from_ms >= until_ms) {
+        return Err(HttpError::bad_request("the time in From must be earlier than that in Before"));
+    }
     let mut filter = Filter::new(search.key.as_deref(), search.text.as_deref())?;
     if search.is_of_topic() {
         let end = search.until_ms.map_or(Bound::Unbounded, Bound::Excluded);
@@ -93,7 +96,7 @@ pub(super) async fn step(
             for (&partition, info) in partitions.iter().zip(&infos) {
                 parts.push(search.begin(partition, info)?);
                 let created_ms = Some(info.created_ms);
-                ends.push(End { partition, id: info.id, created_ms, offset: info.sequences.end });
+                ends.push(End { partition, id: info.id, created_ms, offset: info.stable_end() });
             }
             Cursor::new(parts, &infos)
         }
@@ -110,13 +113,17 @@ pub(super) async fn step(
         scan::advance(context, &mut cursor, &infos, filter).await?
     };
     cursor.parts.retain(|part| part.start < part.end);
+    let starts: BTreeMap<&i32, u64> =
+        partitions.iter().zip(infos.iter().map(|info| info.sequences.start)).collect();
     let offsets_left: u64 = cursor.parts.iter().map(|part| part.end - part.start).sum();
     Ok(json!({
         "records": found.records,
         "searched": found.searched,
         "lost": found.lost,
         "offsets_left": offsets_left,
+        "starts": starts,
         "ends": ends,
+        "has_open_transaction": infos.iter().any(|info| info.stable_end() < info.sequences.end),
         "cursor": (offsets_left > 0).then_some(cursor),
     }))
 }
@@ -145,10 +152,7 @@ impl Search {
             }
             (None, Source::Stream(_)) => Ok(vec![0]),
             (None, Source::Topic(topic)) => {
-                let request = DescribeTopic { topic: topic.clone() };
-                let peer = context.caller.client_address();
-                let described = operator.ask(context.permissions, peer, &request).await;
-                let streams = described.map_err(http_error)?.streams;
+                let streams = find_topic(context, operator, topic.clone()).await?.streams;
                 let mut partitions: Vec<i32> = streams.iter().map(|one| one.partition).collect();
                 partitions.sort_unstable();
                 Ok(partitions)
@@ -162,7 +166,8 @@ impl Search {
             check_same_stream(info, earlier.id, earlier.created_ms, earlier.offset)?;
             start = start.max(earlier.offset);
         }
-        let end = info.sequences.end;
+        // The records of an open transaction may still be aborted.
+        let end = info.stable_end().max(start);
         let needs_times = start < end && (self.from_ms.is_some() || self.until_ms.is_some());
         Ok(Unsearched {
             partition,

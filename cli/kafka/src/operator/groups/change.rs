@@ -52,7 +52,8 @@ pub(in crate::operator) async fn seek(
     while let Some(page) = selection.next_page().await? {
         let mut moves = Vec::new();
         for info in page {
-            let next = offset_at(client, &info, request.to).await?;
+            let shown = request.offsets.get(&info.name).copied().map(SeekTarget::Offset);
+            let next = offset_at(client, &info, shown.unwrap_or(request.to)).await?;
             moves.push((info, Some(next)));
         }
         if !request.is_dry_run {

@@ -1,5 +1,7 @@
 //! The requests about groups, and their responses.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::operator::Request;
@@ -53,6 +55,10 @@ pub struct SeekGroup {
     /// Only these streams and `topics`.
     #[serde(default)]
     pub streams: Vec<String>,
+    /// The offsets that a dry run has shown, by stream. They take precedence over `to`, whose place
+    /// may have moved since.
+    #[serde(default)]
+    pub offsets: BTreeMap<String, u64>,
     /// Reports the change without making it.
     #[serde(default)]
     pub is_dry_run: bool,

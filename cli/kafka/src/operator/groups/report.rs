@@ -144,6 +144,22 @@ pub(in crate::operator) async fn members(
     Ok(live.flatten().map(|group| members_of(client, &group)).unwrap_or_default())
 }
 
+/// The running groups that have one of `streams` assigned, as far as the client may see them.
+pub(in crate::operator) async fn groups_assigned_to(
+    groups: &Groups,
+    client: &Client,
+    streams: &BTreeSet<&str>,
+) -> Result<Vec<String>, Refusal> {
+    let mut names = Vec::new();
+    for (name, group) in groups.inspect(describe_all).await?.unwrap_or_default() {
+        let mut assigned = members_of(client, &group).into_iter().flat_map(|one| one.streams);
+        if client.may_use_group(&name) && assigned.any(|name| streams.contains(name.as_str())) {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}
+
 pub(super) fn no_such_group(name: &str) -> OperatorError {
     let text = format!("the group {name:?} has no offsets: `cairnlog group list` shows the groups");
     OperatorError::new(OperatorErrorKind::Missing, text)

@@ -222,7 +222,8 @@ pub(in crate::operator) async fn change(
     let mut warnings = Vec::new();
     match request.change {
         TopicChange::Create { partitions, settings } => {
-            warnings = create(client, name, if_present(found)?, partitions, settings).await?;
+            let found = if_present(found)?;
+            warnings = create(client, name, found, partitions, settings, false).await?.warnings;
         }
         TopicChange::Configure(given) => {
             let names: Vec<String> = given.keys().cloned().collect();
@@ -259,14 +260,20 @@ pub(in crate::operator) async fn change(
     Ok(description)
 }
 
-/// Returns the warnings.
-async fn create(
+/// The result of [`create`].
+pub(super) struct Created {
+    pub(super) partitions: i32,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) async fn create(
     client: &Client,
     name: &str,
     found: Option<Partitions>,
     count: Option<i32>,
     settings: BTreeMap<String, String>,
-) -> Result<Vec<String>, Refusal> {
+    is_dry_run: bool,
+) -> Result<Created, Refusal> {
     if let Some(topic) = &found
         && topic.count == 1
         && !topic.first.options.notes.contains_key(TOPIC_NOTE)
@@ -274,19 +281,24 @@ async fn create(
         && settings.is_empty()
     {
         topic.check_not_restoring()?;
-        topics::list_stream(&client.broker, &topic.first).await?;
+        if !is_dry_run {
+            topics::list_stream(&client.broker, &topic.first).await?;
+        }
         let stream = &topic.stream;
-        return Ok(vec![format!(
-            "the topic has the records and settings of the stream {stream:?}"
-        )]);
+        let text = format!("the topic has the records and settings of the stream {stream:?}");
+        return Ok(Created { partitions: 1, warnings: vec![text] });
     }
     let Some(topic) = found.filter(Partitions::is_half_deleted) else {
         let count = count.unwrap_or(client.broker.config.partitions);
         let configs = Configs(settings);
-        topics::create(client, name, count, &configs, false).await?;
-        return Ok(configs.remarks(&Configs::default()));
+        topics::create(client, name, count, &configs, is_dry_run).await?;
+        return Ok(Created { partitions: count, warnings: configs.remarks(&Configs::default()) });
     };
-    topic.complete(&client.broker, count.unwrap_or(topic.count)).await?;
+    let count = count.unwrap_or(topic.count);
+    topic.check_completion(count)?;
+    if !is_dry_run {
+        topic.complete(&client.broker, count).await?;
+    }
     let mut text = "the topic was half-deleted: its remaining partitions keep their records and \
                     settings, and the others begin at offset 0"
         .to_owned();
@@ -294,7 +306,7 @@ async fn create(
     if !settings.is_empty() {
         text += ". The given settings were not applied: use `cairnlog topic set`";
     }
-    Ok(vec![text])
+    Ok(Created { partitions: count, warnings: vec![text] })
 }
 
 /// Returns the warnings.
@@ -304,21 +316,39 @@ async fn configure(
     given: BTreeMap<String, Option<String>>,
     edit: Edit<'_>,
 ) -> Result<Vec<String>, Refusal> {
-    let before = topic.configs(&client.broker);
-    let mut after = before.clone();
-    let has_retention = given.contains_key(RETENTION_MS) || given.contains_key(RETENTION_BYTES);
-    let mut warnings = Vec::new();
-    for (name, value) in given {
-        if let Some(value) = value {
-            warnings.extend(remark_on(&name, &value));
-            after.0.insert(name, value);
-        } else if after.0.remove(&name).is_none() && default_of(&name).is_none() {
-            warnings.extend(remark_on(&name, ""));
-        }
-    }
-    warnings.extend(after.remark_on_retention().filter(|_| has_retention));
+    let NewSettings { before, after, warnings } = NewSettings::of(client, topic, given);
     topic.configure(client, &before, &after, edit, false).await?;
     Ok(warnings)
+}
+
+/// The settings of a topic before and after a change.
+pub(super) struct NewSettings {
+    pub(super) before: Configs,
+    pub(super) after: Configs,
+    pub(super) warnings: Vec<String>,
+}
+
+impl NewSettings {
+    pub(super) fn of(
+        client: &Client,
+        topic: &Partitions,
+        given: BTreeMap<String, Option<String>>,
+    ) -> NewSettings {
+        let before = topic.configs(&client.broker);
+        let mut after = before.clone();
+        let has_retention = given.contains_key(RETENTION_MS) || given.contains_key(RETENTION_BYTES);
+        let mut warnings = Vec::new();
+        for (name, value) in given {
+            if let Some(value) = value {
+                warnings.extend(remark_on(&name, &value));
+                after.0.insert(name, value);
+            } else if after.0.remove(&name).is_none() && default_of(&name).is_none() {
+                warnings.extend(remark_on(&name, ""));
+            }
+        }
+        warnings.extend(after.remark_on_retention().filter(|_| has_retention));
+        NewSettings { before, after, warnings }
+    }
 }
 
 pub(in crate::operator) async fn preview_trim(

@@ -3,11 +3,13 @@
 pub(super) mod handlers;
 mod markers;
 mod prediction;
+pub(super) mod preview;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::preview::Preview;
 use super::request::Request;
 use super::transactions::TransactionReport;
 use crate::configs::Configs;
@@ -35,6 +37,11 @@ pub struct ChangeTopic {
     /// What to do.
     pub change: TopicChange,
 }
+
+/// Finds what a change would do to a topic that the client may read and manage, or why it would be
+/// refused. It is a request of its own, because an older server would ignore a new field.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PreviewTopic(pub ChangeTopic);
 
 /// Finds what [`TopicChange::Trim`] would delete from a topic that the client may read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -196,6 +203,13 @@ impl Request for PreviewTrim {
     const NAME: &'static str = "preview_trim";
     const FOR_LEADER: bool = false;
     type Response = TrimPreview;
+}
+
+impl Request for PreviewTopic {
+    const NAME: &'static str = "preview_topic";
+    // The leader makes the change, and knows the members of groups.
+    const FOR_LEADER: bool = true;
+    type Response = Preview;
 }
 
 impl Request for ChangeTopic {

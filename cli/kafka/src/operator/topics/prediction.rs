@@ -1,5 +1,5 @@
 //! Applies a change of settings to the description of a topic, by the rules of the server. A dry
-//! run so needs no request that an older server could mistake for the change itself.
+//! run needs this for a server that does not know [`PreviewTopic`](super::PreviewTopic).
 
 use cairnlog_replication::StreamSettings;
 
@@ -7,6 +7,9 @@ use super::{TopicChange, TopicDescription};
 use crate::config_names::RETENTION_MS;
 use crate::configs::{Configs, ConfigsChange, Edit};
 use crate::operator::OperatorError;
+
+pub(super) const KEYS_ARE_NOT_COUNTED: &str =
+    "the records that compaction by key would delete are not counted";
 
 impl TopicDescription {
     /// The description with the settings, the limits of the partitions and the warnings that
@@ -51,8 +54,7 @@ impl TopicDescription {
             ));
         }
         if after.is_compacted() && !before.is_compacted() {
-            let text = "the records that compaction by key would delete are not counted";
-            predicted.warnings.push(text.to_owned());
+            predicted.warnings.push(KEYS_ARE_NOT_COUNTED.to_owned());
         }
         predicted.settings = after.0;
         Ok(predicted)

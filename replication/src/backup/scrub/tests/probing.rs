@@ -32,9 +32,13 @@ fn a_probe_costs_the_same_in_a_large_backup() {
     let backup = Backup::new(5);
     let mut probe = Probe::default();
     let findings = probe.run(&backup, 8).unwrap();
-    assert_eq!(findings.first, Some(Point { lsn: 1, time_ms: Some(DAY_MS) }));
+    assert_eq!(
+        findings.first,
+        Some(Point { lsn: 1, time_ms: None }),
+        "the objects have no batches"
+    );
     assert_eq!((findings.copied.end_lsn.get(), findings.missing), (1001, None));
-    assert_eq!(backup.reads.lock().len(), 2, "the head, and the first page");
+    assert_eq!(backup.reads.lock().len(), 3, "the head, the first page and the first object");
 
     backup.reads.lock().clear();
     // This counts the requests.
