@@ -1,7 +1,7 @@
 //! Counts the records that a limit, a trim or a deletion removes from a stream. No I/O and no
 //! clock: the server and the commands do the reads that a [`Count`] requests.
 //!
-//! Invariant REMOVAL-1. A size limit keeps the newest records up to the first one that exceeds it,
+//! Invariant COUNT-1. A size limit keeps the newest records up to the first one that exceeds it,
 //! by their stored lengths, as retention does. Test: `a_size_limit_counts_the_real_lengths` in
 //! tests/commands/previews.rs.
 //!
@@ -241,7 +241,7 @@ impl Count {
         self.kept.bytes_max.is_some() || self.stored.before(self.kept.first_offset).is_estimate
     }
 
-    /// REMOVAL-1.
+    /// COUNT-1.
     fn is_full(&self) -> bool {
         self.kept.bytes_max.is_some_and(|limit| self.kept_bytes > limit)
     }

@@ -1,5 +1,7 @@
 //! The web UI in a browser, with the scripts in `programs/web_ui/`.
 
+use serde_json::{Value, json};
+
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, serve};
 use crate::common::{Scratch, add_token, needs, stdout_of};
@@ -32,6 +34,55 @@ fn a_browser_runs_topics_and_groups() {
     let mut test = node(&packages, &programs, script);
     stdout_of(test.env("SERVER_URL", format!("http://{}", server.http)));
     server.stop();
+}
+
+#[test]
+#[cfg(feature = "kafka")]
+#[ignore = "needs outside clients"]
+fn a_browser_previews_changes() {
+    let programs = needs::clients();
+    needs::browser();
+    let scratch = Scratch::new();
+    let packages = Scratch::new();
+    let server = serve(&scratch, &["--kafka", "127.0.0.1:0"]);
+    let script =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-previews.test.mjs");
+    let mut test = node(&packages, &programs, script);
+    test.env("CAIRNLOG", env!("CARGO_BIN_EXE_cairnlog")).env("SERVER", &server.quic);
+    stdout_of(test.env("SERVER_URL", format!("http://{}", server.http)));
+    server.stop();
+}
+
+/// Prepares the cluster that `page-failures.test.mjs` describes, and runs that script.
+#[test]
+#[ignore = "needs outside clients"]
+fn a_browser_shows_no_old_state_as_healthy() {
+    let programs = needs::clients();
+    needs::browser();
+    let _lock = take_processors();
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    let backup = scratch.path().join("backup");
+    let [admin, revoked] = ["admin", "revoked"]
+        .map(|name| add_token(&file, &[name, "--read", "", "--append", "", "--manage", ""]));
+    let flags = [
+        ["--token-file", file.to_str().unwrap()],
+        ["--backup-to", backup.to_str().unwrap()],
+        ["--backup-interval-seconds", "1"],
+        ["--retain-seconds", "1d"],
+    ];
+    let cluster = Cluster::automatic(Loopback, flags.as_flattened());
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    let describe = |node: &Node| json!({"pid": node.id(), "http": node.http});
+    let nodes: Value = cluster.nodes.values().map(describe).collect();
+
+    let script =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-failures.test.mjs");
+    let mut test = node(&scratch, &programs, script);
+    test.env("CAIRNLOG", env!("CARGO_BIN_EXE_cairnlog")).env("BACKUP", &backup);
+    test.env("SERVER_URL", format!("http://{}", cluster.nodes[&1].http));
+    test.env("NODES", nodes.to_string()).env("TOKEN_FILE", &file);
+    stdout_of(test.env("TOKEN", admin).env("REVOKED_TOKEN", revoked));
 }
 
 /// Prepares the cluster that `page-cluster.test.mjs` describes, and runs that script.

@@ -158,7 +158,7 @@ fn a_stream_says_what_it_loses() {
     assert_says(cairnlog("stream delete a", &log), 0, "from the stream \"a\"");
 }
 
-/// REMOVAL-1.
+/// COUNT-1.
 #[test]
 fn a_size_limit_counts_the_real_lengths() {
     let scratch = Scratch::new();

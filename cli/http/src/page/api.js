@@ -35,6 +35,12 @@ export class NoResponse extends Error {}
 export const isForbidden = (error) => error instanceof ResponseError && error.status === 403;
 
 /**
+ * Whether a read began after the last record, or after the last one before an open transaction.
+ * @param {unknown} error
+ */
+export const isAtEnd = (error) => error instanceof ResponseError && error.status === 416;
+
+/**
  * Capitalizes the first word, and ends the text with a period.
  * @param {string} text
  */

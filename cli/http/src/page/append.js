@@ -83,12 +83,12 @@ form.addEventListener("submit", async (event) => {
     event.preventDefault();
     const target = stream;
     if (!target || button.disabled) return;
-    const text = field.value;
+    const sent = inputs.map((input) => input.value);
     button.disabled = true;
     report("Appending…");
     let failure = "";
     try {
-        await append(target, text);
+        await append(target, field.value);
     } catch (error) {
         const advice = " The record may have been stored: check the newest records before you retry.";
         failure = messageOf(error) + (error instanceof NoResponse ? advice : "");
@@ -100,8 +100,15 @@ form.addEventListener("submit", async (event) => {
     }
     if (failure) return report(failure, true);
     report("Appended.");
-    if (field.value === text) field.value = "";
+    // A key that stayed would let a second click store an empty record.
+    for (const [at, input] of inputs.entries()) {
+        if (input.value === sent[at]) input.value = "";
+    }
     onAppended();
+});
+
+button.addEventListener("click", (event) => {
+    if (event.detail > 1) event.preventDefault();
 });
 
 field.addEventListener("keydown", (event) => {

@@ -1,20 +1,24 @@
-// The dialog for changes. The user fills in its fields, reads what will happen, and confirms it.
+// The dialog for changes. The user fills in its fields, reads what will happen, and confirms it. Confirm first repeats the
+// preview, and shows that instead of making the change if it differs.
 
 /** @import { Content } from "./dom.js" */
 
-import { messageOf, NoResponse, ResponseError } from "./api.js";
+import { messageOf, NoResponse, ResponseError, sentence } from "./api.js";
 import { byId, element, render, setText, typedById } from "./dom.js";
 import { plainText } from "./text.js";
 
 /**
  * @typedef {object} Plan
  * @property {Content[]} effect What will happen.
+ * @property {unknown} [facts] What the effect depends on, as JSON.
+ * @property {unknown} [figures] Those facts that may never stand still, such as the number of records in a busy topic.
+ * @property {string} [refusal] Why the change is not possible now.
  * @property {() => Promise<string | void>} apply Returns a warning, if any.
  *
  * @typedef {object} Change
  * @property {string} title
  * @property {HTMLElement[]} fields
- * @property {() => Plan | Promise<Plan>} plan Changes nothing. Throws if the fields are not valid.
+ * @property {() => Plan | Promise<Plan>} plan Changes nothing. Throws if the fields are not valid, or the server refuses.
  * @property {() => void} onDone Not called if the user has left the dialog.
  */
 
@@ -24,6 +28,10 @@ const review = typedById("change-review", HTMLButtonElement);
 const confirm = typedById("change-confirm", HTMLButtonElement);
 const cancel = byId("change-cancel");
 const alert = byId("change-error");
+const effect = byId("change-effect");
+const anyFigures = typedById("change-any-figures", HTMLInputElement);
+
+const CHANGED = "The facts have changed since your review, so nothing was done. Check the new preview, and confirm it.";
 
 /** @type {Change | null} */
 let shown = null;
@@ -43,18 +51,12 @@ export function openChange(change) {
 /**
  * A deletion, for which the user has to type a word.
  * @param {string} title
- * @param {string} effect
- * @param {() => Promise<unknown>} remove
+ * @param {Change["plan"]} plan
  * @param {string} link The view to show afterwards.
  */
-export function openDeletion(title, effect, remove, link) {
+export function openDeletion(title, plan, link) {
     const word = element("input", { required: true, pattern: "delete", autocapitalize: "off" });
-    openChange({
-        title,
-        fields: [labeled("Type “delete” to continue", word)],
-        plan: () => ({ effect: [element("p", { class: "bad" }, effect)], apply: async () => void (await remove()) }),
-        onDone: () => location.assign(link),
-    });
+    openChange({ title, fields: [labeled("Type “delete” to continue", word)], plan, onDone: () => location.assign(link) });
 }
 
 /**
@@ -75,11 +77,40 @@ export function allowActions(id, isAllowed) {
 
 /** @param {Plan | null} plan */
 function showPlan(plan) {
-    planned = plan;
-    render(byId("change-effect"), plan?.effect ?? []);
-    setText(alert, "");
-    review.hidden = plan !== null;
-    confirm.hidden = plan === null;
+    planned = plan?.refusal ? null : plan;
+    render(effect, plan?.effect ?? []);
+    setText(alert, plan?.refusal ? sentence(plainText(plan.refusal)) : "");
+    review.hidden = planned !== null;
+    confirm.hidden = planned === null;
+    anyFigures.checked = false;
+    byId("change-moving").hidden = true;
+}
+
+/** Not a button, which a repeated Enter would press. */
+const focusResult = () => (alert.textContent ? alert : effect).focus();
+
+/**
+ * @param {unknown} a
+ * @param {unknown} b
+ */
+const differ = (a, b) => JSON.stringify(a) !== JSON.stringify(b);
+
+/**
+ * Repeats the preview. Returns whether the reviewed plan still holds, and otherwise shows the new one.
+ * @param {Change} change
+ * @param {Plan} reviewed
+ */
+async function holds(change, reviewed) {
+    const current = await change.plan();
+    if (shown !== change || !dialog.open) return false;
+    const hasMoved = differ(current.figures, reviewed.figures) && !anyFigures.checked;
+    if (!current.refusal && !hasMoved && !differ(current.facts, reviewed.facts)) return true;
+    showPlan(current);
+    if (!current.refusal) {
+        setText(alert, CHANGED);
+        byId("change-moving").hidden = !hasMoved;
+    }
+    return false;
 }
 
 /** @param {boolean} isBusy */
@@ -103,29 +134,48 @@ dialog.addEventListener("submit", async (event) => {
     }
     if (shown !== change) return;
     setBusy(false);
-    // Not the button, which a repeated Enter would press.
-    byId("change-effect").focus();
+    focusResult();
 });
 
 confirm.addEventListener("click", async ({ detail }) => {
     const change = shown;
+    const reviewed = planned;
     // The second half of a double click on "Review" is no confirmation.
-    if (!change || !planned || detail > 1) return;
+    if (!change || !reviewed || detail > 1) return;
     setBusy(true);
+    let isSent = false;
     try {
-        const warning = await planned.apply();
-        if (shown !== change || !dialog.open) return;
-        if (warning) render(byId("change-effect"), [element("p", { class: "warn" }, `Done, with a warning: ${plainText(warning)}.`)]);
-        else dialog.close();
-        change.onDone();
+        if (await holds(change, reviewed)) {
+            isSent = true;
+            const warning = await reviewed.apply();
+            if (shown === change && dialog.open) finish(change, warning || "");
+            return;
+        }
     } catch (error) {
         if (shown !== change) return;
-        const isUnknown = error instanceof NoResponse || (error instanceof ResponseError && error.status >= 500);
-        setBusy(false);
+        const isUnknown = isSent && (error instanceof NoResponse || (error instanceof ResponseError && error.status >= 500));
         showPlan(null);
         setText(alert, `${messageOf(error)}${isUnknown ? " The change may have been made." : ""}`);
     }
+    if (shown !== change) return;
+    setBusy(false);
+    focusResult();
 });
+
+/**
+ * @param {Change} change
+ * @param {string} warning Keeps the dialog open.
+ */
+function finish(change, warning) {
+    if (warning) {
+        showPlan(null);
+        render(effect, [element("p", { class: "warn" }, `Done, with a warning: ${plainText(warning)}.`)]);
+        focusResult();
+    } else {
+        dialog.close();
+    }
+    change.onDone();
+}
 
 fields.addEventListener("input", () => showPlan(null));
 cancel.addEventListener("click", () => dialog.close());

@@ -1,7 +1,8 @@
 // The cluster: its verdict, outlook and figures, charts of the last minutes, each log on each node, and recent events.
 
-/** @import { Archive, Cause, Cluster, Compaction, Log, NodeEvent, NodeStatus, Prediction, Replica, Samples, Verdict } from "./responses.d.ts" */
+/** @import { Archive, Cause, Cluster, Compaction, GroupList, Log, NodeEvent, NodeStatus, Prediction, Replica, Samples, Verdict } from "./responses.d.ts" */
 
+import { get, repeat, sleep } from "./api.js";
 import { summarizeBackups } from "./backup.js";
 import { Chart, roundBytesMax, roundMax, SAMPLES } from "./chart.js";
 import { byId, element, fact, numberCell, render, setText, timeElement } from "./dom.js";
@@ -24,6 +25,31 @@ const logTable = new Table("log-rows", logCells);
 const REPORT_MS = 5000;
 /** @type {{ time_ms: number, logs: Log[] }[]} What the leaders have reported since the web UI was opened, newest first. */
 let reports = [];
+
+const GROUPS_REFRESH_MS = 2000;
+/** A listing of the groups scans all streams, so the pause after it is this many times as long. */
+const PAUSE_FACTOR = 10;
+const PAUSE_MS_MAX = 30_000;
+/** @type {GroupList | null} Unlike the status, it has the lag of groups that have not committed yet. */
+let groupList = null;
+/** Draws the figures of the last status. */
+let showFacts = () => {};
+
+const groupRefresher = repeat(GROUPS_REFRESH_MS, async (signal) => {
+    const started_ms = Date.now();
+    const list = await get("page/api/groups", {}, signal).catch(() => null);
+    if (signal.aborted) return;
+    groupList = list;
+    showFacts();
+    if (list) await sleep(Math.min((Date.now() - started_ms) * PAUSE_FACTOR, PAUSE_MS_MAX));
+});
+
+export function openCluster() {
+    groupList = null;
+    groupRefresher.start();
+}
+
+export const closeCluster = groupRefresher.stop;
 
 /**
  * A node measures only the appends that it leads, so the reports of the leaders fill the gaps in its samples.
@@ -49,7 +75,8 @@ export function showCluster({ status, outlook, verdict, logs, replicas, samples,
     const isOpen = Boolean(status.role);
     for (const id of ["facts", "replica-panel", "log-panel"]) byId(id).hidden = !isOpen;
     if (isOpen) {
-        render(byId("facts"), factsOf(status, logs, outlook.prediction));
+        showFacts = () => render(byId("facts"), factsOf(status, logs, outlook.prediction));
+        showFacts();
         showReplicas(logs, replicas, status.node_id);
         logTable.show(logs.map((log) => ({ ...log, streams: 0, bytes: 0, dead_bytes: 0, ...log.streams })));
     }
@@ -95,6 +122,15 @@ function causeItem({ kind, level, text, advice, page }) {
     );
 }
 
+/** An old verdict says nothing about the present. */
+export function withdrawVerdict() {
+    byId("health").className = "badge warn";
+    setText(byId("health"), "Stale");
+    setText(byId("verdict"), "The state of the cluster is unknown. The figures below are old.");
+    setText(byId("outlook"), "");
+    render(byId("problems"), []);
+}
+
 export function hideHealth() {
     byId("health").hidden = true;
 }
@@ -123,11 +159,11 @@ function factsOf(status, logs, prediction) {
     const free = status.disk_free_bytes;
     const archives = own.flatMap((log) => log.archive ?? []);
     const streams = logs.flatMap((log) => log.streams ?? []);
-    /** @param {"streams" | "bytes" | "dead_bytes" | "consumers" | "lag"} field */
+    /** @param {"streams" | "bytes" | "dead_bytes"} field */
     const total = (field) => sum(streams.map((log) => log[field]));
     return [
         tile("Streams", element("a", { href: "#streams" }, number(total("streams"))), `${bytes(total("bytes"))} of records`),
-        tile("Consumer lag", element("a", { href: "#groups" }, number(total("lag"))), plural(total("consumers"), "consumer offset")),
+        lagTile(),
         riskTile(prediction),
         tile("Disk, this node", bytes(sum(own.map((log) => log.log_bytes))), `${bytes(total("dead_bytes"))} of deleted records`),
         typeof free === "number" &&
@@ -136,6 +172,14 @@ function factsOf(status, logs, prediction) {
         tile("Backup", ...summarizeBackups(logs)),
         ...streams.map((log) => transactionFact(log.oldest_transaction)),
     ];
+}
+
+/** The sum of what the view of the groups shows. */
+function lagTile() {
+    if (!groupList) return tile("Consumer lag", element("a", { href: "#groups" }, "unknown"), "the groups are not listed");
+    const { groups, omitted, unknown_members } = groupList;
+    const lag = `${omitted > 0 || unknown_members ? "≥ " : ""}${number(sum(groups.map((group) => group.lag)))}`;
+    return tile("Consumer lag", element("a", { href: "#groups" }, lag), `in ${plural(groups.length, "group")}`);
 }
 
 /**

@@ -4,7 +4,7 @@
 
 import { repeat } from "./api.js";
 import { buttonOf, byId, element, numberCell, render, setText, timeElement, typedById } from "./dom.js";
-import { linkToGroup, linkToList, linkToStream, replaceFragment } from "./fragment.js";
+import { linkToConsumers, linkToGroup, linkToStream, replaceFragment } from "./fragment.js";
 import { age, number, plural } from "./format.js";
 import { Pager } from "./pager.js";
 import { nameElement } from "./report.js";
@@ -20,8 +20,11 @@ const body = byId("consumer-rows");
 const pages = byId("consumer-pages");
 const order = new Order(body, show);
 
+/** Empty for the consumers of all streams. */
+let topic = "";
+
 /** @returns {Pager<LagPage>} */
-const newPager = () => new Pager("page/api/lag", { search: search.value });
+const newPager = () => new Pager("page/api/lag", { search: search.value, topic });
 
 let pager = newPager();
 let typingTimer = 0;
@@ -37,6 +40,8 @@ const refresher = repeat(REFRESH_MS, async (signal) => {
 /** @param {URLSearchParams} fields */
 export function openConsumers(fields) {
     search.value = fields.get("search") ?? "";
+    topic = fields.get("topic") ?? "";
+    render(byId("consumer-topic"), topic ? ["of the topic ", nameElement(topic), " · ", element("a", { href: "#consumers" }, "Show all")] : []);
     update();
 }
 
@@ -46,10 +51,9 @@ export function closeConsumers() {
 }
 
 function update() {
-    if (pager.query.search !== search.value) pager = newPager();
-    const link = linkToList("consumers", search.value);
-    replaceFragment(link);
-    byId("to-consumers").setAttribute("href", link);
+    if (pager.query.search !== search.value || pager.query.topic !== topic) pager = newPager();
+    replaceFragment(linkToConsumers(search.value, topic));
+    byId("to-consumers").setAttribute("href", linkToConsumers(search.value, ""));
     show();
     refresher.start();
 }
@@ -73,6 +77,7 @@ function reasonForNone() {
     if (!pager.page) return "Loading…";
     if (!pager.isFirst()) return "There are no more consumers.";
     if (pager.query.search) return "No consumer or stream has this text in its name.";
+    if (topic) return "This topic has no consumers. A consumer appears when it commits its first offset.";
     return "There are no consumers of streams that you can read. A consumer appears when it commits its first offset.";
 }
 

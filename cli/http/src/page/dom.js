@@ -40,11 +40,31 @@ export function element(tag, attributes = {}, ...content) {
 }
 
 /**
- * Makes the children of `parent` equal to `content`. Existing elements are reused, so listen for events on `parent`.
+ * Makes the children of `parent` equal to `content`. Existing elements are reused, so listen for events on `parent`. The
+ * focus stays with the target of its link or button, even if that moves to another row.
  * @param {Element} parent
  * @param {Content[]} content
  */
 export function render(parent, content) {
+    const focused = document.activeElement;
+    const target = focused?.matches("a, button") && parent.contains(focused) ? targetOf(focused) : null;
+    update(parent, content);
+    if (target === null || (focused?.isConnected && targetOf(focused) === target)) return;
+    const moved = [...parent.querySelectorAll("a, button")].find((control) => targetOf(control) === target);
+    (moved instanceof HTMLElement ? moved : byId("content")).focus({ preventScroll: true });
+}
+
+/**
+ * What a link or a button leads to. A link to a consumer's next record stays the same while the consumer advances.
+ * @param {Element} control
+ */
+const targetOf = (control) => control.getAttribute("href")?.replace(/&record=\d+/, "") ?? control.getAttribute("value") ?? "";
+
+/**
+ * @param {Element} parent
+ * @param {Content[]} content
+ */
+function update(parent, content) {
     const wanted = nodesOf(content);
     const existing = [...parent.childNodes];
     for (const surplus of existing.slice(wanted.length)) surplus.remove();
@@ -54,7 +74,7 @@ export function render(parent, content) {
             parent.append(node);
         } else if (shown instanceof Element && node instanceof Element && shown.tagName === node.tagName) {
             copyAttributes(node, shown);
-            render(shown, [...node.childNodes]);
+            update(shown, [...node.childNodes]);
         } else if (!shown.isEqualNode(node)) {
             shown.replaceWith(node);
         }

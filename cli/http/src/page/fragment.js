@@ -2,9 +2,9 @@
 //
 // #                                          the cluster
 // #streams&prefix=TEXT&open=PREFIX&open=…    the tree of streams
-// #consumers&search=TEXT                     all consumers
+// #consumers&search=TEXT&topic=NAME          all consumers, or those of a topic
 // #topics, #groups, #clients                 these lists, also with &search=TEXT
-// #topic=NAME&key=KEY&text=TEXT              one topic, also with &from=TIME and &until=TIME
+// #topic=NAME&key=KEY&text=TEXT              one topic, also with &from=TIME and &until=TIME in UTC
 // #group=NAME                                one group
 // #disk&prefix=TEXT                          what fills the disks
 // #stream=NAME&record=OFFSET&filter=TEXT     one stream
@@ -50,6 +50,12 @@ export const linkToDisk = (prefix) => `#disk${field("prefix", prefix)}`;
  * @param {string} search
  */
 export const linkToList = (view, search) => `#${view}${field("search", search)}`;
+
+/**
+ * @param {string} search
+ * @param {string} topic
+ */
+export const linkToConsumers = (search, topic) => `${linkToList("consumers", search)}${field("topic", topic)}`;
 
 /**
  * @param {string} name

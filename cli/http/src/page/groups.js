@@ -2,14 +2,13 @@
 
 /** @import { Group, GroupList, GroupMember, GroupOffset, GroupRow } from "./responses.d.ts" */
 
-import { change } from "./api.js";
-import { allowActions, openDeletion } from "./change.js";
+import { allowActions } from "./change.js";
 import { lastCommit } from "./consumers.js";
 import { byId, element, fact, numberCell, optionalCell, render, rowHead } from "./dom.js";
 import { number, plural } from "./format.js";
 import { linkToGroup, linkToStream, linkToTopic } from "./fragment.js";
 import { detailView, listView, nameElement } from "./report.js";
-import { openSeek } from "./seek.js";
+import { openGroupDeletion, openSeek } from "./seek.js";
 import { Table } from "./table.js";
 
 /** @param {string} state */
@@ -35,8 +34,8 @@ const groups = new Table("group-rows", (/** @type {GroupRow} */ group) => [
 
 const members = new Table("member-rows", (/** @type {GroupMember & { assigned: string, lag: number }} */ member) => [
     rowHead(nameElement(member.id), member.instance_id && element("small", {}, "instance ", nameElement(member.instance_id))),
-    optionalCell(nameElement(member.client_id || "–")),
-    optionalCell(member.host || "–"),
+    element("td", {}, nameElement(member.client_id || "–")),
+    element("td", {}, member.host || "–"),
     element("td", {}, nameElement(member.assigned || "–")),
     lagCell(member.lag),
 ]);
@@ -48,8 +47,8 @@ const offsets = new Table("offset-rows", (/** @type {GroupOffset} */ row) => {
         rowHead(topic === null ? nameElement(stream, records) : nameElement(topic, linkToTopic(topic))),
         numberCell(partition === null ? "–" : element("a", { href: records }, String(partition))),
         lagCell(row.lag),
-        numberCell(offset === null ? "–" : number(offset), "optional"),
-        numberCell(number(row.end), "optional"),
+        numberCell(offset === null ? "–" : number(offset)),
+        numberCell(number(row.end)),
         numberCell(lastCommit({ time_ms: row.commit_ms ?? 0 }), "optional"),
         optionalCell(nameElement(row.member ?? "–")),
     ];
@@ -100,8 +99,4 @@ export const groupView = detailView("group", (/** @type {Group} */ group) => {
 
 byId("group-seek").addEventListener("click", () => openSeek(shown, groupView.refresh));
 
-byId("group-delete").addEventListener("click", () => {
-    const { name } = shown;
-    const effect = "This deletes its offsets in all streams that you can read. Its consumers then start as new ones do.";
-    openDeletion(`Delete the group ${name}`, effect, () => change("POST", "page/api/delete-group", { group: name }), "#groups");
-});
+byId("group-delete").addEventListener("click", () => openGroupDeletion(shown.name));

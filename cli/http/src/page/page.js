@@ -5,12 +5,13 @@
 import { get, isForbidden, messageOf, repeat } from "./api.js";
 import { showBackups } from "./backup.js";
 import { clientsView } from "./clients.js";
-import { hideHealth, showCluster } from "./cluster.js";
+import { closeCluster, hideHealth, openCluster, showCluster } from "./cluster.js";
+import { noteFailure, noteResponse } from "./connection.js";
 import { closeConsumers, openConsumers } from "./consumers.js";
 import { closeDisk, openDisk } from "./disk.js";
 import { byId, setText } from "./dom.js";
 import { readFragment } from "./fragment.js";
-import { clock, setServerTime } from "./format.js";
+import { setServerTime } from "./format.js";
 import { groupsView, groupView } from "./groups.js";
 import { closeStream, openStream } from "./stream.js";
 import { closeStreams, openStreams } from "./streams.js";
@@ -29,7 +30,7 @@ const REFRESH_MS = 2000;
  */
 
 /** @type {View} */
-const CLUSTER = { id: "cluster", tab: "to-cluster", title: "Cluster" };
+const CLUSTER = { id: "cluster", tab: "to-cluster", title: "Cluster", open: openCluster, close: closeCluster };
 /** @type {View[]} */
 const VIEWS = [
     { id: "stream", tab: "to-streams", open: openStream, close: closeStream },
@@ -58,9 +59,6 @@ function showFragment() {
     view.open?.(fields);
 }
 
-/** @type {number | null} */
-let lastResponse_ms = null;
-
 /** @param {AbortSignal} signal */
 async function refreshCluster(signal) {
     /** @type {Cluster} */
@@ -71,32 +69,23 @@ async function refreshCluster(signal) {
         if (!signal.aborted) showFailure(error);
         return;
     }
-    lastResponse_ms = Date.now();
     setServerTime(cluster.now_ms);
     showCluster(cluster);
     showBackups(cluster.logs);
-    byId("backup-logs").classList.remove("stale");
     setText(byId("cluster-note"), "");
-    setText(byId("connection"), "");
     byId("cluster-state").hidden = false;
-    byId("cluster-state").classList.remove("stale");
+    noteResponse(cluster.other_nodes);
 }
 
 /** @param {unknown} error */
 function showFailure(error) {
+    if (!isForbidden(error)) return noteFailure(messageOf(error));
     hideHealth();
-    if (isForbidden(error)) {
-        setText(byId("cluster-note"), messageOf(error));
-        setText(byId("backup-note"), messageOf(error));
-        byId("backup-logs").replaceChildren();
-        setText(byId("connection"), "");
-        byId("cluster-state").hidden = true;
-        return;
-    }
-    const since = lastResponse_ms === null ? "" : ` The last update was at ${clock(lastResponse_ms)}.`;
-    setText(byId("connection"), `${messageOf(error)}${since} Retrying.`);
-    byId("cluster-state").classList.add("stale");
-    byId("backup-logs").classList.add("stale");
+    setText(byId("cluster-note"), messageOf(error));
+    setText(byId("backup-note"), messageOf(error));
+    byId("backup-logs").replaceChildren();
+    byId("cluster-state").hidden = true;
+    noteResponse([]);
 }
 
 byId("skip").addEventListener("click", () => byId("content").focus());

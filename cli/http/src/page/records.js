@@ -3,7 +3,7 @@
 /** @import { RecordBatch, Stream, StreamRecord } from "./responses.d.ts" */
 /** @typedef {{ records: StreamRecord[], from: number, next: number }} Loaded All records from `from` to before `next`. */
 
-import { get, messageOf, NoResponse, ResponseError, sleep } from "./api.js";
+import { get, isAtEnd, messageOf, NoResponse, ResponseError, sleep } from "./api.js";
 import { byId, setText, typedById } from "./dom.js";
 import { linkToStream } from "./fragment.js";
 import { number } from "./format.js";
@@ -42,6 +42,8 @@ export class RecordList {
     /** The list has the offsets from `first` to before `next`. */
     first = 0;
     next = 0;
+    /** @type {number | null} The first record in an open transaction. Reads stop before it. */
+    heldFrom = null;
     isClosed = false;
     pageRecords = PAGE_MAX;
     /** Whether the next request jumps to the newest page, instead of continuing at `next`. */
@@ -73,6 +75,7 @@ export class RecordList {
     close() {
         this.#controller.abort();
         list.replaceChildren();
+        setText(byId("held-back"), "");
     }
 
     /**
@@ -85,6 +88,16 @@ export class RecordList {
         this.isClosed = closed;
         const count = Math.max(next_seq_num - first_seq_num - this.removed, 0);
         this.pageRecords = Math.ceil(Math.min(PAGE_MAX, (PAGE_BYTES * count) / Math.max(bytes, 1))) || PAGE_MAX;
+        if (this.first < this.start && follow.checked) this.dropRemoved();
+    }
+
+    /** Drops the rows of the records that retention or a trim has removed. */
+    dropRemoved() {
+        const removed = [...list.querySelectorAll("li")].filter((row) => Number(row.dataset.offset) < this.start);
+        if (removed.length === 0) return;
+        for (const row of removed) row.remove();
+        this.clearNote();
+        this.showButtons();
     }
 
     /**
@@ -132,7 +145,7 @@ export class RecordList {
         this.add(loaded);
         this.clearNote();
         // If records arrive faster than they are shown, the next request skips to the newest.
-        this.skips = !skips && this.end - this.next > this.pageRecords;
+        this.skips = !skips && (this.heldFrom ?? this.end) - this.next > this.pageRecords;
         return this.isClosed && this.next === this.end;
     }
 
@@ -146,16 +159,19 @@ export class RecordList {
         }
         const path = `v1/streams/${encodeURIComponent(this.name)}/records`;
         /** @type {RecordBatch} */
-        const { records = [], tail } = await get(path, { ...query, stable: "false" }, this.signal, { "s2-format": "base64" }).catch((error) => {
+        const { records = [], tail, open_transaction } = await get(path, query, this.signal, { "s2-format": "base64" }).catch((error) => {
             if (!(error instanceof ResponseError)) throw error;
             // The record is too long for a response.
             if (error.body.next_seq_num) return { records: [{ seq_num: error.body.next_seq_num - 1 }] };
             // There are no records from this offset on.
-            if (error.body.tail) return { tail: error.body.tail };
+            if (isAtEnd(error)) return error.body;
             throw error;
         });
         this.signal.throwIfAborted();
         const last = records.at(-1);
+        // A full page may not tell whether there is an open transaction.
+        const mayBeHeld = last && records.length === query.count && last.seq_num < (this.heldFrom ?? 0);
+        if (open_transaction || !mayBeHeld) this.heldFrom = open_transaction?.seq_num ?? null;
         const next = last ? last.seq_num + 1 : (tail?.seq_num ?? query.seq_num);
         this.end = Math.max(this.end, tail?.seq_num ?? next);
         return { records, from: Math.min(Math.max(query.seq_num, this.start), next), next };
@@ -187,6 +203,7 @@ export class RecordList {
      */
     async loadBefore(end) {
         const page = await this.loadRange(Math.max(end - this.pageRecords, this.start), end);
+        if (this.heldFrom !== null && this.heldFrom < end) return this.loadBefore(this.heldFrom);
         let tooEarly = Infinity;
         while (page.next === end && page.records.length < this.pageRecords && page.from > this.start) {
             const to = page.from;
@@ -271,7 +288,9 @@ export class RecordList {
     }
 
     showButtons() {
-        const missing = this.end - this.next;
+        const held = this.heldFrom === null ? "" : `An open transaction holds back the records from offset ${number(this.heldFrom)} on.`;
+        setText(byId("held-back"), held);
+        const missing = (this.heldFrom ?? this.end) - this.next;
         newer.hidden = missing <= 0 || isFollowing() || byId("all-records").hidden === true;
         setText(newer, `${this.removed > 0 ? "Up to " : ""}${number(missing)} newer`);
         older.hidden = this.first <= this.start;

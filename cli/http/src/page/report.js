@@ -27,13 +27,16 @@ function report(id, show) {
     let query = {};
     /** @type {Response | null} */
     let response = null;
+    /** Why the last request failed, or empty. */
+    let failure = "";
 
     function redraw() {
         if (response === null) return;
         const warnings = show(response).flatMap((text) => (text ? sentence(plainText(text)) : []));
-        setText(alert, warnings.join(" "));
+        setText(alert, failure || warnings.join(" "));
         setText(note, "");
         content.hidden = false;
+        content.classList.toggle("stale", failure !== "");
     }
     /** @param {string} reason */
     function clear(reason) {
@@ -47,11 +50,14 @@ function report(id, show) {
             const loaded = await get(`page/api/${id}`, query, signal);
             if (signal.aborted) return;
             response = loaded;
+            failure = "";
             redraw();
         } catch (error) {
             if (signal.aborted) return;
-            if (error instanceof ResponseError && error.status < 500) clear(messageOf(error));
-            else setText(alert, `This view cannot be updated. ${messageOf(error)} Retrying.`);
+            if (error instanceof ResponseError && error.status < 500) return clear(messageOf(error));
+            failure = `This view cannot be updated. ${messageOf(error)} Retrying.`;
+            setText(alert, failure);
+            content.classList.add("stale");
         }
     });
     /** @param {Record<string, string>} parameters */

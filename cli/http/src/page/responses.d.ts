@@ -8,6 +8,8 @@ export interface Cluster {
     verdict: Verdict;
     logs: Log[];
     replicas: Replica[];
+    /** Where the other nodes that respond serve the web UI. */
+    other_nodes: { node_id: number; address: string }[];
     samples: Samples;
     events: NodeEvent[];
 }
@@ -93,8 +95,6 @@ export interface LogStreams {
     streams: number;
     bytes: number;
     dead_bytes: number;
-    consumers: number;
-    lag: number;
     oldest_transaction?: Transaction | null;
 }
 
@@ -231,6 +231,7 @@ export interface StreamDetails {
     topic: string | null;
     may_change: boolean;
     log: number;
+    log_limits: LogLimits;
     first: number;
     end: number;
     /** The number of offsets in holes. */
@@ -276,6 +277,39 @@ export interface Topic extends TopicSummary {
     oldest_transaction?: Transaction;
     may_change: boolean;
     may_append: boolean;
+    log_limits: LogLimits;
+}
+
+/** They apply to all streams of the log. */
+export interface LogLimits {
+    retain_seconds: number | null;
+    retain_bytes: number | null;
+}
+
+/** `page/api/preview-topic` and `page/api/preview-stream`. */
+export interface ChangePreview {
+    /** It differs after the topic or the stream was created again. */
+    id: number | null;
+    partitions: number;
+    removal: Removal;
+    age: LimitChange;
+    size: LimitChange;
+    groups: string[];
+    warnings: string[];
+}
+
+export interface Removal {
+    records: number;
+    bytes: number;
+    records_before: number;
+    is_estimate: boolean;
+    uncounted_records: number;
+}
+
+/** The different limits that apply to the partitions. */
+export interface LimitChange {
+    before: (number | null)[];
+    after: (number | null)[];
 }
 
 /** A request for `page/api/search`, without its position. */
@@ -293,6 +327,9 @@ export interface SearchStep {
     searched: number;
     lost: number;
     offsets_left: number;
+    /** The first offset of each partition of this step. */
+    starts: Record<number, number>;
+    has_open_transaction: boolean;
     /** Only the first step has them. */
     ends: object[];
     cursor: object | null;
@@ -368,7 +405,7 @@ export interface GroupOffset {
     member: string | null;
 }
 
-/** `page/api/seek-group`. */
+/** `page/api/seek-group` and `page/api/preview-delete-group`. */
 export interface GroupChange {
     offsets: { stream: string; before: number | null; after: number | null }[];
     /** In a dry run, why the change itself would be refused. */
@@ -412,6 +449,7 @@ export interface Stream {
 export interface RecordBatch {
     records?: StreamRecord[];
     tail?: { seq_num: number };
+    open_transaction?: { seq_num: number };
 }
 
 /** A record that is too long for a response has only its offset. */
@@ -430,4 +468,5 @@ export interface ErrorBody {
     message?: string;
     next_seq_num?: number;
     tail?: { seq_num: number };
+    open_transaction?: { seq_num: number };
 }

@@ -2,7 +2,7 @@
 
 /** @import { Preview, RecordBatch, SearchQuery, SearchStep } from "./responses.d.ts" */
 
-import { get, messageOf, post, ResponseError, sleep } from "./api.js";
+import { get, isAtEnd, messageOf, post, ResponseError, sleep } from "./api.js";
 import { element, setText } from "./dom.js";
 import { readable } from "./envelope.js";
 import { bytes, number, plural } from "./format.js";
@@ -38,6 +38,7 @@ export class Search {
     searched = 0;
     lost = 0;
     offsetsLeft = 0;
+    hasOpenTransaction = false;
     isRunning = false;
     isStopped = false;
 
@@ -126,6 +127,7 @@ export class Search {
             const step = await this.step({ cursor: this.ends === null ? null : this.cursor });
             if (this.ends === null) {
                 this.ends = step.ends;
+                this.hasOpenTransaction = step.has_open_transaction;
                 this.searched = 0;
                 this.lost = 0;
                 this.#list.replaceChildren();
@@ -153,14 +155,27 @@ export class Search {
             cursor = step.cursor;
         }
         if (!this.isFollowing()) return;
-        if (cursor !== null || (records.length > 0 && this.#list.childElementCount > FOLLOWED_MAX)) {
-            // The new records fill a page or take long to search, and the list must have no gap.
+        const isEmptied = this.dropRemoved(steps[0].starts);
+        if (isEmptied || cursor !== null || (records.length > 0 && this.#list.childElementCount > FOLLOWED_MAX)) {
+            // The old records are gone, or the new ones fill a page or take long to search, and the list must have no gap.
             this.ends = null;
             return this.loadOlder();
         }
         this.ends = steps[0].ends;
+        this.hasOpenTransaction = steps[0].has_open_transaction;
         for (const step of steps) this.searched += step.searched;
         this.#list.prepend(...records.map((record) => this.rowOf(record)));
+    }
+
+    /**
+     * Drops the rows of the records that retention or a trim has removed. Returns whether those were all rows.
+     * @param {SearchStep["starts"]} starts
+     */
+    dropRemoved(starts) {
+        const rows = [...this.#list.querySelectorAll("li")];
+        const removed = rows.filter(({ dataset }) => Number(dataset.offset) < (starts[Number(dataset.partition)] ?? Infinity));
+        for (const row of removed) row.remove();
+        return removed.length > 0 && removed.length === rows.length;
     }
 
     showStatus() {
@@ -176,6 +191,7 @@ export class Search {
             parts.push(`${isComplete ? "" : "The newest "}${plural(found, "record")}`);
         }
         if (this.lost > 0) parts.push(`${plural(this.lost, "lost record")} skipped`);
+        if (this.ends !== null && this.hasOpenTransaction) parts.push("an open transaction holds back newer records");
         setText(this.#status, parts.join(" · "));
         this.#progress.value = this.searched / Math.max(this.searched + this.offsetsLeft, 1);
         for (const part of [this.#progress, this.#stop]) part.hidden = !this.isRunning || !this.isFiltered;
@@ -207,7 +223,7 @@ export class Search {
             const content = await this.loadContent(stream, offset).catch((error) => element("p", { class: "bad" }, messageOf(error)));
             if (details.open) whole.replaceChildren(content, element("small", {}, recordTime(timestamp), " · ", link));
         });
-        return element("li", {}, details);
+        return element("li", { "data-partition": String(partition), "data-offset": String(offset) }, details);
     }
 
     /**
@@ -217,10 +233,10 @@ export class Search {
     async loadContent(stream, seq_num) {
         const path = `v1/streams/${encodeURIComponent(stream)}/records`;
         /** @type {RecordBatch} */
-        const { records = [] } = await get(path, { seq_num, count: 1, stable: "false" }, this.signal, { "s2-format": "base64" }).catch((error) => {
+        const { records = [] } = await get(path, { seq_num, count: 1 }, this.signal, { "s2-format": "base64" }).catch((error) => {
             // The record is too long for a response.
             if (error instanceof ResponseError && error.body.next_seq_num) return { records: [{ seq_num: error.body.next_seq_num - 1 }] };
-            if (error instanceof ResponseError && error.body.tail) return {};
+            if (isAtEnd(error)) return {};
             throw error;
         });
         if (records[0]?.seq_num !== seq_num) throw new Error("This record has been removed.");

@@ -1,9 +1,10 @@
-// Moves the offsets of a group, after a dry run has shown where to.
+// Moves or deletes the offsets of a group, after a dry run has shown them.
 
+/** @import { Plan } from "./change.js" */
 /** @import { Group, GroupChange } from "./responses.d.ts" */
 
 import { change } from "./api.js";
-import { labeled, openChange } from "./change.js";
+import { labeled, openChange, openDeletion } from "./change.js";
 import { element, numberCell, rowHead, timeOf } from "./dom.js";
 import { number, plural } from "./format.js";
 import { nameElement } from "./report.js";
@@ -36,9 +37,17 @@ export function openSeek(group, onDone) {
     async function plan() {
         const to = { time: { time_ms: timeOf(time) }, offset: { offset: Number(offset.value) } }[target.value] ?? target.value;
         const request = { group: group.name, to, ...scopes.get(scope.value) };
-        /** @param {boolean} is_dry_run */
-        const seek = (is_dry_run) => change("POST", "page/api/seek-group", { ...request, is_dry_run });
-        return { effect: describe(await seek(true)), apply: async () => void (await seek(false)) };
+        /** @type {GroupChange} */
+        const preview = await change("POST", "page/api/seek-group", { ...request, is_dry_run: true });
+        async function apply() {
+            // The place of `to` may have moved since the preview.
+            const offsets = Object.fromEntries(preview.offsets.map(({ stream, after }) => [stream, after]));
+            /** @type {GroupChange} */
+            const moved = await change("POST", "page/api/seek-group", { ...request, offsets });
+            const other = moved.offsets.find(({ stream, after }) => Object.hasOwn(offsets, stream) && offsets[stream] !== after);
+            return other && `the new offset in ${other.stream} is ${number(other.after ?? 0)}, unlike in the preview`;
+        }
+        return planOf(preview, `This sets ${countOf(preview)}. A lower offset repeats records, and a higher one skips them.`, apply);
     }
     const fields = [labeled("Apply to", scope), labeled("Move to", target), labeled("Local time", time), labeled("New offset", offset)];
     openChange({ title: `Seek the group ${group.name}`, fields, plan, onDone });
@@ -47,16 +56,37 @@ export function openSeek(group, onDone) {
 /** @param {number | null} offset */
 const offsetCell = (offset) => numberCell(offset === null ? "–" : number(offset));
 
-/** @param {GroupChange} moved */
-function describe({ offsets, omitted, refusal }) {
-    const heads = ["Stream", "From", "To"].map((text, at) => element("th", { scope: "col", class: at > 0 && "number" }, text));
+/** @param {string} group */
+export function openGroupDeletion(group) {
+    async function plan() {
+        /** @type {GroupChange} */
+        const preview = await change("POST", "page/api/preview-delete-group", { group });
+        const text = `This deletes ${countOf(preview)}, and no records. The group's consumers then start as new ones do.`;
+        return planOf(preview, text, async () => void (await change("POST", "page/api/delete-group", { group })));
+    }
+    openDeletion(`Delete the group ${group}`, plan, "#groups");
+}
+
+/** @param {GroupChange} preview */
+const countOf = ({ offsets, omitted }) => plural(offsets.length + omitted, "offset");
+
+/**
+ * @param {GroupChange} preview
+ * @param {string} text
+ * @param {Plan["apply"]} apply
+ * @returns {Plan}
+ */
+function planOf({ offsets, omitted, refusal }, text, apply) {
+    const heads = ["Stream", "From", "To"].map((head, at) => element("th", { scope: "col", class: at > 0 && "number" }, head));
     const rows = offsets.map(({ stream, before, after }) => {
         return element("tr", {}, rowHead(nameElement(stream)), offsetCell(before), offsetCell(after));
     });
     const table = element("table", {}, element("thead", {}, element("tr", {}, ...heads)), element("tbody", {}, ...rows));
-    return [
-        element("div", { class: "panel scroller" }, table),
-        `This sets ${plural(offsets.length + omitted, "offset")}. A lower offset repeats records, and a higher one skips them.`,
-        ...(refusal ? [element("p", { class: "bad" }, `Not possible now: ${plainText(refusal)}`)] : []),
-    ];
+    return {
+        effect: [element("div", { class: "panel scroller" }, table), !refusal && text],
+        facts: [offsets.map(({ stream }) => stream), omitted],
+        figures: offsets.map(({ before }) => before),
+        refusal,
+        apply,
+    };
 }

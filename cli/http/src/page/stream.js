@@ -1,17 +1,17 @@
 // The view of one stream: keeps its details, the form to append, and its records current.
 
-/** @import { RecordBatch, Stream, StreamDetails } from "./responses.d.ts" */
+/** @import { ChangePreview, RecordBatch, Stream, StreamDetails } from "./responses.d.ts" */
 
-import { change, get, isForbidden, messageOf, repeat, ResponseError } from "./api.js";
+import { change, get, isAtEnd, isForbidden, messageOf, repeat, ResponseError } from "./api.js";
 import { isJson, showAppend } from "./append.js";
 import { openChange, openDeletion } from "./change.js";
 import { hideDetails, showDetails } from "./details.js";
 import { byId, element, render, setText, timeOf, typedById } from "./dom.js";
-import { plural } from "./format.js";
 import { linkToStream, linkToStreams, replaceFragment } from "./fragment.js";
 import { openKeys } from "./keys.js";
+import { planDeletion, planOf } from "./preview.js";
 import { RecordList } from "./records.js";
-import { AGE, describeLimits, LimitField } from "./retention.js";
+import { AGE, describeLimits, effectiveLimit, filledFields, LimitField } from "./retention.js";
 import { Search } from "./search.js";
 import { markedText } from "./text.js";
 
@@ -69,7 +69,13 @@ function showMissing(reason) {
     byId("record-panel").hidden = true;
     setText(byId("stream-note"), reason);
     setText(byId("jump-note"), "");
-    setText(byId("stream-error"), "");
+    showError("");
+}
+
+/** @param {string} text Why the view cannot be updated, or empty. */
+function showError(text) {
+    setText(byId("stream-error"), text);
+    byId("stream-columns").classList.toggle("stale", text !== "");
 }
 
 /** @param {AbortSignal} signal */
@@ -87,12 +93,12 @@ async function load(signal) {
         shownDetails = details;
         if (shown) shown.list.removed = details.removed;
         showDetails(stream, details);
-        setText(byId("stream-error"), "");
+        showError("");
     } catch (error) {
         if (signal.aborted) return;
         if (isForbidden(error)) return showMissing(messageOf(error));
         setText(byId("stream-note"), "");
-        setText(byId("stream-error"), messageOf(error));
+        showError(messageOf(error));
     }
 }
 
@@ -153,12 +159,12 @@ const streamPath = () => `v1/streams/${encodeURIComponent(name)}`;
 async function offsetAt(timestamp, signal) {
     try {
         /** @type {RecordBatch} */
-        const { records } = await get(`${streamPath()}/records`, { timestamp, count: 1, stable: "false" }, signal, { "s2-format": "base64" });
+        const { records } = await get(`${streamPath()}/records`, { timestamp, count: 1 }, signal, { "s2-format": "base64" });
         return records?.[0]?.seq_num ?? null;
     } catch (error) {
         // The record is too long for a response.
         if (error instanceof ResponseError && error.body.next_seq_num) return error.body.next_seq_num - 1;
-        if (error instanceof ResponseError && error.body.tail) return null;
+        if (isAtEnd(error)) return null;
         throw error;
     }
 }
@@ -182,22 +188,31 @@ byId("toggle-details").addEventListener("click", () => {
     toggle.setAttribute("aria-expanded", String(toggle.getAttribute("aria-expanded") === "false"));
 });
 
+/**
+ * @param {string} stream
+ * @param {unknown} wanted
+ * @returns {Promise<ChangePreview>}
+ */
+const previewChange = (stream, wanted) => change("POST", "page/api/preview-stream", { stream, change: wanted });
+
 byId("stream-retention").addEventListener("click", () => {
-    const path = streamPath();
-    const field = new LimitField(AGE, [shownDetails.settings.retain_seconds ?? null]);
-    async function apply() {
+    const [stream, path] = [name, streamPath()];
+    const { settings, log_limits } = shownDetails;
+    const field = new LimitField(AGE, [effectiveLimit(settings.retain_seconds, log_limits.retain_seconds)]);
+    async function plan() {
+        const filled = filledFields([field]);
         const age = field.value();
-        await change("PATCH", path, { retention_policy: age === null ? { infinite: {} } : { age } });
+        const preview = await previewChange(stream, { retain_seconds: age });
+        const apply = async () => void (await change("PATCH", path, { retention_policy: age === null ? { infinite: {} } : { age } }));
+        return planOf(preview, describeLimits(filled, preview), apply);
     }
-    const plan = () => ({ effect: describeLimits([field]), apply });
     openChange({ title: `Change the retention of ${name}`, fields: [field.element], plan, onDone: refresher.start });
 });
 
 byId("stream-keys").addEventListener("click", () => openKeys(name, shownDetails.keys, refresher.start));
 
 byId("stream-delete").addEventListener("click", () => {
-    const path = streamPath();
-    const { first, end, removed } = shownDetails;
-    const effect = `This deletes ${plural(end - first - removed, "record")}, and the offsets of all consumers.`;
-    openDeletion(`Delete the stream ${name}`, effect, () => change("DELETE", path), "#streams");
+    const [stream, path] = [name, streamPath()];
+    const plan = async () => planDeletion(await previewChange(stream, "delete"), "the stream", () => change("DELETE", path));
+    openDeletion(`Delete the stream ${name}`, plan, "#streams");
 });

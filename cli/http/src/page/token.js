@@ -23,6 +23,8 @@ export function askForToken(reason) {
     return new Promise((resolve) => waiting.push(resolve));
 }
 
+export const isWaitingForToken = () => waiting.length > 0;
+
 /** Lets the user enter another token, after a response that the current one lacks a permission. */
 export function offerToken() {
     change.hidden = false;

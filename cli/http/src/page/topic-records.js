@@ -6,6 +6,7 @@ import { change } from "./api.js";
 import { recordOf } from "./append.js";
 import { labeled, openChange } from "./change.js";
 import { byId, element, timeOf, typedById } from "./dom.js";
+import { dateTime } from "./format.js";
 import { linkToTopic, replaceFragment } from "./fragment.js";
 import { Search } from "./search.js";
 
@@ -20,14 +21,30 @@ const follow = typedById("topic-follow", HTMLInputElement);
 const append = typedById("topic-append", HTMLButtonElement);
 
 let name = "";
+/** @type {Record<string, string>} The search as the fragment has it. Unlike in the form, its times have a zone. */
+let query = {};
 /** @type {Search | null} `null` until the topic is found. */
 let search = null;
 
 /** @param {URLSearchParams} fields */
 export function openRecords(fields) {
-    for (const [field, input] of Object.entries(inputs)) input.value = fields.get(field) ?? "";
+    query = {};
+    for (const [field, input] of Object.entries(inputs)) {
+        const text = fields.get(field) ?? "";
+        input.value = isTime(input) ? localTime(Date.parse(text)) : text;
+        query[field] = input.value && text;
+    }
     follow.checked = true;
 }
+
+/** @param {HTMLInputElement} input */
+const isTime = (input) => input.type === "datetime-local";
+
+/** @param {number} ms */
+const localTime = (ms) => (Number.isNaN(ms) ? "" : dateTime(ms).replace(" ", "T"));
+
+/** @param {string} text */
+const parseTime = (text) => (text ? Math.max(Date.parse(text), 0) : undefined);
 
 export function closeRecords() {
     search?.close();
@@ -43,13 +60,13 @@ export function showRecords(topic) {
 }
 
 function startSearch() {
-    const { key, text, from, until } = inputs;
+    const { key, text, from, until } = query;
     const wanted = {
         source: { topic: name },
-        key: key.value || undefined,
-        text: text.value || undefined,
-        from_ms: from.value ? timeOf(from) : undefined,
-        until_ms: until.value ? timeOf(until) : undefined,
+        key: key || undefined,
+        text: text || undefined,
+        from_ms: parseTime(from),
+        until_ms: parseTime(until),
     };
     const first = name.replaceAll(".", "/");
     /** @param {number} partition */
@@ -59,7 +76,10 @@ function startSearch() {
 }
 
 function searchAndLink() {
-    replaceFragment(linkToTopic(name, Object.fromEntries(Object.entries(inputs).map(([field, input]) => [field, input.value]))));
+    for (const [field, input] of Object.entries(inputs)) {
+        query[field] = isTime(input) && input.value ? new Date(timeOf(input)).toISOString() : input.value;
+    }
+    replaceFragment(linkToTopic(name, query));
     startSearch();
 }
 
@@ -86,7 +106,7 @@ append.addEventListener("click", () => {
         const { partition, stream } = await change("POST", "page/api/choose-partition", { topic, key: record.key });
         const reason = record.key === undefined ? "Without a key, any partition may get it." : "Kafka's Java client chooses the same one for this key.";
         const apply = async () => void (await change("POST", "v1/log/append", [{ stream, records: [record] }]));
-        return { effect: [`The record goes to partition ${partition}. ${reason}`], apply };
+        return { effect: [`The record goes to partition ${partition}. ${reason}`], facts: record.key && partition, apply };
     }
     const fields = [labeled("Key", key), labeled("Headers, one on each line", headers), labeled("Value", body)];
     openChange({ title: `Append to ${topic}`, fields, plan, onDone: showNewest });

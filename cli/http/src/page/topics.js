@@ -1,14 +1,15 @@
 // All topics, and one topic with its partitions and settings.
 
-/** @import { Partition, Topic, TopicSummary } from "./responses.d.ts" */
+/** @import { ChangePreview, Partition, Topic, TopicSummary } from "./responses.d.ts" */
 
 import { change } from "./api.js";
 import { allowActions, labeled, openChange, openDeletion } from "./change.js";
 import { byId, element, fact, numberCell, render, rowHead } from "./dom.js";
 import { bytes, number, plural } from "./format.js";
-import { linkToList, linkToStream, linkToTopic } from "./fragment.js";
+import { linkToConsumers, linkToStream, linkToTopic } from "./fragment.js";
+import { planDeletion, planOf } from "./preview.js";
 import { detailView, listView, nameElement } from "./report.js";
-import { AGE, describeLimits, LimitField, limitText, SIZE } from "./retention.js";
+import { AGE, describeLimits, effectiveLimit, filledFields, LimitField, limitText, SIZE } from "./retention.js";
 import { Table } from "./table.js";
 import { markedText, plainText } from "./text.js";
 import { closeRecords, openRecords, showRecords } from "./topic-records.js";
@@ -58,13 +59,17 @@ let shown;
 
 const details = detailView("topic", (/** @type {Topic} */ topic) => {
     shown = topic;
+    for (const row of topic.streams) {
+        row.retain_seconds = effectiveLimit(row.retain_seconds, topic.log_limits.retain_seconds);
+        row.retain_bytes = effectiveLimit(row.retain_bytes, topic.log_limits.retain_bytes);
+    }
     render(byId("topic-facts"), [
         fact("Partitions", number(topic.partitions)),
         fact("Records", number(topic.records)),
         fact("Size", bytes(topic.bytes)),
         fact("Retention by age", limitText(AGE, topic.retain_seconds)),
         fact("Retention by size", limitText(SIZE, topic.retain_bytes)),
-        fact("Consumers", element("a", { href: linkToList("consumers", topic.name.replaceAll(".", "/")) }, "Show their lag")),
+        fact("Consumers", element("a", { href: linkToConsumers("", topic.name) }, "Show their lag")),
         transactionFact(topic.oldest_transaction),
     ]);
     partitions.show(topic.streams.map((row) => ({ ...row, ...limitsOf(row), records: row.next - row.first - row.removed_records })));
@@ -87,21 +92,36 @@ export const topicView = {
     },
 };
 
+/**
+ * Previews a change. `apply` makes it, and returns the warnings that the preview did not have.
+ * @param {string} topic
+ * @param {unknown} wanted
+ */
+async function previewChange(topic, wanted) {
+    const request = { topic, change: wanted };
+    /** @type {ChangePreview} */
+    const preview = await change("POST", "page/api/preview-topic", request);
+    async function apply() {
+        /** @type {Topic} */
+        const { warnings } = await change("POST", "page/api/change-topic", request);
+        return warnings.filter((text) => !preview.warnings.includes(text)).join("; ");
+    }
+    return { preview, apply };
+}
+
 byId("topic-create").addEventListener("click", () => {
     const name = element("input", { required: true, autocapitalize: "off", spellcheck: "false" });
     const count = element("input", { inputmode: "numeric", pattern: "[1-9][0-9]{0,3}", placeholder: "the server's default" });
     let hasWarning = false;
-    function plan() {
+    async function plan() {
         const topic = name.value.trim();
         const create = { partitions: count.value ? Number(count.value) : null, settings: {} };
-        async function apply() {
-            /** @type {Topic} */
-            const { warnings } = await change("POST", "page/api/change-topic", { topic, change: { create } });
-            hasWarning = warnings.length > 0;
-            return warnings.join("; ");
-        }
-        const size = create.partitions === null ? "the default number of partitions" : plural(create.partitions, "partition");
-        return { effect: [`This creates the topic ${plainText(topic)} with ${size}.`], apply };
+        const { preview, apply } = await previewChange(topic, { create });
+        return planOf(preview, [`This creates the topic ${plainText(topic)} with ${plural(preview.partitions, "partition")}.`], async () => {
+            const warning = await apply();
+            hasWarning = warning !== "";
+            return warning;
+        });
     }
     function onDone() {
         // Another view would close the dialog with the warning.
@@ -114,28 +134,25 @@ byId("topic-retention").addEventListener("click", () => {
     const { name, streams } = shown;
     const age = new LimitField(AGE, streams.map((row) => row.retain_seconds));
     const size = new LimitField(SIZE, streams.map((row) => row.retain_bytes));
-    async function apply() {
+    async function plan() {
+        const filled = filledFields([age, size]);
         const seconds = age.value();
         const bytesMax = size.value();
         /** @type {Record<string, string>} */
         const force = {};
         if (seconds !== undefined) force["retention.ms"] = String(seconds === null ? -1 : seconds * 1000);
         if (bytesMax !== undefined) force["retention.bytes"] = String(bytesMax ?? -1);
-        /** @type {Topic} */
-        const changed = await change("POST", "page/api/change-topic", { topic: name, change: { force } });
-        return changed.warnings.join("; ");
+        const { preview, apply } = await previewChange(name, { force });
+        return planOf(preview, [...describeLimits(filled, preview), `This applies to ${plural(preview.partitions, "partition")}.`], apply);
     }
-    openChange({
-        title: `Change the retention of ${name}`,
-        fields: [age.element, size.element],
-        plan: () => ({ effect: [...describeLimits([age, size]), `This applies to ${plural(streams.length, "partition")}.`], apply }),
-        onDone: details.refresh,
-    });
+    openChange({ title: `Change the retention of ${name}`, fields: [age.element, size.element], plan, onDone: details.refresh });
 });
 
 byId("topic-delete").addEventListener("click", () => {
-    const { name, streams, records } = shown;
-    const effect = `This deletes ${plural(streams.length, "partition")} with ${plural(records, "record")}, and all offsets in them.`;
-    const remove = () => change("POST", "page/api/change-topic", { topic: name, change: "delete" });
-    openDeletion(`Delete the topic ${name}`, effect, remove, "#topics");
+    const { name } = shown;
+    async function plan() {
+        const { preview, apply } = await previewChange(name, "delete");
+        return planDeletion(preview, plural(preview.partitions, "partition"), apply);
+    }
+    openDeletion(`Delete the topic ${name}`, plan, "#topics");
 });

@@ -22,7 +22,7 @@ const WIDE = { width: 1400, height: 900 };
 const TIMEOUT_MS = 60_000;
 export const MARKUP = '<img src=x onerror="window.hit=1"><script>window.hit=1</script>';
 
-const browser = await chromium.launch({ executablePath: CHROMIUM, args: ["--disable-quic"] });
+export const browser = await chromium.launch({ executablePath: CHROMIUM, args: ["--disable-quic"] });
 export const page = await browser.newPage({ viewport: WIDE });
 page.setDefaultTimeout(TIMEOUT_MS);
 const errors = [];
@@ -60,6 +60,21 @@ export function send(method, name, type, body) {
  * @param {Record<string, string>} [headers]
  */
 export const post = (path, body, headers) => call(`v1/${path}`, { method: "POST", headers, body: JSON.stringify(body) });
+
+/** @param {string} name */
+export const button = (name) => page.getByRole("button", { name, exact: true });
+
+/** @param {string} token */
+export async function enterToken(token) {
+    await page.getByLabel("Access token").fill(token);
+    await button("Use token").click();
+}
+
+/**
+ * Runs the program in the variable CAIRNLOG, and returns its output.
+ * @param {string[]} words
+ */
+export const cairnlog = (...words) => execFileSync(process.env.CAIRNLOG, words, { encoding: "utf8", stdio: "pipe" });
 
 /** @param {string} fragment */
 export const open = (fragment) => page.goto(`${new URL(SERVER_URL)}#${fragment}`);

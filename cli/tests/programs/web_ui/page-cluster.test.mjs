@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 
-import { fact, finish, MARKUP, open, openStream, page, post, step, TOKEN, waitForTexts } from "./page-browser.mjs";
+import { button, enterToken, fact, finish, MARKUP, open, openStream, page, post, step, TOKEN, waitForTexts } from "./page-browser.mjs";
 
 const TREE_NAMES = "#stream-rows .name";
 const LAGS = "#consumer-rows td:nth-child(3)";
@@ -16,15 +16,7 @@ const range = (count) => Array.from({ length: count }, (_, number) => number);
 /** @param {number} count */
 const records = (count) => range(count).map(() => ({ body: "{}" }));
 /** @param {string} name */
-const button = (name) => page.getByRole("button", { name, exact: true });
-/** @param {string} name */
 const tab = (name) => page.getByRole("navigation").getByRole("link", { name });
-
-/** @param {string} token */
-async function enterToken(token) {
-    await page.getByLabel("Access token").fill(token);
-    await button("Use token").click();
-}
 
 const many = range(2000).map((number) => String(number).padStart(4, "0"));
 await post("log/append", many.map((name) => ({ stream: `many/${name}`, create: true })));

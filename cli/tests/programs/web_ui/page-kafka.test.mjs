@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 
-import { fact, finish, MARKUP, open, openStream, page, post, SERVER_URL, step, waitForTexts } from "./page-browser.mjs";
+import { button, fact, finish, MARKUP, open, openStream, page, post, SERVER_URL, step, waitForTexts } from "./page-browser.mjs";
 
 const { Kafka, logLevel } = createRequire(`${process.cwd()}/`)("kafkajs");
 const status = await (await fetch(new URL("status", SERVER_URL))).json();
@@ -12,8 +12,6 @@ const topic = "shop.orders";
 const VALUES = "#topic-found li .value";
 const AGES = "#partition-rows td:nth-child(6)";
 
-/** @param {string} name */
-const button = (name) => page.getByRole("button", { name, exact: true });
 /** @param {number} minute */
 const localTime = (minute) => `2024-05-06T12:0${minute}`;
 
@@ -56,7 +54,7 @@ await step("the retention of all partitions changes, but only with a confirmatio
     await page.getByText("enter a whole number above 0 with a unit").waitFor();
     await page.getByLabel("Retention by age").fill("1 h");
     await button("Review").dblclick();
-    await page.getByText("Records beyond the new limit will be deleted.").waitFor();
+    await page.getByText("This deletes 0 of 0 records now.").waitFor();
     await button("Cancel").click();
     await page.reload();
     await waitForTexts(AGES, Array(12).fill("unlimited"));
@@ -211,6 +209,14 @@ await step("the topic and the cluster show the oldest open transaction", async (
         await open(view);
         await waitForTexts(`${facts} dt:text-is("Oldest open transaction") + dd small`, [MARKUP, "waiting: billing"]);
     }
+    await open(`topic=${topic}`);
+    await waitForTexts("#topic-found .search-status", ["15 records · an open transaction holds back newer records"]);
+    await openStream("shop/orders");
+    await waitForTexts("#held-back", ["An open transaction holds back the records from offset 5 on."]);
+    await waitForTexts("#records pre", [4, 3, 2, 1, 0].map((minute) => `minute ${minute}`));
+    await transaction.commit();
+    await waitForTexts("#records li:first-child pre", ["open"]);
+    await waitForTexts("#held-back", [""]);
     await till.disconnect();
 });
 

@@ -193,6 +193,20 @@ await step("a record is appended with a key and headers", async () => {
     await page.getByRole("button", { name: "Append" }).click();
     await waitForTexts("#records :is(.field, .header)", ["key: k1", "url: http://x", "empty: "]);
 });
+await step("a double click appends one record, and leaves no key for an empty one", async () => {
+    const name = `${run}/double`;
+    await post("streams", { stream: name });
+    await openStream(name);
+    await page.getByLabel("Append a record").fill("once");
+    await page.getByLabel("Key of the record").fill("k2");
+    // The response comes between the two clicks.
+    await page.getByRole("button", { name: "Append" }).dblclick({ delay: 200 });
+    await waitForTexts("#append-result", ["Appended."]);
+    await page.getByRole("button", { name: "Append" }).click();
+    await waitForTexts("#append-result", ["The record is empty."]);
+    await page.reload();
+    await fact("Records", "1").waitFor();
+});
 await step("tombstones and commands have labels, and binary keys are shown in hex", async () => {
     const name = `${run}/labels`;
     const path = `streams/${encodeURIComponent(name)}/records`;
