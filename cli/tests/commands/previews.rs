@@ -150,6 +150,7 @@ fn a_stream_says_what_it_loses() {
     let expected = "would delete 30 of 100 records (about 300 B) from the stream \"a\" now\n";
     assert!(preview.starts_with(expected.as_bytes()));
     assert_says(cairnlog("stream trim a --before 101 --dry-run", &log), 1, "ends at offset 100");
+    assert_says(cairnlog("stream set a --content-type é --dry-run", &log), 1, "printable");
     assert_says(cairnlog("stream set a --expire-idle 1h --dry-run", &log), 0, "whole stream");
     assert!(contents(&log) == before);
 

@@ -255,7 +255,7 @@ fn a_running_group_fails_dry_runs_and_loses_only_unsubscribed_topics() {
         assert_eq!(said, messages(node.client(&format!("group {command}")), 1));
     }
     let output = node.client("group seek billing --to end --dry-run --format json").output();
-    let preview: serde_json::Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+    let preview: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
     assert_eq!(preview["offsets"][0]["after"], 1);
     for selection in ["--topic a,b", "--stream a"] {
         let said = messages(node.client(&format!("group delete billing {selection}")), 1);

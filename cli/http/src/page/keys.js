@@ -6,6 +6,7 @@ import { change } from "./api.js";
 import { labeled, openChange } from "./change.js";
 import { element } from "./dom.js";
 import { exactDuration } from "./format.js";
+import { planOf } from "./preview.js";
 
 const DEFAULTS = { lag_seconds: 3600, tombstone_seconds: 86_400 };
 
@@ -28,14 +29,15 @@ export function openKeys(name, present, onDone) {
     kept.addEventListener("input", enableTimes);
     enableTimes();
 
-    function plan() {
+    async function plan() {
         const times = kept.value === "all" ? null : { lag_secs: Number(lag.value), tombstone_secs: Number(tombstones.value) };
         if (!times && !present) throw new Error("The stream already keeps all records.");
         const apply = async () => void (await change("PATCH", `v1/streams/${encodeURIComponent(name)}`, { keep_last_per_key: times }));
         if (!times) return { effect: ["No more records will be deleted by key. Deleted ones do not come back."], apply };
         const warning = `A record will be deleted once a later one with its key is ${exactDuration(times.lag_secs)} old.`;
         const rest = `Tombstones then stay for ${exactDuration(times.tombstone_secs)}. Versions before 0.1.3 can no longer open the log.`;
-        return { effect: [element("p", { class: "bad" }, warning), rest], apply };
+        const preview = await change("POST", "page/api/preview-stream", { stream: name, change: "keep_last_per_key" });
+        return planOf(preview, [element("p", { class: "bad" }, warning), rest], apply);
     }
     const fields = [labeled("Records to keep", kept), labeled("Key lag, in seconds", lag), labeled("Tombstones stay, in seconds", tombstones)];
     openChange({ title: `Change compaction by key of ${name}`, fields, plan, onDone });

@@ -12,7 +12,7 @@ use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 use serde::{Deserialize, Serialize};
 
 use super::groups::report::groups_assigned_to;
-use super::{OperatorError, Request};
+use super::{OperatorError, OperatorErrorKind, Request};
 use crate::broker::Client;
 use crate::configs::Retention;
 use crate::groups::Groups;
@@ -22,6 +22,9 @@ use crate::topics::log_retention;
 
 /// A preview names this many groups.
 const NAMED_GROUPS_MAX: usize = 100;
+
+pub(super) const KEYS_ARE_NOT_COUNTED: &str =
+    "the records that compaction by key would delete are not counted";
 
 /// The warning for a new limit that deletes records, while a restore has paused expiry.
 pub const EXPIRY_IS_PAUSED: &str = "expiry is paused: a limit by age deletes its records only \
@@ -42,6 +45,8 @@ pub struct PreviewStream {
 pub enum StreamChange {
     /// Sets the age limit. `None` keeps everything.
     RetainSeconds(Option<u64>),
+    /// Turns compaction by key on, or changes its times.
+    KeepLastPerKey,
     /// Deletes the stream.
     Delete,
 }
@@ -92,14 +97,38 @@ pub(super) async fn preview_stream(
     client.check(Permission::Read, &request.stream)?;
     let info = client.streams().look(&request.stream, StreamUse::Look).await?;
     let mut builder = PreviewBuilder::new(client, &info);
+    let (has_keys, retention) = (info.options.keys.is_some(), Retention::of(&info.settings));
     match request.change {
         StreamChange::RetainSeconds(seconds) => {
-            let new = Retention { seconds, ..Retention::of(&info.settings) };
+            let new = Retention { seconds, ..retention };
+            if has_keys && retention.has_limit() && !new.has_limit() {
+                check_keeps_last_values(client, &info)?;
+            }
             builder.add_retention(&info, new).await?;
+        }
+        StreamChange::KeepLastPerKey => {
+            if !has_keys && !retention.has_limit() {
+                check_keeps_last_values(client, &info)?;
+            }
+            builder.warn(KEYS_ARE_NOT_COUNTED);
         }
         StreamChange::Delete => builder.add_deletion(groups, &[&info]).await?,
     }
     Ok(builder.preview)
+}
+
+/// For a stream that begins to keep the last value of each key for ever. The log refuses that if it
+/// has retention.
+fn check_keeps_last_values(client: &Client, info: &StreamInfo) -> Result<(), OperatorError> {
+    if !log_retention(&client.broker, info.log).has_limit() {
+        return Ok(());
+    }
+    let text = format!(
+        "the log's retention would remove last values of the stream {:?}. Use a log without \
+         retention, or give the stream a retention of its own",
+        info.name
+    );
+    Err(OperatorError::new(OperatorErrorKind::Invalid, text))
 }
 
 /// Adds up what a change does to each partition.

@@ -73,6 +73,7 @@ fn check_settings(
 ) -> Result<(), Failure> {
     let before = &info.settings;
     let after = given.applied_to(before.clone());
+    after.check()?;
     if after.is_json() && !before.is_json() {
         check_json(streams, info)?;
     }

@@ -52,6 +52,14 @@ await step("the dialog for retention knows the retention of the log", async () =
         await button("Cancel").click();
     }
 });
+await step("compaction by key is refused at the review, because the log would delete last values", async () => {
+    await open("stream=orders");
+    await button("Compact by key").click();
+    await page.getByLabel("Records to keep").selectOption("last");
+    await button("Review").click();
+    await page.getByText("The log's retention would remove last values").waitFor();
+    await open("topic=orders");
+});
 await step("a revoked token makes the page stale, until there is another one", async () => {
     await page.locator("#topic-found li").first().waitFor();
     await expectHealthy();

@@ -7,9 +7,7 @@ use super::{TopicChange, TopicDescription};
 use crate::config_names::RETENTION_MS;
 use crate::configs::{Configs, ConfigsChange, Edit};
 use crate::operator::OperatorError;
-
-pub(super) const KEYS_ARE_NOT_COUNTED: &str =
-    "the records that compaction by key would delete are not counted";
+use crate::operator::preview::KEYS_ARE_NOT_COUNTED;
 
 impl TopicDescription {
     /// The description with the settings, the limits of the partitions and the warnings that

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use cairnlog_replication::frontend::Permission;
 
 use super::handlers::{NewSettings, create, preview_trim};
-use super::prediction::KEYS_ARE_NOT_COUNTED;
 use super::{ChangeTopic, PreviewTopic, PreviewTrim, TopicChange};
 use crate::broker::Client;
 use crate::configs::{ConfigsChange, Edit, Retention};
 use crate::groups::Groups;
 use crate::names::stream_of_topic;
-use crate::operator::preview::{Preview, PreviewBuilder};
+use crate::operator::preview::{KEYS_ARE_NOT_COUNTED, Preview, PreviewBuilder};
 use crate::operator::{OperatorError, OperatorErrorKind};
 use crate::partitions::{Partitions, if_present};
 use crate::refusal::Refusal;
