@@ -38,6 +38,6 @@ export function describeRemoval({ records, records_before, uncounted_records, is
 export function planDeletion(preview, subject, remove) {
     const { removal, groups } = preview;
     const readers = groups.length > 0 ? `These groups read it, and lose their offsets: ${plainText(groups.join(", "))}.` : "No group reads it.";
-    const effect = [element("p", { class: "bad" }, `This deletes ${subject} with ${plural(removal.records, "record")}.`), element("p", {}, readers)];
+    const effect = [element("p", { class: "bad" }, `This deletes ${subject} with ${removal.is_estimate ? "up to " : ""}${plural(removal.records, "record")}.`), element("p", {}, readers)];
     return planOf(preview, effect, async () => void (await remove()));
 }

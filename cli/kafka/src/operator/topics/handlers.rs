@@ -155,7 +155,10 @@ pub(in crate::operator) async fn describe(
     Ok(description)
 }
 
-async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDescription, Refusal> {
+pub(super) async fn description_of(
+    client: &Client,
+    topic: &Partitions,
+) -> Result<TopicDescription, Refusal> {
     let Partitions { name, stream, first, .. } = topic;
     let mut partitions_by_name = topic.count;
     if !first.options.notes.contains_key(TOPIC_NOTE) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cairnlog_replication::frontend::Permission;
 
-use super::handlers::{NewSettings, create, preview_trim};
+use super::handlers::{NewSettings, create, description_of, preview_trim};
 use super::{ChangeTopic, PreviewTopic, PreviewTrim, TopicChange};
 use crate::broker::Client;
 use crate::configs::{ConfigsChange, Edit, Retention};
@@ -56,6 +56,11 @@ pub(in crate::operator) async fn preview(
             let mut builder = PreviewBuilder::new(client, &topic.first);
             let streams = Vec::from_iter(topic.existing());
             builder.add_deletion(groups, &streams).await?;
+            // The deletion reports this count, which leaves out the markers of transactions.
+            let summary = description_of(client, &topic).await?.summary;
+            let removal = &mut builder.preview.removal;
+            (removal.records, removal.records_before) = (summary.records, summary.records);
+            removal.is_estimate = summary.may_count_markers;
             Ok(builder.preview)
         }
         _ => {
