@@ -223,7 +223,8 @@ fn a_backup_is_restorable_from_its_first_record_while_its_object_grows() {
     let browser = Browser::of(&node);
     for bytes in [1, 700_000] {
         let records = [json!({"body": "x".repeat(bytes)})];
-        browser.append(&json!([{"stream": format!("{bytes}"), "create": true, "records": records}]));
+        browser
+            .append(&json!([{"stream": format!("{bytes}"), "create": true, "records": records}]));
         eventually("the period of `backup list`", || {
             let log = browser.get("cluster", &[])["logs"][0].clone();
             let period = &log["backup"]["restorable"];

@@ -264,6 +264,8 @@ export interface TopicSummary {
     partitions: number;
     missing_partitions: number[];
     records: number;
+    /** Whether `records` is an upper bound. */
+    may_count_markers?: boolean;
     bytes: number;
     retain_seconds: number | null;
     retain_bytes: number | null;

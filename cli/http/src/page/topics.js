@@ -15,9 +15,12 @@ import { markedText, plainText } from "./text.js";
 import { closeRecords, openRecords, showRecords } from "./topic-records.js";
 import { transactionFact } from "./transaction.js";
 
+/** @param {{ records: number, may_count_markers?: boolean }} row */
+const recordCount = ({ records, may_count_markers }) => `${may_count_markers ? "≤ " : ""}${number(records)}`;
+
 /** @param {(TopicSummary | Partition) & { records: number }} row */
 const figureCells = (row) => [
-    numberCell(number(row.records)),
+    numberCell(recordCount(row)),
     numberCell(bytes(row.bytes)),
     numberCell(limitText(AGE, row.retain_seconds), "optional"),
     numberCell(limitText(SIZE, row.retain_bytes), "optional"),
@@ -65,7 +68,7 @@ const details = detailView("topic", (/** @type {Topic} */ topic) => {
     }
     render(byId("topic-facts"), [
         fact("Partitions", number(topic.partitions)),
-        fact("Records", number(topic.records)),
+        fact("Records", recordCount(topic)),
         fact("Size", bytes(topic.bytes)),
         fact("Retention by age", limitText(AGE, topic.retain_seconds)),
         fact("Retention by size", limitText(SIZE, topic.retain_bytes)),
