@@ -117,10 +117,10 @@ fn a_new_standby_is_ready_only_with_the_records() {
 #[ignore = "slow"]
 fn only_a_standby_serves_topics_without_a_leader() {
     let mut cluster = new_cluster(&[]);
-    cluster.add_log(2, "far");
+    cluster.add_log(2, "far/");
     let records: Vec<String> =
         (0..9).map(|key| format!(r#"{{"key": "{key}", "data": "{key}"}}"#)).collect();
-    for topic in ["near", "far"] {
+    for topic in ["near", "far.away"] {
         stdout_of(&mut cluster.client(&format!("topic create {topic} --partitions 3"), &[1, 2, 3]));
         let command = format!("append --topic {topic} --input-format json");
         text(feed(&mut cluster.client(&command, &[1, 2, 3]), records.join("\n").as_bytes()));
@@ -130,7 +130,7 @@ fn only_a_standby_serves_topics_without_a_leader() {
     cluster.kill(1);
     cluster.kill(2);
 
-    for topic in ["near", "far"] {
+    for topic in ["near", "far.away"] {
         let output = cluster.client(&format!("read --topic {topic}"), &[4]).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stderr).contains("no leader"), "{output:?}");
         let output = text(output);
