@@ -88,7 +88,7 @@ fn a_trim_fails_the_verification() {
         cairnlog("verify", &log).arg("--against").arg(&file).args(flags).output().unwrap()
     };
     let refused = compare(&[]);
-    assert_code(&refused, 1);
+    assert_eq!(refused.status.code(), Some(1));
     let said = String::from_utf8(refused.stdout).unwrap();
     assert!(said.starts_with("verdict   changed\n") && said.contains("records 0 to 1"), "{said}");
     assert_code(&compare(&["--since", "2100-01-01"]), 0);
@@ -100,10 +100,10 @@ fn retention_explains_a_removal() {
     let file = scratch.path().join("digests");
     let node = serve(&scratch, &[]);
     assert_code(&feed(&mut node.client("append --stream audit --create"), b"a\nb\n"), 0);
-    stdout_of(node.client("digest --stream audit --file").arg(&file));
+    stdout_of(node.client("digest --stream audit").arg("--file").arg(&file));
     stdout_of(&mut node.client("stream set audit --keep-for 1s"));
     eventually("the expiry", || {
-        let said = text(node.client("verify --against").arg(&file).output().unwrap());
+        let said = text(node.client("verify").arg("--against").arg(&file).output().unwrap());
         if said.contains("no longer kept") { Ok(()) } else { Err(said) }
     });
 }

@@ -110,7 +110,7 @@ fn check_command(read: impl Fn() -> Command) {
         let all = stdout_of(read().args(flags.split(' ')).arg("--stable=false"));
         assert_eq!(all, b"one\ntwo\nopen\n", "{flags}");
     }
-    for flags in ["--stream a --to 4", "--stream a --count 2"] {
+    for flags in ["--stream a --to 2", "--stream a --count 2"] {
         assert_eq!(read().args(flags.split(' ')).output().unwrap().stderr, b"", "{flags}");
     }
 }
@@ -360,6 +360,7 @@ fn unstable_reads_show_open_records_until_the_abort() {
 
     // An offset that follows an aborted record stays valid.
     producer.send("a", 0, None, "next");
+    producer.commit();
     let resumed = get(&format!("stream/a?offset={}", header("stream-next-offset: ")), "");
     assert_eq!(resumed.body, "next");
 }

@@ -209,7 +209,8 @@ fn digests_of_a_server_are_those_of_its_directory() {
     );
     node.stop();
     let place = ["--dir", log.to_str().unwrap()];
-    assert_eq!(compare(&place, &[&stream], &[]).0, 0);
+    assert_eq!(compare(&place, &[&stream], &[]).0, 1);
+    assert_eq!(compare(&place, &[&stream], &["--since", "2100-01-01"]).0, 0);
 }
 
 /// The server's checkpoint has later records than the log after the rollback.
