@@ -127,7 +127,7 @@ fn any_bytes_come_back_as_json() {
         line.retain(|byte| *byte != b'\n');
     }
     let input: Vec<u8> = lines.iter().flat_map(|line| [&line[..], b"\n"].concat()).collect();
-    append(&scratch.log(), input);
+    assert_code(&feed(&mut cairnlog("append --verbatim", &scratch.log()), &input), 0);
     let shown = read_with(&scratch.log(), &["--format", "json"]);
     assert_eq!(shown.lines().count(), lines.len());
     for (number, (line, shown)) in lines.iter().zip(shown.lines()).enumerate() {
