@@ -115,9 +115,10 @@ fn a_buffer_removes_a_line_end_once() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
     let node = Node::start_ready(&mut serve);
-    for command in ["append --buffer", "append --verbatim --buffer"] {
+    for command in ["append", "append --verbatim"] {
         let mut append = node.client(command);
-        assert_code(&feed(append.arg(scratch.path().join("buffer")), b"a\r\nb\r\r\n"), 0);
+        append.arg("--buffer").arg(scratch.path().join("buffer"));
+        assert_code(&feed(&mut append, b"a\r\nb\r\r\n"), 0);
     }
     assert_eq!(stdout_of(&mut node.client("read")), b"a\nb\r\na\r\nb\r\r\n");
 }
@@ -158,6 +159,10 @@ fn a_faulty_file_of_keys_is_an_error() {
     for (content, cause) in [
         (&b"[default]\n# M\xfcller\n"[..], "line 2 is not valid UTF-8"),
         (b"[default\n", "line 1"),
+        (
+            b"[default]\naws_access_key_id = a\naws_secret_access_key = 'b'\n",
+            "a value of the profile [default] is in quotes",
+        ),
         (b"aws_access_key_id = a\n", "it does not begin with the name of a profile"),
         (b"[default]\naws_access_key_id = a\n", "the profile [default] has no aws_secret"),
     ] {

@@ -76,7 +76,7 @@ impl CredentialsFile {
     /// `None` if the file or the profile does not exist.
     fn load(&self) -> Result<Option<AwsCredential>, String> {
         match fs::read(&self.path).and_then(decode_text) {
-            Ok(text) => parse_profile(text, &self.profile).map_err(|fault| self.error(&fault)),
+            Ok(text) => parse_profile(&text, &self.profile).map_err(|fault| self.error(&fault)),
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
             {
@@ -126,12 +126,14 @@ impl CredentialProvider for CredentialsFile {
 
 /// Parses the credentials in the section `[profile]` of an INI file. `None` if there is no such
 /// section. No error quotes the file.
-fn parse_profile(text: String, profile: &str) -> Result<Option<AwsCredential>, String> {
+fn parse_profile(text: &str, profile: &str) -> Result<Option<AwsCredential>, String> {
     let mut syntax = IniDefault::default();
     syntax.default_section = NO_SECTION.to_owned();
     // The names of profiles are case-sensitive, and a secret may contain `#` or `;`.
     syntax.case_sensitive = true;
     syntax.enable_inline_comments = false;
+    // As for AWS's tools, a carriage return alone also ends a line.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let sections = Ini::new_from_defaults(syntax).read(text)?;
 
     let Some(section) = sections.get(profile) else {
@@ -151,6 +153,10 @@ fn parse_profile(text: String, profile: &str) -> Result<Option<AwsCredential>, S
         secret_key: required("aws_secret_access_key")?,
         token: optional("aws_session_token"),
     };
+    let is_quoted = |value: &String| value.starts_with(['"', '\'']) && value.ends_with(['"', '\'']);
+    if [&keys.key_id, &keys.secret_key].into_iter().chain(&keys.token).any(is_quoted) {
+        return Err(format!("a value of the profile [{profile}] is in quotes: remove them"));
+    }
     // These two values become HTTP headers.
     let mut characters =
         keys.key_id.chars().chain(keys.token.iter().flat_map(|token| token.chars()));
@@ -170,7 +176,7 @@ mod tests {
 
     #[test]
     fn keys_come_from_a_profile() {
-        let text = "; ours\r\n[default] # production\r\naws_access_key_id: a\r\n\
+        let text = "; ours\r[default] # production\r\naws_access_key_id: a\r\n\
                     aws_secret_access_key=b=#;:\r\naws_session_token =\r\n\r\n\
                     [ Other ]\nAWS_ACCESS_KEY_ID=c\n  aws_secret_access_key = d\n\
                     aws_session_token = e\n";
@@ -179,8 +185,8 @@ mod tests {
             let secret_key = key.to_owned();
             Ok(Some(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) }))
         };
-        assert_eq!(parse_profile(text.to_owned(), "default"), keys("a", "b=#;:", None));
-        assert_eq!(parse_profile(text.to_owned(), "Other"), keys("c", "d", Some("e")));
-        assert_eq!(parse_profile(text.to_owned(), "other"), Ok(None));
+        assert_eq!(parse_profile(text, "default"), keys("a", "b=#;:", None));
+        assert_eq!(parse_profile(text, "Other"), keys("c", "d", Some("e")));
+        assert_eq!(parse_profile(text, "other"), Ok(None));
     }
 }
