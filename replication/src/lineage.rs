@@ -360,13 +360,17 @@ pub(crate) fn is_founding_id(lineage_id: u128) -> bool {
         || lineage_id & u128::from(u64::MAX) == EARLIER_FOUNDING_MARK
 }
 
-/// The lineage in which a log continues after a restore, a recovery or a rollback. The log has the
-/// same readers as before, so it compacts by default only if it did so before.
+/// The id of the lineage in which a log continues after a restore, a recovery or a rollback. The
+/// log has the same readers as before, so it compacts by default only if it did so before.
+pub(crate) fn next_lineage_id(previous_id: u128) -> io::Result<u128> {
+    let lineage_id = random()?;
+    let compacts = has_compaction_mark(previous_id);
+    Ok(if compacts { with_compaction_mark(lineage_id) } else { lineage_id })
+}
+
+/// The lineage that follows that of `replica`.
 pub(crate) fn next_lineage(replica: &Replica) -> io::Result<NewLineage> {
-    let mut lineage_id = random()?;
-    if has_compaction_mark(replica.identity().lineage_id) {
-        lineage_id = with_compaction_mark(lineage_id);
-    }
+    let lineage_id = next_lineage_id(replica.identity().lineage_id)?;
     Ok(NewLineage { lineage_id, incarnation: random()? })
 }
 

@@ -33,7 +33,7 @@ use crate::backup::elements::{ElementCursor, committed_prefix, disk_order};
 use crate::backup::fetch::read_ahead;
 use crate::backup::manifest::Checkpoint;
 use crate::backup::plan::Plan;
-use crate::lineage::{next_lineage, random};
+use crate::lineage::{next_lineage, next_lineage_id, random};
 
 /// The maximum number of writes in flight.
 const WRITES_MAX: usize = 3;
@@ -84,7 +84,12 @@ impl<'a> Builder<'a> {
         meter: &mut Meter<'_>,
     ) -> Result<Built, RestoreError> {
         std::fs::create_dir_all(folder)?;
-        self.build_with(&|config| Ok(Replica::open(folder, config)?.0), meter)
+        let lineage_id = next_lineage_id(self.job.manifest.lineage_id)?;
+        let open = |mut config: Config| -> Result<Replica, OpenError> {
+            config.lineage_id = Some(lineage_id);
+            Ok(Replica::open(folder, config)?.0)
+        };
+        self.build_with(&open, meter)
     }
 
     /// Builds the log in the replica that `open` returns.
