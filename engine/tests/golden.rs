@@ -42,6 +42,8 @@ fn config() -> Config {
     config.record_bytes_max = 32 << 10;
     config.batch_bytes_max = 16 << 10;
     config.inflight_bytes_max = 1 << 20;
+    config.log_id = Some(disk::fixed_id(1));
+    config.lineage_id = Some(disk::fixed_id(2));
     config
 }
 

@@ -19,6 +19,10 @@ pub(crate) struct Counters {
     ids: AtomicU64,
 }
 
+pub(crate) fn fixed_id(number: u64) -> u128 {
+    u128::from(number) << 64 | 0x0123_4567_89ab_cdef
+}
+
 impl FixedDisk {
     pub(crate) fn step(&self) {
         self.hooks.steps.fetch_add(1, Ordering::Relaxed);
@@ -31,7 +35,7 @@ impl Hooks for Counters {
     }
 
     fn random_id(&self, _: &SimDisk) -> io::Result<u128> {
-        let number = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
-        Ok(u128::from(number) << 64 | 0x0123_4567_89ab_cdef)
+        // The configuration has the first two.
+        Ok(fixed_id(self.ids.fetch_add(1, Ordering::Relaxed) + 3))
     }
 }

@@ -14,7 +14,10 @@ const SEGMENT_BYTES: u64 = 256 << 10;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 fn config() -> Config {
-    config_of(SEGMENT_BYTES)
+    let mut config = config_of(SEGMENT_BYTES);
+    // These tests turn compaction on themselves. A log with this lineage does not.
+    config.lineage_id = Some(7);
+    config
 }
 
 fn open(disk: &SimDisk) -> StreamLog {

@@ -88,7 +88,8 @@ fn a_new_log_frees_the_dead_records_after_an_old_one_by_default() {
     // Versions before 0.1.6 have created logs with a lineage like the second one.
     for (lineage_id, compacts) in [(None, true), (Some(7), false)] {
         let disk = SimDisk::new(1);
-        let mut config = crate::common::config();
+        // A shorter segment would not shrink enough.
+        let mut config = config_of(256 << 10);
         config.lineage_id = lineage_id;
         let log = StreamLog::open_on(sim(&disk), config).unwrap();
         create(&log, &["clock", "kept", "old"]);
