@@ -122,14 +122,15 @@ fn http_changes_partition_0_only_on_request() {
     let jobs = Jobs::create();
     jobs.succeed("topic create", "single --partitions 1");
     jobs.fill(&["jobs", "single"]);
-    let keyed = r#""records": [{"headers": [["cairnlog-key", "k"]], "body": "v"}]"#;
+    let keyed = r#"{"records": [{"headers": [["cairnlog-key", "k"]], "body": "v"}]}"#;
+    let commit = r#"[{"stream": "NAME", "consumer": "b", "from": 0, "to": 1}]"#;
     let requests = [
-        ("POST /v1/streams/NAME/records", format!("{{{keyed}}}")),
-        ("POST /v1/log/append", format!(r#"[{{"stream": "NAME", {keyed}}}]"#)),
-        ("POST /v1/log/claim", r#"{"consumer": "a", "stream": "NAME"}"#.to_owned()),
-        ("POST /v1/log/append", r#"[{"stream": "NAME", "consumer": "b", "to": 1}]"#.to_owned()),
-        ("PATCH /v1/streams/NAME", r#"{"retention_policy": {"age": 9000}}"#.to_owned()),
-        ("DELETE /v1/streams/NAME", String::new()),
+        ("POST /v1/streams/NAME/records", keyed),
+        ("POST /v1/log/append", r#"[{"stream": "NAME", "records": [{"key": "k"}]}]"#),
+        ("POST /v1/log/claim", r#"{"consumer": "a", "stream": "NAME"}"#),
+        ("POST /v1/log/append", commit),
+        ("PATCH /v1/streams/NAME", r#"{"retention_policy": {"age": 9000}}"#),
+        ("DELETE /v1/streams/NAME", ""),
     ];
     for (request, body) in requests {
         let send = |name| {

@@ -162,8 +162,18 @@ impl Destination {
         &self.streams[0]
     }
 
-    /// Fails if a record with a key would go to partition 0 unasked.
-    pub(super) fn check_takes_keys(&self) -> Result<(), Failure> {
+    /// False if a record with a key would go to partition 0 unasked.
+    pub(super) fn takes_keys(&self) -> bool {
+        self.ambiguous.is_none()
+    }
+
+    /// Fails if one of these records would.
+    pub(super) fn check_keys_of(&self, records: &[ParsedRecord]) -> Result<(), Failure> {
+        let has_keys = records.iter().any(|record| record.key().is_some());
+        if has_keys { self.check_takes_keys() } else { Ok(()) }
+    }
+
+    fn check_takes_keys(&self) -> Result<(), Failure> {
         let Some(ambiguous) = &self.ambiguous else { return Ok(()) };
         let advice =
             format!("where the key selects the partition, use --topic {}", ambiguous.topic);

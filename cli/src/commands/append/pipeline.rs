@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::commits::Commits;
 use super::copies::CopyCheck;
+use super::destination::Destination;
 use super::input::{Submitted, reject_invalid_json};
 use super::json::{self, ParsedRecord, Requirements};
 use super::lines::Lines;
@@ -43,12 +44,12 @@ const QUEUED_BATCHES_MAX: usize = 2;
 /// record.
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 
-/// Appends the lines to the stream `name`, which exists. `close` is called if no append has failed.
+/// Appends the lines to a stream that exists. `close` is called if no append has failed.
 pub(super) fn append(
     mut transfer: Transfer<'_>,
     runtime: &Runtime,
     client: Client,
-    name: &str,
+    destination: Destination,
     mut lines: Lines,
     copies: CopyCheck,
     close: impl FnOnce() -> Result<(), Failure>,
@@ -60,11 +61,13 @@ pub(super) fn append(
         lines = lines.with_line_bytes_max(json::line_bytes_max(record_bytes_max));
     }
 
+    let name = destination.first_stream().to_owned();
+    let requirements = Requirements { record_bytes_max, requires_json: false };
     let (sender, messages) = mpsc::channel(QUEUED_BATCHES_MAX);
     let mut pipeline = Pipeline {
-        appender: runtime.block_on(client.stream_appender(name, options))?,
+        appender: runtime.block_on(client.stream_appender(&name, options))?,
         client,
-        name,
+        name: &name,
         options,
         copies,
         commits: transfer.commits().expect("an append to servers checks its commits"),
@@ -75,7 +78,7 @@ pub(super) fn append(
         in_flight: VecDeque::new(),
         drain_waiter: None,
         input_format,
-        requirements: Requirements { record_bytes_max, requires_json: false },
+        requirements,
         has_appender_stored: false,
         has_failed: false,
     };
@@ -84,6 +87,9 @@ pub(super) fn append(
     let weak_sender = sender.downgrade();
     transfer.input.wait_for_responses = Some(Box::new(move || wait_until_drained(&weak_sender)));
     let submit = move |lines: &[&[u8]], next_line: u64| {
+        if input_format == InputFormat::Json && !destination.takes_keys() {
+            destination.check_keys_of(&json::parse_batch(lines, requirements).records)?;
+        }
         let batch = Batch::new(lines, next_line - lines.len() as u64);
         match sender.blocking_send(Message::Batch(batch)) {
             Ok(()) => Ok(Submitted::Accepted),

@@ -226,8 +226,8 @@ fn append_to_stream(
             runtime.block_on(client.append_to_streams(parts, options)).map(drop)
         };
         let destination = Destination::prepare(&mut transfer, name, catalog, create)?;
-        let name = destination.first_stream();
-        return pipeline::append(transfer, runtime, client.clone(), name, lines, copies, close);
+        let client = client.clone();
+        return pipeline::append(transfer, runtime, client, destination, lines, copies, close);
     }
 
     let handle = runtime.handle().clone();

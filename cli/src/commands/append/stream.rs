@@ -148,9 +148,7 @@ fn append_json(
             if records.is_empty() {
                 break parsed;
             }
-            if records.iter().any(|record| record.key().is_some()) {
-                destination.check_takes_keys()?;
-            }
+            destination.check_keys_of(records)?;
             match sender.send(&destination.parts(records), records.len(), next_line) {
                 Ok(()) => break parsed,
                 Err(ClientError::Stream(StreamError::NotJson { .. }))
