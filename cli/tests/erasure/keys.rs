@@ -107,7 +107,7 @@ fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
     cluster.add_log(2, "eu/");
     wait_for_compaction(&cluster, 2);
     stdout_of(cluster.client("topic create", &ALL).args(["eu.shop", "--partitions", "3"]));
-    let kept = fill(cluster.client("append", &ALL), "eu/shop", 1000);
+    let kept = fill(cluster.client("append", &ALL), "eu/shop~0", 1000);
     fill(cluster.client("append", &ALL), "eu/shop~2", 1000);
     let folders = [cluster.directory(1), cluster.directory(2), cluster.directory(3), backup];
     for folder in &folders {
@@ -186,9 +186,9 @@ fn the_preview_of_a_directory_counts_in_all_partitions() {
     let log = &*scratch.log();
     let node = serve_directory(log, &[]);
     stdout_of(node.client("topic create shop").args(["--partitions", "2"]));
-    fill(node.client("append"), "shop", 3);
+    fill(node.client("append"), "shop~0", 3);
     fill(node.client("append"), "shop~1", 4);
-    stdout_of(node.client("stream trim shop").args(["--before", "2"]));
+    stdout_of(node.client("stream trim shop~0").args(["--before", "2"]));
     let erase = || cairnlog("stream erase", log);
     eventually("the count", || {
         let text = printed(erase().args(["shop", "--key", CUSTOMER]), 1);

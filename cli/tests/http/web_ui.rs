@@ -167,7 +167,7 @@ fn a_follower_changes_a_whole_topic_and_seeks_its_group() {
         browser.succeed("POST", "/page/api/change-topic", &request.to_string())
     };
     change(json!({"create": {"partitions": 3, "settings": {}}}));
-    browser.create("orders", 4);
+    browser.create("orders~0", 4);
     let topic = change(json!({"force": {"retention.ms": "3600000"}}));
     assert_eq!(topic["streams"][2]["retain_seconds"], 3600);
     assert_eq!(browser.get("topics", &[])[0]["records"], 5);

@@ -46,7 +46,7 @@ fn a_follower_pages_through_a_topic_in_order() {
     // Partition 1 has the oldest records, partition 2 a few among those of partition 0, and
     // partition 3 none.
     let partition_at = |time: u64| if time <= 300 { 1 } else { 2 * u64::from(time % 50 == 7) };
-    for (partition, stream) in (0..).zip(["shop/orders", "shop/orders~1", "shop/orders~2"]) {
+    for (partition, stream) in (0..).zip(["shop/orders~0", "shop/orders~1", "shop/orders~2"]) {
         let record = |time: u64| {
             json!({"timestamp": time, "key": format!("k{}", time % 500),
                 "headers": [["trace", format!("t{time}.")]], "body": format!("Order {time}.")})
@@ -56,7 +56,7 @@ fn a_follower_pages_through_a_topic_in_order() {
             .append(&json!([{"stream": stream, "records": times.map(record).collect::<Value>()}]));
     }
     let fence = json!({"records": [{"headers": [["", "fence"]], "body": "ada"}]});
-    browser.succeed("POST", "/v1/streams/shop%2Forders/records", &fence.to_string());
+    browser.succeed("POST", "/v1/streams/shop%2Forders~0/records", &fence.to_string());
 
     let times = |mut request: Value| {
         request["source"] = json!({"topic": "shop.orders"});

@@ -227,7 +227,7 @@ fn a_kafka_group_is_moved_unless_it_runs() {
     for command in ["group seek billing --to end --topic a", "group delete billing"] {
         assert!(messages(node.client(command), 1).contains(&member));
     }
-    for command in ["stream commit a --next 1", "stream remove-consumer a"] {
+    for command in ["stream commit a~0 --next 1", "stream remove-consumer a~0"] {
         let refusal = messages(node.client(&format!("{command} --consumer billing")), 1);
         assert!(refusal.contains("is running"), "{refusal}");
     }

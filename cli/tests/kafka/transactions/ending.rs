@@ -95,8 +95,8 @@ fn a_trim_of_open_records_aborts_their_transaction() {
         assert_code(&output, 0);
         String::from_utf8(output.stderr).unwrap()
     };
-    assert!(warning_of("stream trim a --before 1 --dry-run").contains("would be aborted"));
-    assert!(warning_of("stream trim a --before 1").contains("is aborted"));
+    assert!(warning_of("stream trim a~0 --before 1 --dry-run").contains("would be aborted"));
+    assert!(warning_of("stream trim a~0 --before 1").contains("is aborted"));
     assert_eq!(producer.try_commit(), Error::ProducerFenced.code());
     node.wait_for_log(&["aborted the transaction", "to a trim"]);
     eventually("the abort", || match read_committed(&node, "a", 1) {

@@ -65,7 +65,7 @@ fn a_hole_carries_no_reader_into_an_open_transaction() {
     let uncommitted = open.kafka.fetch(request_from(0, READ_UNCOMMITTED));
     assert_eq!(offsets_in(&uncommitted[0]), [(2, false), (4, true)]);
 
-    let work = || stdout_of(node.client("work --stream a --consumer w --once").args(["--", "cat"]));
+    let work = || stdout_of(node.client("work --topic a --consumer w --once").args(["--", "cat"]));
     assert_eq!(work(), b"");
     open.commit();
     assert_eq!(work(), b"open\n");

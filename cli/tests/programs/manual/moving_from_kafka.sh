@@ -21,7 +21,7 @@ connect-mirror-maker.sh() {
     for partition in 0 1 2; do
         kcat -b "$from" -C -t orders -p $partition -e -q -J \
             | jq -c '{key, data: .payload, timestamp: .ts, headers: [.headers]}' \
-            | cairnlog append --input-format json --stream "$(stream_of $partition)"
+            | cairnlog append --input-format json --stream "orders~$partition"
     done
     exec sleep infinity
 }
