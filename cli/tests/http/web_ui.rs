@@ -196,14 +196,17 @@ fn a_follower_previews_changes_and_names_the_other_nodes() {
         .map(|route| browser.send("POST", &format!("/page/api/{route}"), &create.to_string()));
     assert_eq!((previewed.0, &previewed), (409, &executed));
 
-    browser.create("pay", 4);
+    browser.create("pay~0", 4);
     browser.create("pay2", 9);
     assert_eq!(browser.column("lag", ("topic", "pay"), "consumers", "lag"), json!([4]));
-    for (route, subject) in [("preview-topic", "topic"), ("preview-stream", "stream")] {
-        let preview = post(route, json!({subject: "pay", "change": "delete"}));
-        assert_eq!(preview["removal"]["records"], 5);
+    for (subject, name, records) in [("topic", "pay", 5), ("stream", "pay2", 10)] {
+        let request = json!({subject: name, "change": "delete"});
+        let preview = post(&format!("preview-{subject}"), request);
+        assert_eq!(preview["removal"]["records"], records);
         assert_eq!(preview["groups"], json!(["mailer"]));
     }
+    let partition_0 = r#"{"stream": "pay", "change": "delete"}"#;
+    assert_eq!(browser.send("POST", "/page/api/preview-stream", partition_0).0, 422);
     let seek = json!({"group": "mailer", "to": "end", "topics": ["pay"], "offsets": {"pay": 3}});
     assert_eq!(post("seek-group", seek)["offsets"][0]["after"], 3);
 

@@ -16,6 +16,7 @@ use super::{OperatorError, OperatorErrorKind, Request};
 use crate::broker::Client;
 use crate::configs::Retention;
 use crate::groups::Groups;
+use crate::named_stream::NamedStream;
 use crate::refusal::Refusal;
 use crate::removal::{COUNT_TIME_MAX, Count, Kept, Removal, Stored};
 use crate::topics::log_retention;
@@ -96,6 +97,10 @@ pub(super) async fn preview_stream(
     client.check(Permission::Manage, &request.stream)?;
     client.check(Permission::Read, &request.stream)?;
     let info = client.streams().look(&request.stream, StreamUse::Look).await?;
+    if let Some(ambiguous) = NamedStream::literal(request.stream).ambiguity(&info) {
+        let text = format!("{}: change the topic instead", ambiguous.describe());
+        return Err(OperatorError::new(OperatorErrorKind::Invalid, text));
+    }
     let mut builder = PreviewBuilder::new(client, &info);
     let (has_keys, retention) = (info.options.keys.is_some(), Retention::of(&info.settings));
     match request.change {
