@@ -273,6 +273,10 @@ async fn check_reachable(
     request: &ReadWithHoles,
     min_lsn: Lsn,
 ) -> Result<(), RequestError> {
+    if log.is_standby_without_leader() {
+        // `min_lsn` may belong to another log, and no leader can redirect the reader there.
+        return find_first_record(log, request).await.map(drop);
+    }
     if !log.leads() || min_lsn <= log.engine().end_lsn() {
         return Ok(());
     }

@@ -20,7 +20,7 @@ const SILENCE_MS: u64 = 5000;
 
 impl Log {
     /// STANDBY-1.
-    pub(super) fn is_standby_without_leader(&self) -> bool {
+    pub(crate) fn is_standby_without_leader(&self) -> bool {
         let status = self.protocol_status();
         let silent_ms = status.heard_ms.unwrap_or_else(|| self.handle.now_ms());
         status.is_formed
