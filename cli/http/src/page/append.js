@@ -18,6 +18,8 @@ const drafts = new Map();
 /** @type {Stream | null} */
 let stream = null;
 let onAppended = () => {};
+/** @type {string | null} The stream that was last found to be partition 0 of a topic. */
+let firstPartition = null;
 
 /** @param {string | null} contentType */
 export const isJson = (contentType) => contentType?.split(";")[0].trim().toLowerCase() === "application/json";
@@ -39,6 +41,15 @@ export function showAppend(shown, whenAppended = () => {}) {
     const isClosed = Boolean(stream?.closed);
     for (const part of [...inputs, button]) part.hidden = isClosed;
     if (isClosed) report("This stream is closed, and accepts no more records.");
+}
+
+/**
+ * Partition 0 has the name of its topic, so a record with a key must ask for it as `NAME~0`.
+ * @param {string} name The shown stream.
+ * @param {boolean} isPartition
+ */
+export function notePartition(name, isPartition) {
+    firstPartition = isPartition && !name.includes("~") ? name : null;
 }
 
 /** @param {string} text */
@@ -76,7 +87,7 @@ async function append({ name, content_type }, text) {
         throw new Error(`This is not valid JSON: ${messageOf(error)}`, { cause: error });
     }
     const record = recordOf(key.value, headers.value, isJsonStream ? text.trim() : text);
-    await post("v1/log/append", [{ stream: name, records: [record] }]);
+    await post("v1/log/append", [{ stream: name === firstPartition ? `${name}~0` : name, records: [record] }]);
 }
 
 form.addEventListener("submit", async (event) => {

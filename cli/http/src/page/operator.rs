@@ -7,7 +7,9 @@ use axum::http::{StatusCode, Uri};
 use cairnlog_kafka::operator::groups::{DescribeGroup, SeekGroup};
 use cairnlog_kafka::operator::topics::{DescribeTopic, TopicDescription};
 use cairnlog_kafka::operator::{Operator, OperatorError, OperatorErrorKind, Request};
-use cairnlog_kafka::{RESTORING_TYPE, Topic, partition_for_key, stream_of_partition, topic_stream};
+use cairnlog_kafka::{
+    NamedStream, RESTORING_TYPE, Topic, partition_for_key, stream_of_partition, topic_stream,
+};
 use cairnlog_replication::frontend::{Permission, StreamUse, now_ms};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -109,7 +111,7 @@ struct ChoosePartition {
     key: Option<String>,
 }
 
-/// The partition to which a record with this key belongs.
+/// The partition to which a record with this key belongs, and the name for an append to it.
 pub(super) async fn choose_partition(
     context: &Context<'_>,
     head: &Parts,
@@ -128,7 +130,12 @@ pub(super) async fn choose_partition(
     let key = key.unwrap_or_else(|| now_ms().to_string());
     let count = Topic::of(&info).partitions.cast_unsigned();
     let partition = partition_for_key(key.as_bytes(), count).cast_signed();
-    Ok(json!({"partition": partition, "stream": stream_of_partition(&first, partition)}))
+    let stream = if partition == 0 && count > 1 {
+        NamedStream::explicit_name(&first)
+    } else {
+        stream_of_partition(&first, partition)
+    };
+    Ok(json!({"partition": partition, "stream": stream}))
 }
 
 /// Returns the decoded request, and the body, which holds its part of the memory budget.

@@ -3,7 +3,7 @@
 /** @import { ChangePreview, RecordBatch, Stream, StreamDetails } from "./responses.d.ts" */
 
 import { change, get, isAtEnd, isForbidden, messageOf, repeat, ResponseError } from "./api.js";
-import { isJson, showAppend } from "./append.js";
+import { isJson, notePartition, showAppend } from "./append.js";
 import { openChange, openDeletion } from "./change.js";
 import { hideDetails, showDetails } from "./details.js";
 import { byId, element, render, setText, timeOf, typedById } from "./dom.js";
@@ -91,6 +91,7 @@ async function load(signal) {
         const details = await get("page/api/consumers", { stream: name }, signal);
         if (signal.aborted) return;
         shownDetails = details;
+        notePartition(stream.name, Boolean(details.topic));
         if (shown) shown.list.removed = details.removed;
         showDetails(stream, details);
         showError("");
