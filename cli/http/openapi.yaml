@@ -350,7 +350,7 @@ paths:
         "204":
           description: The read that `Last-Event-ID` resumes is already complete. This status stops a browser from reconnecting.
         "416":
-          description: The start is past the tail, or it is at the tail or an open transaction and the request has no `wait`.
+          description: The start is past the tail, or it is at the tail or an open transaction and the request has no `wait`. Unless `stable` is false, `tail` is not beyond an open transaction.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Tail"}

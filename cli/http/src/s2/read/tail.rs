@@ -62,12 +62,14 @@ impl StreamEnd {
 }
 
 /// The error for a read that begins at or after the last record that it may get: a 416 that reports
-/// the tail. If the tail cannot be read, returns the read error instead.
+/// the tail. A client continues there, so it is never beyond an open transaction that the read does
+/// not pass. If the tail cannot be read, returns the read error instead.
 pub(super) async fn out_of_range_error(
     streams: &NodeStreams,
     info: &StreamInfo,
     isolation: Isolation,
 ) -> HttpError {
+    let isolation = if isolation.is_stable() { Isolation::StablePart } else { isolation };
     let end = match StreamEnd::of(streams, info, isolation).await {
         Ok(end) => end,
         Err(http_error) => return http_error,
