@@ -180,7 +180,7 @@ async fn claim_and_process(
                 _ => progress.single_claims.saturating_sub(1),
             };
             if args.once {
-                progress.leftovers.note_claim(&claim.stream, processed);
+                progress.leftovers.note_claim(&claim, processed);
             }
             // The requests made during processing may have recorded a new outage.
             outage.end();

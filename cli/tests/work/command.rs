@@ -432,6 +432,21 @@ fn once_fails_while_failed_records_wait() {
 }
 
 #[test]
+fn once_fails_for_a_stream_that_got_its_records_late() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let wanted = json!({"consumer": "mailer", "prefix": "orders/", "seconds": 300});
+    let (_, held) = post(&shop.node, "claim", &wanted);
+    let mut worker = Worker::spawn(&mut shop.work(&["--once"], "grep -qv bad"));
+    worker.hear("waiting for records 0 to 0 of \"orders/1\"");
+    order(&shop.node, 2, &["bad"]);
+    worker.hear("will be redelivered");
+    assert_eq!(post(&shop.node, "append", &json!([held["commit"]])).0, 200);
+    worker.hear("records 0 to 0 of \"orders/2\" are not processed");
+    assert_eq!(worker.0.wait().unwrap().code(), Some(1));
+}
+
+#[test]
 fn once_waits_for_the_claim_of_another_worker() {
     let shop = Shop::open();
     order(&shop.node, 1, &["a"]);

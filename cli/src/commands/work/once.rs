@@ -2,12 +2,13 @@
 //! another worker holds, those that wait for a retry, and those of a claim whose response was lost.
 //! The exit code is 0 only if the consumer has committed all of them.
 //!
-//! Bounds: one entry for each stream that has records left when the first claim comes back empty.
+//! Bounds: one entry for each stream that has records left when the first claim comes back empty,
+//! and one for each stream in which the last run has failed.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairnlog_replication::{Client, ClientError, StreamInfo, StreamReadOptions};
+use cairnlog_replication::{Claim, Client, ClientError, StreamInfo, StreamReadOptions};
 use tokio::time::Instant;
 
 use super::processing::{CLAIM_SECONDS, Processed};
@@ -32,8 +33,8 @@ struct Backlog {
 /// What the consumer has left undone.
 #[derive(Default)]
 pub(super) struct Leftovers {
-    /// The streams in which the last run of this worker has failed.
-    failed_streams: BTreeSet<String>,
+    /// The streams in which the last run of this worker has failed, with the records of its claim.
+    failed_streams: BTreeMap<String, Backlog>,
     /// `None` until a claim has come back empty.
     backlogs: Option<Vec<Backlog>>,
     /// The backlogs that this worker does not wait for, because it has failed in them itself.
@@ -44,12 +45,13 @@ pub(super) struct Leftovers {
 }
 
 impl Leftovers {
-    pub(super) fn note_claim(&mut self, stream: &str, processed: Processed) {
+    pub(super) fn note_claim(&mut self, claim: &Claim, processed: Processed) {
         self.idle_since = None;
         if processed == Processed::Failed {
-            self.failed_streams.insert(stream.to_owned());
+            let backlog = Backlog { stream: claim.stream.clone(), end_offset: claim.to };
+            self.failed_streams.insert(claim.stream.clone(), backlog);
         } else {
-            self.failed_streams.remove(stream);
+            self.failed_streams.remove(&claim.stream);
         }
     }
 
@@ -66,7 +68,7 @@ impl Leftovers {
             unknown => unknown.insert(find_backlogs(client, source, consumer).await?),
         };
         while let Some(backlog) = backlogs.last() {
-            if self.failed_streams.contains(&backlog.stream) {
+            if self.failed_streams.contains_key(&backlog.stream) {
                 self.failed_backlogs.extend(backlogs.pop());
             } else if let Some(offset) = backlog.first_offset(client, consumer).await? {
                 let records = backlog.describe(offset);
@@ -76,7 +78,7 @@ impl Leftovers {
                 backlogs.pop();
             }
         }
-        for backlog in &self.failed_backlogs {
+        for backlog in self.failed_backlogs.iter().chain(self.failed_streams.values()) {
             if let Some(offset) = backlog.first_offset(client, consumer).await? {
                 return Err(Failure::no(format!(
                     "{} are not processed, because a run has failed: run the worker again",
