@@ -42,6 +42,7 @@ mod stop;
 pub(crate) mod supervisor;
 mod surroundings;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_replication::{Client, ClientError, ErrorKind};
@@ -113,8 +114,9 @@ async fn work(args: &WorkArgs) -> Result<(), Failure> {
 #[derive(Default)]
 struct Progress {
     leftovers: Leftovers,
-    /// How many further claims have one record, because the command has left that many unread.
-    single_claims: usize,
+    /// For each stream, the end of the records that the command has left unread. Until all of them
+    /// are passed, or no records are available, each claim has one record.
+    unread_ends: BTreeMap<String, u64>,
 }
 
 /// What follows a request for a claim.
@@ -160,7 +162,7 @@ async fn claim_and_process(
     outage: &OutageReporter,
 ) -> Result<Next, Failure> {
     let Worker { args, source, client, stop } = *worker;
-    let limit = if progress.single_claims > 0 { 1 } else { args.count };
+    let limit = if progress.unread_ends.is_empty() { args.count } else { 1 };
     let wait = if args.once { Duration::ZERO } else { CLAIM_WAIT };
     let options = source.wanted.clone().with_limit(limit).with_seconds(CLAIM_SECONDS);
     let options = options.with_wait(wait).with_spans_holes(true);
@@ -175,10 +177,11 @@ async fn claim_and_process(
         Ok(Some((claim, records))) => {
             outage.end();
             let processed = worker.process(&claim, &records).await?;
-            progress.single_claims = match processed {
-                Processed::Unread { count } => count,
-                _ => progress.single_claims.saturating_sub(1),
-            };
+            if let Processed::Unread { end_offset } = processed {
+                progress.unread_ends.insert(claim.stream.clone(), end_offset);
+            } else if progress.unread_ends.get(&claim.stream).is_some_and(|end| *end <= claim.to) {
+                progress.unread_ends.remove(&claim.stream);
+            }
             if args.once {
                 progress.leftovers.note_claim(&claim, processed);
             }
@@ -187,11 +190,12 @@ async fn claim_and_process(
         }
         Ok(None) if !args.once => {
             outage.end();
-            progress.single_claims = 0;
+            progress.unread_ends.clear();
             // An idle worker must also let its pipeline end.
             surroundings::check_before_run(args)?;
         }
         Ok(None) => {
+            progress.unread_ends.clear();
             let are_done = tokio::select! {
                 done = progress.leftovers.are_done(client, source, &args.consumer) => done?,
                 () = stop.wait_for(StopLevel::Graceful) => false,

@@ -293,6 +293,21 @@ fn unread_records_come_again_singly() {
     }
 }
 
+/// WORKCMD-5.
+#[test]
+fn unread_records_come_singly_among_other_streams() {
+    let shop = Shop::open();
+    for number in 1..=2 {
+        order(&shop.node, number, &["a", "b", "c", "d", "e", "f"]);
+    }
+    let said = shop.work_once(&["--results", "mails"], "read -r one; echo $one");
+    for number in 1..=2 {
+        let message = format!("\"orders/{number}\" are redelivered one at a time");
+        assert!(said.matches(&message).count() <= 1, "{said}");
+    }
+    assert_eq!(shop.read("mails").len(), 12);
+}
+
 #[test]
 fn the_input_is_a_pipe() {
     let shop = Shop::open();

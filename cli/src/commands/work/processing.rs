@@ -47,8 +47,8 @@ pub(super) enum Processed {
     Ended,
     /// A run has failed, and its records wait for their next attempt.
     Failed,
-    /// This many records have gone back, because the command has not read them.
-    Unread { count: usize },
+    /// The last records before this offset have gone back, because the command has not read them.
+    Unread { end_offset: u64 },
 }
 
 /// Why processing stopped before the end of a claim.
@@ -302,8 +302,8 @@ impl Worker<'_> {
                     claim.to - 1,
                     claim.stream
                 ));
-                let count = records.iter().filter(|record| record.sequence >= offset).count();
-                return Ok(Processed::Unread { count });
+                let end_offset = records.last().map_or(claim.to, |last| last.sequence + 1);
+                return Ok(Processed::Unread { end_offset });
             }
             Halt::Stopped => (0, "the worker is stopping".to_owned()),
             Halt::Refused(reason) => (0, reason),
