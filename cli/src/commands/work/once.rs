@@ -39,8 +39,10 @@ pub(super) struct Leftovers {
     backlogs: Option<Vec<Backlog>>,
     /// The backlogs that this worker does not wait for, because it has failed in them itself.
     failed_backlogs: Vec<Backlog>,
-    /// Since when the worker has got no claim.
+    /// Since when the worker has got no claim, and `awaited` has not changed.
     idle_since: Option<Instant>,
+    /// The stream and the offset of the record that the worker has last waited for.
+    awaited: Option<(String, u64)>,
     has_reported_wait: bool,
 }
 
@@ -72,7 +74,8 @@ impl Leftovers {
                 self.failed_backlogs.extend(backlogs.pop());
             } else if let Some(offset) = backlog.first_offset(client, consumer).await? {
                 let records = backlog.describe(offset);
-                self.keep_waiting(&records)?;
+                let awaited = (backlog.stream.clone(), offset);
+                self.keep_waiting(awaited, &records)?;
                 return Ok(false);
             } else {
                 backlogs.pop();
@@ -89,9 +92,13 @@ impl Leftovers {
         Ok(true)
     }
 
-    /// Fails after [`WAIT_MAX`] without a claim.
-    fn keep_waiting(&mut self, records: &str) -> Result<(), Failure> {
+    /// Fails after [`WAIT_MAX`] without a claim, in which no other worker has advanced either.
+    fn keep_waiting(&mut self, awaited: (String, u64), records: &str) -> Result<(), Failure> {
         const CAUSE: &str = "another worker has claimed them, or they wait for their next attempt";
+        if self.awaited.as_ref() != Some(&awaited) {
+            self.awaited = Some(awaited);
+            self.idle_since = None;
+        }
         let waited = self.idle_since.get_or_insert_with(Instant::now).elapsed();
         if waited >= WAIT_MAX {
             return Err(Failure::no(format!(
@@ -158,5 +165,22 @@ async fn find_backlogs(
         backlogs.extend(inputs.filter_map(|info| Backlog::of(info, consumer)));
         let Some(last) = page.pop() else { return Ok(backlogs) };
         after = Some(last.name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_begins_again_when_another_worker_advances() {
+        let mut leftovers = Leftovers::default();
+        let mut waits_longer = |offset| {
+            leftovers.idle_since = Instant::now().checked_sub(WAIT_MAX);
+            leftovers.keep_waiting(("jobs".to_owned(), offset), "records").is_ok()
+        };
+        assert!(waits_longer(0));
+        assert!(waits_longer(1));
+        assert!(!waits_longer(1));
     }
 }
