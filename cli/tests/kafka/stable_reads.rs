@@ -287,7 +287,11 @@ fn workers_get_only_committed_records() {
     let node = start(&scratch, &[]);
     let mut producer = interleave(&node);
     let work = || node.client("work --stream a --consumer c");
-    assert_eq!(stdout_of(work().args(["--once", "--", "cat"])), b"one\ntwo\n");
+    let output = work().args(["--once", "--", "cat"]).output().unwrap();
+    assert_code(&output, 0);
+    assert_eq!(output.stdout, b"one\ntwo\n");
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(said.matches("stops before offset 4").count(), 1, "{said}");
 
     let mut worker = Running::start(work().args(["--", "cat"]));
     producer.commit();

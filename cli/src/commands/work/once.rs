@@ -148,6 +148,7 @@ impl Backlog {
     }
 }
 
+/// Also reports the open transactions, whose records belong to no backlog.
 async fn find_backlogs(
     client: &Client,
     source: &Source,
@@ -155,16 +156,29 @@ async fn find_backlogs(
 ) -> Result<Vec<Backlog>, Failure> {
     if source.is_one_stream {
         let info = describe_on_servers(client, &source.prefix).await?;
+        info.iter().for_each(report_open_transaction);
         return Ok(info.iter().filter_map(|info| Backlog::of(info, consumer)).collect());
     }
     let mut backlogs = Vec::new();
     let mut after: Option<String> = None;
     loop {
         let mut page = client.list_streams(&source.prefix, after.as_deref(), PAGE_STREAMS).await?;
-        let inputs = page.iter().filter(|info| source.wanted.selects(&info.name));
-        backlogs.extend(inputs.filter_map(|info| Backlog::of(info, consumer)));
+        for info in page.iter().filter(|info| source.wanted.selects(&info.name)) {
+            report_open_transaction(info);
+            backlogs.extend(Backlog::of(info, consumer));
+        }
         let Some(last) = page.pop() else { return Ok(backlogs) };
         after = Some(last.name);
+    }
+}
+
+fn report_open_transaction(info: &StreamInfo) {
+    if let Some(offset) = info.stable_sequence {
+        print_message(format_args!(
+            "the work on {:?} stops before offset {offset}, because a Kafka transaction is open: \
+             run the worker again after its end, or omit --once to wait for it",
+            info.name
+        ));
     }
 }
 
