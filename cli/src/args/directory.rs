@@ -33,8 +33,8 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) against: Vec<PathBuf>,
     /// Accept deleted records only if they were digested before this time. The formats are those of
-    /// `read --since`. By default, a deletion that the stream's retention does not explain gives
-    /// exit code 1.
+    /// `read --since`. By default, a deletion gives exit code 1, unless the stream's retention
+    /// explains it, or with --server the log's.
     #[arg(long, value_name = "TIME", value_parser = parse_moment, requires = "against")]
     pub(crate) since: Option<Moment>,
     /// Output format.

@@ -1,9 +1,9 @@
 //! `verify --against`: compares the records of logs with digest files.
 //!
 //! Invariants
-//!  COMPARE-1. A line whose records were removed counts as a change, unless the stream's settings
-//!      explain that, or `--since` excuses the line. Test: `a_trim_fails_the_verification` in
-//!      tests/gaps/digests.rs.
+//!  COMPARE-1. A line whose records were removed counts as a change, unless the retention of the
+//!      stream or its log explains that, or `--since` excuses the line.
+//!      Test: `a_trim_fails_the_verification` in tests/gaps/digests.rs.
 
 mod retention;
 
@@ -13,7 +13,7 @@ use cairnlog_replication::events::now_ms;
 use chrono::SecondsFormat;
 use serde_json::{Value, json};
 
-use self::retention::{Removal, is_explained};
+use self::retention::{LogRetention, Removal, is_explained};
 use super::file::{DigestFile, Line, LineHasher};
 use super::format_ranges;
 use super::subject::{Covered, Subject};
@@ -139,7 +139,7 @@ impl LineState {
 #[derive(Clone, Copy)]
 struct LineCheck {
     state: LineState,
-    /// Whether the settings of the stream explain the removal of the line's records, if any.
+    /// Whether retention explains the removal of the line's records, if any.
     is_explained: bool,
 }
 
@@ -203,6 +203,7 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
         }
     })?;
 
+    let log = log_retention(&subject);
     let mut checked = Vec::new();
     let mut previous_line: Option<&Line> = None;
     for ((line, hasher), is_compacted) in lines.iter().zip(hashers).zip(is_compacted) {
@@ -223,11 +224,21 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
         } else {
             Removal::InTheMiddle
         };
-        let is_explained = is_explained(removal, subject.info(), now_ms());
+        let is_explained = is_explained(removal, subject.info(), log, now_ms());
         checked.push(LineCheck { state, is_explained });
         previous_line = Some(line);
     }
     Ok(FileCheck { lines: checked, lost, is_bodies_only })
+}
+
+/// Without a status, for example if the client may not read it, the log explains no removal.
+fn log_retention(subject: &Subject<'_>) -> LogRetention {
+    match (subject.info(), subject.log_status()) {
+        (Some(info), Ok(Some(status))) => {
+            LogRetention::of(&status, info.id.get(), info.overruled.is_some())
+        }
+        _ => LogRetention::default(),
+    }
 }
 
 /// Describes what is wrong with a line's records, completing the sentence "records A to B". With
@@ -259,7 +270,9 @@ fn describe_problem(
                 None if is_explained => None,
                 None => Some(
                     "records in this range were deleted, and the stream's retention does not \
-                     explain that. If the deletion was intended, add --since with a later time",
+                     explain that. The cause may be a trim, or the log's retention, which only \
+                     --server takes into account. If the deletion was intended, add --since with a \
+                     later time",
                 ),
             };
             Some(format!(

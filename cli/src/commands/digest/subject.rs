@@ -14,6 +14,7 @@ use cairnlog_engine::streams::StreamReader;
 use cairnlog_http::health::replicas_of;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
+use cairnlog_replication::internals::ParsedStatus;
 
 use super::file::{DigestFile, Version};
 use crate::commands::read::format::OutputRecord;
@@ -154,24 +155,26 @@ impl<'a> Subject<'a> {
                 let reader = open::unless_damaged(directory, StreamReader::open(directory))?;
                 reader.map(|reader| u64::from(reader.level()))
             }
-            Streams::Servers { runtime, client } => {
-                let mut status = connecting::parse_status(&runtime.block_on(client.status())?)?;
-                // A witness has no log, and so no level.
-                if status.is_witness()
-                    && let Some(leader) = status.leader_address.as_deref()
-                {
-                    status =
-                        connecting::parse_status(&runtime.block_on(client.status_of(leader))?)?;
-                }
-                let log_id = format!("{:032x}", self.log_id);
-                let replicas = replicas_of(&status);
-                let replica =
-                    replicas.iter().find(|replica| replica.status.log_id.value() == Some(&log_id));
-                // Older servers report no level.
-                replica.and_then(|replica| replica.status.format_level)
-            }
+            // Older servers report no level.
+            Streams::Servers { .. } => self.log_status()?.and_then(|status| status.format_level),
         };
         Ok(level)
+    }
+
+    /// The status of the subject's log. `None` for a directory, or if the server lacks that log.
+    pub(super) fn log_status(&self) -> Result<Option<ParsedStatus>, Failure> {
+        let Streams::Servers { runtime, client } = self.streams else { return Ok(None) };
+        let mut status = connecting::parse_status(&runtime.block_on(client.status())?)?;
+        // A witness has no log.
+        if status.is_witness()
+            && let Some(leader) = status.leader_address.as_deref()
+        {
+            status = connecting::parse_status(&runtime.block_on(client.status_of(leader))?)?;
+        }
+        let log_id = format!("{:032x}", self.log_id);
+        let replicas = replicas_of(&status);
+        let replica = replicas.iter().find(|replica| replica.status.log_id.value() == Some(&log_id));
+        Ok(replica.map(|replica| replica.status.clone()))
     }
 
     pub(super) fn check_log_id(&self, file: &DigestFile) -> Result<(), String> {

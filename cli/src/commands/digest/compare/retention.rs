@@ -1,9 +1,10 @@
-//! Decides whether the settings of a stream explain that records of a digest line are gone.
+//! Decides whether the retention of a stream or its log explains that records of a line are gone.
 //!
 //! The times and lengths of removed records are unknown. So a removal is explained if retention
 //! could have made it, by the time of the previous line, and by the size that the stream has kept.
 
 use cairnlog_replication::StreamInfo;
+use cairnlog_replication::internals::ParsedStatus;
 
 /// Where records of a line are missing.
 #[derive(Clone, Copy)]
@@ -14,8 +15,39 @@ pub(super) enum Removal {
     InTheMiddle,
 }
 
+/// The limits of a log that can have removed records of a stream. Only a server knows them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogRetention {
+    seconds: Option<u64>,
+    /// Whether the log has reached a limit of its size.
+    is_full: bool,
+}
+
+impl LogRetention {
+    /// `created_lsn` is where the stream begins. `is_overruled` is whether the server warns that
+    /// the log removes records which the stream would keep.
+    pub(super) fn of(status: &ParsedStatus, created_lsn: u64, is_overruled: bool) -> LogRetention {
+        if status.first_lsn.is_none_or(|first_lsn| first_lsn <= created_lsn) {
+            return LogRetention::default();
+        }
+        let configured = status.streams.as_ref().and_then(|streams| streams.log_retain_seconds);
+        let seconds = status.retain_seconds.into_iter().chain(configured).min();
+        let next_bytes = status.segment_bytes.unwrap_or(0);
+        let bytes = status.log_bytes.unwrap_or(0).saturating_add(next_bytes);
+        // The status lacks the size limits of log 1. Without an age limit, the warning means them.
+        let is_full = status.retain_bytes.is_some_and(|limit| bytes >= limit)
+            || (is_overruled && configured.is_none());
+        LogRetention { seconds, is_full }
+    }
+}
+
 /// `info` is `None` for the records without a stream, whose retention the log does not store.
-pub(super) fn is_explained(removal: Removal, info: Option<&StreamInfo>, now_ms: u64) -> bool {
+pub(super) fn is_explained(
+    removal: Removal,
+    info: Option<&StreamInfo>,
+    log: LogRetention,
+    now_ms: u64,
+) -> bool {
     match (removal, info) {
         (_, Some(info)) if info.options.keys.is_some() => true,
         (Removal::AtStart { appended_after_ms }, Some(info)) => {
@@ -23,6 +55,8 @@ pub(super) fn is_explained(removal: Removal, info: Option<&StreamInfo>, now_ms: 
             let may_have_expired = |seconds: u64| age_max_ms >= seconds.saturating_mul(1000);
             info.settings.retain_seconds.is_some_and(may_have_expired)
                 || info.settings.retain_bytes.is_some_and(|limit| is_about_full(info, limit))
+                || log.seconds.is_some_and(may_have_expired)
+                || log.is_full
         }
         (Removal::AtStart { .. }, None) | (Removal::InTheMiddle, Some(_)) => false,
         // Compaction removes operations on streams, and never a plain record.
@@ -35,4 +69,27 @@ pub(super) fn is_explained(removal: Removal, info: Option<&StreamInfo>, now_ms: 
 fn is_about_full(info: &StreamInfo, limit_bytes: u64) -> bool {
     let record_bytes = info.bytes / info.kept_records().max(1);
     info.bytes.saturating_add(record_bytes) >= limit_bytes - limit_bytes / 4
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_log_explains_a_removal_only_by_a_limit_that_has_acted() {
+        let of = |mut status: Value, created_lsn, is_overruled| {
+            status["first_lsn"] = 100.into();
+            LogRetention::of(&ParsedStatus::from(status), created_lsn, is_overruled)
+        };
+        let aged = json!({"streams": {"log_retain_seconds": 60}});
+        assert_eq!(of(aged.clone(), 5, true), LogRetention { seconds: Some(60), is_full: false });
+        assert_eq!(of(aged, 100, true), LogRetention::default());
+
+        let sized = |bytes: u64| json!({"retain_bytes": 50, "segment_bytes": 8, "log_bytes": bytes});
+        assert!(of(sized(48), 5, false).is_full);
+        assert!(!of(sized(16), 5, false).is_full);
+        assert!(of(json!({}), 5, true).is_full);
+    }
 }
