@@ -34,7 +34,7 @@ use crate::completeness::Completeness;
 use crate::exit::{Context, Failure};
 use crate::output::{self, print_message};
 use file::{DigestFile, LineHasher};
-use subject::{Covered, Subject};
+use subject::{Covered, Subject, report_single_partition};
 
 /// How many digits of the last digest go into the object name for `--copy-to`.
 const NAME_DIGITS: usize = 8;
@@ -84,6 +84,7 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
     // Open the subject while holding the lock. Otherwise a concurrent run could first add a line
     // for records that are newer than this run's view of the log.
     let subject = Subject::open(streams, args.stream.as_deref())?;
+    report_single_partition(streams, subject.stream());
     let mut content = Vec::new();
     locked.read_to_end(&mut content).context(&path)?;
     let mut file = if content.is_empty() {

@@ -20,6 +20,14 @@ pub(crate) fn resolve_in(command: &mut Command) -> Result<(), Failure> {
             let Some(name) = &mut args.stream else { return Ok(()) };
             resolve_name(name, None, |stream| location_of_stream(&args.location, args.log, stream))
         }
+        Command::Digest(args) => {
+            let Some(name) = &mut args.stream else { return Ok(()) };
+            // A file that has begun is continued, also after its topic has grown.
+            let has_begun = args.file.metadata().is_ok_and(|file| file.len() > 0);
+            let advice: Advice = |_| "digest each partition into a file of its own".to_owned();
+            let locate = |stream: &str| location_of_stream(&args.location, args.log, stream);
+            resolve_name(name, (!has_begun).then_some(advice), locate)
+        }
         Command::Stream(command) => resolve_in_stream_command(command),
         Command::Group(
             GroupCommand::Seek { selected, servers, .. }

@@ -187,7 +187,8 @@ fn a_key_gets_the_partition_of_the_java_client() {
     let (_, chosen) = choose(json!({"topic": "shop.orders", "key": "plum"}));
     let chosen: Value = serde_json::from_str(&chosen).unwrap();
     assert_eq!(chosen, json!({"partition": 9, "stream": "shop/orders~9"}));
-    let choices = (0..200).map(|key| choose(json!({"topic": "shop.orders", "key": key.to_string()})));
+    let choices =
+        (0..200).map(|key| choose(json!({"topic": "shop.orders", "key": key.to_string()})));
     let mut choices = choices.map(|(_, chosen)| chosen.parse::<Value>().unwrap());
     let first = choices.find(|chosen| chosen["partition"] == 0).unwrap();
     assert_eq!(first["stream"], "shop/orders~0");

@@ -118,6 +118,23 @@ fn a_command_changes_partition_0_only_on_request() {
 }
 
 #[test]
+fn a_digest_covers_partition_0_only_on_request() {
+    let jobs = Jobs::create();
+    jobs.fill(&["jobs"]);
+    let path = jobs.scratch.path().join("digests");
+    let file = path.display();
+    let bare_name = format!("--stream jobs --file {file}");
+    jobs.assert_refused("digest", &bare_name, "add ~0 to the name: jobs~0");
+    assert!(!path.exists());
+    jobs.succeed("digest", &format!("--stream jobs~0 --file {file}"));
+    for output in [jobs.run("digest", &bare_name), jobs.run("verify", &format!("--against {file}"))]
+    {
+        assert_code(&output, 0);
+        assert!(String::from_utf8_lossy(&output.stderr).contains("only partition 0"), "{output:?}");
+    }
+}
+
+#[test]
 fn http_changes_partition_0_only_on_request() {
     let jobs = Jobs::create();
     jobs.succeed("topic create", "single --partitions 1");

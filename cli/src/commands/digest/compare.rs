@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use self::retention::{LogRetention, Removal, is_explained};
 use super::file::{DigestFile, Line, LineHasher};
 use super::format_ranges;
-use super::subject::{Covered, Subject};
+use super::subject::{Covered, Subject, report_single_partition};
 use crate::args::{Location, Moment};
 use crate::commands::server_logs::ServerLog;
 use crate::commands::streams::{Access, Streams};
@@ -69,6 +69,7 @@ impl Comparison {
         file: &DigestFile,
         since: Option<Moment>,
     ) -> Result<(), Failure> {
+        report_single_partition(streams, file.stream());
         // One retry, because retention may have removed records during the first attempt.
         match check_file(streams, file).or_else(|_| check_file(streams, file)) {
             Ok(check) => self.add_check(file, &check, since),

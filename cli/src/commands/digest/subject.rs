@@ -17,11 +17,13 @@ use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
 use cairnlog_replication::internals::ParsedStatus;
 
 use super::file::{DigestFile, Version};
+use crate::commands::partitions::Partition;
 use crate::commands::read::format::OutputRecord;
 use crate::commands::status::LEVEL_ENVELOPES;
 use crate::commands::streams::{ReadEvent, ReadRange, Streams};
 use crate::commands::{connecting, open};
 use crate::exit::Failure;
+use crate::output::print_message;
 
 /// How long to wait for a committed record that a lagging server does not have yet.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);
@@ -173,7 +175,8 @@ impl<'a> Subject<'a> {
         }
         let log_id = format!("{:032x}", self.log_id);
         let replicas = replicas_of(&status);
-        let replica = replicas.iter().find(|replica| replica.status.log_id.value() == Some(&log_id));
+        let replica =
+            replicas.iter().find(|replica| replica.status.log_id.value() == Some(&log_id));
         Ok(replica.map(|replica| replica.status.clone()))
     }
 
@@ -283,6 +286,19 @@ impl<'a> Subject<'a> {
             }
             result => result.map(|()| next),
         }
+    }
+}
+
+/// Says so if a digest file covers one of several partitions.
+pub(super) fn report_single_partition(streams: &Streams<'_>, stream: Option<&str>) {
+    if let Some(name) = stream
+        && let Some(Partition { topic, index }) =
+            Partition::among_several(name, |first| streams.glance_at(first))
+    {
+        print_message(format_args!(
+            "{name:?} is only partition {index} of the topic {topic}: each partition needs a \
+             digest file of its own"
+        ));
     }
 }
 

@@ -398,7 +398,7 @@ fn a_digest_stops_at_the_stable_end_and_so_outlasts_an_abort() {
     let node = start(&scratch.log(), &[]);
     let mut producer = write_history(&node);
     let digest = |mut command: Command, file: &str, range: &str| {
-        command.args(["--stream", "a", "--file"]).arg(scratch.path().join(file));
+        command.args(["--stream", "a~0", "--file"]).arg(scratch.path().join(file));
         let printed = text(command.output().unwrap());
         assert!(printed.lines().last().unwrap().starts_with(range), "{printed}");
     };

@@ -87,7 +87,8 @@ mod tests {
         assert_eq!(of(aged.clone(), 5, true), LogRetention { seconds: Some(60), is_full: false });
         assert_eq!(of(aged, 100, true), LogRetention::default());
 
-        let sized = |bytes: u64| json!({"retain_bytes": 50, "segment_bytes": 8, "log_bytes": bytes});
+        let sized =
+            |bytes: u64| json!({"retain_bytes": 50, "segment_bytes": 8, "log_bytes": bytes});
         assert!(of(sized(48), 5, false).is_full);
         assert!(!of(sized(16), 5, false).is_full);
         assert!(of(json!({}), 5, true).is_full);
