@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::env;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory, Error};
 
 use super::location::CLIENT_TLS_VARIABLE;
@@ -93,7 +93,7 @@ impl UnknownVariable {
         let name = self.name.to_uppercase();
         let similarity = |setting: &Setting| similarity(&name, &variable_for(&setting.key));
         let nearest = settings.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)))?;
-        if similarity(nearest) >= NEAR_MISS_SIMILARITY_MIN {
+        if similarity(nearest) >= NEAR_MISS_SIMILARITY_MIN && self.fits(nearest) {
             return (!self.is_value_of(nearest)).then_some(nearest);
         }
         let word = first_word(name.strip_prefix(PREFIX)?).trim_end_matches('S');
@@ -102,6 +102,13 @@ impl UnknownVariable {
                 && setting.values.is_empty()
                 && first_word(&setting.key).trim_end_matches('s').eq_ignore_ascii_case(word)
         })
+    }
+
+    /// Whether the setting accepts this value. The address in `CAIRNLOG_NODE_IP` is no node ID.
+    fn fits(&self, setting: &Setting) -> bool {
+        let flag = format!("--{}={}", setting.key.replace('_', "-"), self.value);
+        let parsed = Args::command().try_get_matches_from(["cairnlog", "serve", flag.as_str()]);
+        !parsed.is_err_and(|error| error.kind() == ErrorKind::ValueValidation)
     }
 
     /// Whether the setting has this value anyway, as after `--peer "$CAIRNLOG_PEERS"`.
@@ -235,7 +242,8 @@ mod tests {
             ("CAIRNLOG_NODEID", "node_id"),
             ("CAIRNLOG_DRI", "dir"),
         ] {
-            let missed = variable(name, "1").missed_setting(&settings);
+            let value = if key == "peer" { "1=127.0.0.1:1" } else { "1" };
+            let missed = variable(name, value).missed_setting(&settings);
             assert_eq!(missed.map(|setting| setting.key.as_str()), Some(key), "{name}");
         }
     }
@@ -250,6 +258,7 @@ mod tests {
             assert!(missed.is_none(), "{name}: {missed:?}");
         }
         assert!(variable("CAIRNLOG_PEERS", "1=a:1,2=b:1").missed_setting(&settings).is_none());
+        assert!(variable("CAIRNLOG_NODE_IP", "10.0.0.1").missed_setting(&settings).is_none());
         assert!(variable("CAIRNLOG_BACKUP", "").missed_setting(&settings).is_none());
     }
 
