@@ -33,6 +33,13 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
     for text in config.name_warnings() {
         output::print_message(format_args!("warning: {text}"));
     }
+    if let Some(node) = config.unlisted_peers().first() {
+        let text = format!(
+            "`[nodes]` in names.toml lacks node {node}, so it cannot connect: list it, or take it \
+             out of `peer`"
+        );
+        return Err(text.into());
+    }
     if let Some(tls) = &config.listener_tls {
         check_listeners(args, tls)?;
     }

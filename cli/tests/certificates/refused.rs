@@ -70,6 +70,20 @@ fn a_node_of_a_cluster_does_not_start_with_a_certificate_that_the_others_refuse(
 }
 
 #[test]
+fn the_check_refuses_names_that_lack_a_peer() {
+    let company = Company::new("Example");
+    let own = company.issue("node-1", &["log-1.example.com"]);
+    fs::write(own.join("names.toml"), NAMES.replace("3 = 'log-3.example.com'", "")).unwrap();
+    let check = |peers: &str| {
+        bare("config check --dir x --tls-dir").arg(&own).args(["--peer", peers]).output().unwrap()
+    };
+    assert_code(&check("1=127.0.0.1:1,2=127.0.0.1:2"), 0);
+    let refused = check("1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3");
+    assert_code(&refused, 2);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("lacks node 3"), "{refused:?}");
+}
+
+#[test]
 fn a_renewal_keeps_the_host_at_which_clients_reach_the_node() {
     let company = Company::new("Example");
     let good = company.issue("good", &["node-1.cairnlog", "localhost"]);

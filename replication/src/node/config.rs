@@ -342,14 +342,16 @@ impl ServerConfig {
         let (Some(folder), Ok(security)) = (&self.tls_folder, self.security()) else {
             return Vec::new();
         };
-        let mut warnings = security.warnings(folder);
-        // `peers` may still have a removed node.
-        for node in self.peers.keys().filter(|node| !security.lists(**node)) {
-            warnings.push(format!(
-                "`[nodes]` in names.toml lacks node {node}, which is in `peer`: it cannot connect"
-            ));
-        }
-        warnings
+        security.warnings(folder)
+    }
+
+    /// The nodes of `peers` that `names.toml` locks out. A server starts despite them, because
+    /// `peers` may still have a removed node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unlisted_peers(&self) -> Vec<NodeId> {
+        let Ok(security) = self.security() else { return Vec::new() };
+        self.peers.keys().copied().filter(|node| !security.lists(*node)).collect()
     }
 
     /// Checks `peers` and `witness`.

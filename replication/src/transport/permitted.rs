@@ -180,6 +180,8 @@ impl PermittedNames {
             format!("admins = [{}]", admins.join(", ")),
             "# List each node and standby by a name that the CA signs for no other machine."
                 .to_owned(),
+            "# A name such as node-1.cairnlog may be in the certificates of other clusters too."
+                .to_owned(),
             format!("# The certificate of node {own} has {subject}."),
             "[nodes]".to_owned(),
         ];

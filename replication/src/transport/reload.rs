@@ -144,9 +144,17 @@ impl Security {
             if self.verify_own_chain().is_ok() {
                 next.check_own_chain()?;
             }
-            check_hosts(&self.pair, &next.pair, &needs.hosts)?;
+            // The removal of a CA is never delayed, because its key may have leaked.
+            if !self.has_ca_missing_in(&next) {
+                check_hosts(&self.pair, &next.pair, &needs.hosts)?;
+            }
         }
         Ok(next)
+    }
+
+    fn has_ca_missing_in(&self, next: &Security) -> bool {
+        let (Some(trust), Some(next)) = (self.trust(), next.trust()) else { return false };
+        trust.roots.roots.iter().any(|root| !next.roots.roots.contains(root))
     }
 
     fn next_names(&self, folder: &Path) -> Result<Arc<PermittedNames>, TransportError> {
@@ -233,6 +241,17 @@ mod tests {
 
     fn reload(security: &Security, folder: &Path) -> Reloaded {
         security.reload(folder, Some(&ServerNeeds::default()))
+    }
+
+    #[test]
+    fn a_lost_host_does_not_delay_the_removal_of_a_ca() {
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path();
+        let leaked = node_with_names(&Authority::new().unwrap(), folder);
+        let next = node_with_names(&Authority::new().unwrap(), folder);
+        assert!(leaked.has_ca_missing_in(&next) && !next.has_ca_missing_in(&next));
+        let needs = ServerNeeds { hosts: vec!["localhost".to_owned()], ..ServerNeeds::default() };
+        assert!(leaked.reload(folder, Some(&needs)).security.has_same_certificates(&next));
     }
 
     /// RELOAD-1.

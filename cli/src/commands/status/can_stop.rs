@@ -105,7 +105,7 @@ impl<'a> Question<'a> {
         self.check_node(&leaders)?;
         if let Some(reason) = self.health.node(node_id).and_then(|node| node.refused_files.first())
         {
-            return Err(self.not_now(&format!("its next start would find a faulty file: {reason}")));
+            return Err(self.not_now(&format!("it has refused a changed file: {reason}")));
         }
 
         let mut longest_pause_ms = 0;

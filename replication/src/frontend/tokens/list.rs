@@ -13,7 +13,6 @@ use super::{Expiry, Token};
 use crate::text_file::{decode_text, describe_toml_error};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Some editors begin a file with this character.
 
 /// The content of a token file: TOML with one table for each [`Token`].
 ///
