@@ -125,7 +125,7 @@ impl CredentialProvider for CredentialsFile {
 }
 
 /// Parses the credentials in the section `[profile]` of an INI file. `None` if there is no such
-/// section. No error quotes the file.
+/// section, or if it says nothing about credentials. No error quotes the file.
 fn parse_profile(text: &str, profile: &str) -> Result<Option<AwsCredential>, String> {
     let mut syntax = IniDefault::default();
     syntax.default_section = NO_SECTION.to_owned();
@@ -142,6 +142,10 @@ fn parse_profile(text: &str, profile: &str) -> Result<Option<AwsCredential>, Str
         }
         return Ok(None);
     };
+    // `aws configure` leaves such a profile on a machine that has an IAM role.
+    if section.keys().all(|key| key == "region" || key == "output") {
+        return Ok(None);
+    }
     let optional = |name: &str| {
         let (_, value) = section.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
         value.clone().filter(|value| !value.is_empty())
@@ -188,5 +192,6 @@ mod tests {
         assert_eq!(parse_profile(text, "default"), keys("a", "b=#;:", None));
         assert_eq!(parse_profile(text, "Other"), keys("c", "d", Some("e")));
         assert_eq!(parse_profile(text, "other"), Ok(None));
+        assert_eq!(parse_profile("[default]\nregion = eu-west-1\n", "default"), Ok(None));
     }
 }
