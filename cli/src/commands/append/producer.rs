@@ -160,7 +160,8 @@ impl Producer {
         let number = self.stored_lines;
         let text = format!(
             "line {number} of the input differs from line {number} that this --producer stored \
-             earlier: no new lines were stored; use a new --producer ID for a different input"
+             earlier: no new lines were stored; use a new --producer ID for a different input, \
+             or --verbatim if the stored lines have kept a carriage return or byte order mark"
         );
         Err(text.into())
     }
