@@ -15,6 +15,8 @@
 //!   continues. Test: `a_leader_continues_if_its_successor_does_not_catch_up`.
 //! - DRAIN-4. A leader that is about to stop waits while its followers make progress, for at most
 //!   [`STOP_MS_MAX`]. Test: `a_stopping_leader_waits_while_its_followers_make_progress`.
+//! - DRAIN-5. Between two attempts because of a fault, all appends are admitted for [`REST_MS`].
+//!   Test: `attempts_leave_time_for_appends`.
 //!
 //! Times are milliseconds of the node's clock.
 
@@ -29,6 +31,8 @@ use super::view::{PeerView, RoleKind};
 pub(super) const DRAIN_MS_MAX: u64 = 3000;
 /// The longest drain before a shutdown. A service manager usually waits 60 s for the whole stop.
 const STOP_MS_MAX: u64 = 20_000;
+/// After an attempt because of a fault, all appends are admitted for this long.
+const REST_MS: u64 = 400;
 
 /// Which appends a leader admits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,6 +111,8 @@ struct Stop {
 pub(crate) struct Drain {
     attempt: Option<Attempt>,
     stop: Option<Stop>,
+    /// When the last attempt was still in progress.
+    last_attempt_ms: Option<u64>,
 }
 
 impl Drain {
@@ -151,6 +157,11 @@ impl Drain {
         }
     }
 
+    /// Whether the appends have had their time since the last attempt (DRAIN-5).
+    pub(super) fn has_rested(&self, now_ms: u64) -> bool {
+        self.attempt.is_none() && self.last_attempt_ms.is_none_or(|ms| now_ms >= ms + REST_MS)
+    }
+
     /// Whether the current attempt is caused by a fault of this node.
     pub(crate) fn is_for_fault(&self) -> bool {
         self.attempt.is_some_and(|attempt| attempt.cause == Cause::Fault)
@@ -173,6 +184,9 @@ impl Drain {
             Step::Draining { .. } => is_deposed,
             Step::Asked { until_ms, .. } => is_deposed || now_ms >= until_ms,
         });
+        if self.attempt.is_some() {
+            self.last_attempt_ms = Some(now_ms);
+        }
     }
 
     /// Advances the drains. Returns the successor if it must be asked to lead now.
@@ -234,8 +248,9 @@ impl Stop {
         }
         self.is_drained |= all_have_log || node.commit_lsn >= log.end_lsn;
         if progress > self.progress {
-            self.progress = progress;
             self.until_ms = (now_ms + DRAIN_MS_MAX).min(self.latest_ms);
         }
+        // The sum falls when a voter disconnects.
+        self.progress = progress;
     }
 }

@@ -123,7 +123,7 @@ impl Failover {
     pub(super) fn check_handover(&mut self, now_ms: u64, node: &Node) {
         let Some(successor) = self.handover.successor(now_ms, node) else { return };
         // A node that stops has no time for a successor that does not catch up.
-        if !self.drain.is_busy(now_ms) || self.drain.is_stopping() {
+        if self.drain.has_rested(now_ms) || self.drain.is_stopping() {
             let cause = if self.handover.has_fault { Cause::Fault } else { Cause::Planned };
             self.drain.start(now_ms, successor, cause, node);
         }

@@ -179,9 +179,29 @@ fn a_stopping_leader_waits_while_its_followers_make_progress() {
     }
     assert!(!slow.failover.delays_stop(22_000, &slow.node));
 
+    let mut halved = stopping();
+    halved.node.handle_disconnected(node_id(3), &summary(99));
+    halved.run(2500);
+    halved.receive_ack(2, 8);
+    halved.run(4000);
+    assert!(halved.failover.delays_stop(6000, &halved.node));
+
     let mut quick = stopping();
     quick.receive_ack(3, 99);
     assert_eq!((quick.run(2010), quick.intake(2010)), (vec![], Intake::Closed));
+}
+
+#[test]
+fn attempts_leave_time_for_appends() {
+    let mut leading = Leading::new(7, 7);
+    leading.failover.drain.start(2000, node_id(2), Cause::Fault, &leading.node);
+    let end_ms = 2000 + HANDOVER_MS + REGISTER_MS;
+    for now_ms in [2000, end_ms - 1, end_ms] {
+        leading.run(now_ms);
+        assert!(!leading.failover.drain.has_rested(now_ms), "{now_ms}");
+    }
+    assert_eq!(leading.intake(end_ms), Intake::Open);
+    assert!(leading.failover.drain.has_rested(end_ms + 400));
 }
 
 /// Node 2 has received a heartbeat of node 1 at this time.
