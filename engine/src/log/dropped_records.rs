@@ -238,7 +238,7 @@ impl DroppedRecords {
 fn report_of(cause: &AppendError) -> AppendError {
     let about_records = |failure: &IoFailure| IoFailure {
         operation: REPORTED_OPERATION,
-        target: format!("{}, so they were dropped (call `sync` to continue)", failure.target),
+        target: format!("{}, so they were dropped (call `Log::sync` to continue)", failure.target),
         source: Arc::clone(&failure.source),
     };
     match cause {
