@@ -417,7 +417,7 @@ fn settings_that_prevent_an_erasure_are_named() {
     let reason = "compaction and erasure need format level 6, but `level_max` is 5";
     let lines = printed(node.client("stream erase").arg(CUSTOMER).args(PATIENT), 1);
     assert!(lines.starts_with("log 1    not erased: ") && lines.contains(reason), "{lines}");
-    node.wait_for_log(&["warning", "`compact` is set", reason]);
+    node.wait_for_log(&["warning", "cannot turn compaction on", reason]);
     node.stop();
 
     let node = serve(&scratch, &["--level-max", "6", "--compact", "false"]);

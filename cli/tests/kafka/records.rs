@@ -126,8 +126,9 @@ fn the_last_records_are_counted_without_markers_and_aborted_ones() {
     }
     producer.send("shop.orders", 0, None, "open");
     for place in ["--topic shop.orders", "--stream shop/orders"] {
-        assert_eq!(run(&node, &format!("read {place} --last 2"), &[]), "two\nopen\n");
-        assert_eq!(run(&node, &format!("read {place} --last 2 --stable"), &[]), "one\ntwo\n");
+        assert_eq!(run(&node, &format!("read {place} --last 2"), &[]), "one\ntwo\n");
+        let unstable = format!("read {place} --last 2 --stable=false");
+        assert_eq!(run(&node, &unstable, &[]), "two\nopen\n");
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) const KEYS_KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "keys: a topic gets the option without the flag",
-        edits: &[(TOPICS, "if !broker.compacts() {", "if false {")],
+        edits: &[(TOPICS, "if !broker.config.compacts {", "if false {")],
         test: "all::an_existing_topic_gets_the_option_keys_only_with_the_flag_and_a_change",
     },
     Mutation {
