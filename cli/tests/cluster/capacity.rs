@@ -130,7 +130,7 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
     let mut appending = append_without_followers(&mut cluster);
     appending.write(&megabytes(12));
     appending.close_stdin();
-    assert_eq!(appending.end(), Some(0));
+    assert_eq!(appending.end(), Some(1), "the lines are not committed");
     cluster.start(2);
     cluster.start(3);
     wait_for_refusal(&cluster);

@@ -13,13 +13,15 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from base64 import b64decode
 from pathlib import Path
 
 
 def ask(path, body):
     """Returns the response, or None if the request has to be retried."""
     address = random.choice(Path("addresses").read_text().split())
-    request = urllib.request.Request(f"http://{address}/v1/log/{path}", json.dumps(body).encode())
+    url = f"http://{address}/v1/log/{path}"
+    request = urllib.request.Request(url, json.dumps(body).encode(), {"s2-format": "base64"})
     try:
         return json.load(urllib.request.urlopen(request, timeout=60))
     except urllib.error.HTTPError as refusal:
@@ -44,7 +46,7 @@ def post(path, body):
 def work():
     while True:
         try:
-            exec(sys.argv[1], {"post": post})  # noqa: S102
+            exec(sys.argv[1], {"post": post, "b64decode": b64decode})  # noqa: S102
         except InterruptedError:
             continue
         except sqlite3.OperationalError as error:

@@ -21,7 +21,7 @@ on 1
 systemctl start cairnlog
 eventually compacts
 echo first | cairnlog append --server 127.0.0.1:7400
-equal "$(cairnlog read --server 127.0.0.1:7400)" $'{"operation":"erase","end_lsn":0}\nfirst'
+equal "$(cairnlog read --server 127.0.0.1:7400)" first
 systemctl stop cairnlog
 
 # An archive with the name and layout of cli/packaging/archive. It links to the program, because compressing that takes long.

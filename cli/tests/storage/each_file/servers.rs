@@ -103,8 +103,8 @@ impl Servers {
         }
         serve.arg(format!("--segment-bytes={SEGMENT_BYTES}"));
         // The cases search the bytes of segments, and take a short file for a compacted one. They
-        // also need a spare file, and packed files are not reused.
-        serve.args(NO_PACKING);
+        // also need a spare file, and packed or compacted files are not reused.
+        serve.args(NO_PACKING).arg("--compact-new=off");
         serve.args(["--listen", address, "--node-id", &number.to_string()]);
         serve.arg("--tls-dir").arg(self.path(&format!("tls/node-{number}")));
         if self.has_backup {
