@@ -159,6 +159,7 @@ fn a_faulty_file_of_keys_is_an_error() {
     for (content, cause) in [
         (&b"[default]\n# M\xfcller\n"[..], "line 2 is not valid UTF-8"),
         (b"[default\n", "line 1"),
+        (b"[default]\ntest]\naws_access_key_id = a\n", "a line is neither `[profile]` nor"),
         (
             b"[default]\naws_access_key_id = a\naws_secret_access_key = 'b'\n",
             "a value of the profile [default] is in quotes",

@@ -135,6 +135,10 @@ fn parse_profile(text: &str, profile: &str) -> Result<Option<AwsCredential>, Str
     // As for AWS's tools, a carriage return alone also ends a line.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let sections = Ini::new_from_defaults(syntax).read(text)?;
+    // The keys after a damaged header would replace those of the profile before it.
+    if sections.values().flat_map(|section| section.values()).any(Option::is_none) {
+        return Err("a line is neither `[profile]` nor `name = value`".to_owned());
+    }
 
     let Some(section) = sections.get(profile) else {
         if sections.contains_key(NO_SECTION) {
