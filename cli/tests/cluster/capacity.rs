@@ -129,8 +129,11 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
     let mut cluster = cluster_on(&disks);
     let mut appending = append_without_followers(&mut cluster);
     appending.write(&megabytes(12));
-    appending.close_stdin();
-    assert_eq!(appending.end(), Some(1), "the lines are not committed");
+    eventually("all lines on the leader", || match cluster.status(1) {
+        status if status["at_risk_bytes"].as_u64() >= Some(11 << 20) => Ok(()),
+        status => Err(status.to_string()),
+    });
+    drop(appending);
     cluster.start(2);
     cluster.start(3);
     wait_for_refusal(&cluster);

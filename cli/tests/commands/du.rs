@@ -124,8 +124,8 @@ fn one_address_shows_all_nodes_and_logs_also_without_a_quorum() {
 fn a_filling_disk_is_a_problem_while_appends_still_work() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 32 << 20);
-    // Fixed, uncompressed segments fill the small disk.
-    let flags = [["--segment-bytes", "1MiB"], NO_PACKING].concat();
+    // Fixed, uncompressed segments fill the small disk. The advice is for a log without compaction.
+    let flags = [["--segment-bytes", "1MiB"], NO_PACKING, ["--compact-new", "off"]].concat();
     let node = serve_directory(&disk.folder().join("log"), &flags);
     assert!(!node.status().contains("disk_low"));
     while free_bytes(disk.folder()) > 6 << 20 {

@@ -216,7 +216,7 @@ fn an_unset_variable_erases_nothing() {
 #[ignore = "slow"]
 fn a_new_record_with_the_key_fails_the_erasure() {
     assert_fails_after("new records have the key", |node| {
-        fill(node.client("append"), "shop", 1);
+        fill(node.client("append"), "shop~0", 1);
     });
 }
 

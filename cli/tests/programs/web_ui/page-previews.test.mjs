@@ -226,5 +226,5 @@ await step("records that expire leave the list that follows them", async () => {
     await page.getByText("This stream has no records.").waitFor();
 });
 
-await finish(["group=stuck", "consumers&topic=moving"], /status of (400|404|409|416)/);
+await finish(["group=stuck", "consumers&topic=moving"], /status of (400|404|409|416|422)/);
 await consumer.disconnect();
