@@ -105,6 +105,8 @@ async fn the_stream_that_keeps_removed_records_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = configs(folder.path(), 1);
     configs[0].engine.undo_seconds = Some(1);
+    // With compaction, no stream keeps the records of others.
+    configs[0].compact_new = false;
     let servers = start_all(&configs).await;
     let client = client(folder.path(), &configs).await;
     let summary = || servers[0].status().streams.unwrap_or_default();

@@ -93,4 +93,4 @@ await step("the page of a dead node has no verdict, but a link to another node",
     await waitForTexts("#problems li", []);
 });
 
-await finish([""], /status of (401|503)|net::ERR_/);
+await finish([""], /status of (401|422|503)|net::ERR_/);

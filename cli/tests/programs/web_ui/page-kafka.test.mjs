@@ -215,7 +215,7 @@ await step("the topic and the cluster show the oldest open transaction", async (
     await waitForTexts("#held-back", ["An open transaction holds back the records from offset 5 on."]);
     await waitForTexts("#records pre", [4, 3, 2, 1, 0].map((minute) => `minute ${minute}`));
     await transaction.commit();
-    await waitForTexts("#records li:first-child pre", ["open"]);
+    await waitForTexts('#records li[data-offset="5"] pre', ["open"]);
     await waitForTexts("#held-back", [""]);
     await till.disconnect();
 });
