@@ -27,7 +27,7 @@ use crate::traffic::{RequestKind, StartedRequests};
 use crate::transport::{
     Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
 };
-use crate::wire::claims::{PassClaims, RenewClaim};
+use crate::wire::claims::{PassClaims, RenewClaim, TakeClaim};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::AtGap;
 use crate::wire::json::JsonRequest;
@@ -302,6 +302,14 @@ async fn watch_commits(
     Ok(Response::Failed(log.not_leading()))
 }
 
+async fn take_claim(
+    log: &Arc<Log>,
+    request: &TakeClaim,
+    sender: &LaneSender,
+) -> Result<Response, TransportError> {
+    run(sender, log.held_claim_for_client(request.options(), request.wait_ms)).await
+}
+
 /// Serves a JSON request. Returns the last response, which the caller sends.
 async fn serve_json(
     process: &Arc<Process>,
@@ -346,9 +354,7 @@ async fn serve_json(
         JsonRequest::Claim { wanted, wait_ms } => {
             run(sender, log.claim_for_client(wanted, wait_ms)).await
         }
-        JsonRequest::TakeClaim(request) => {
-            run(sender, log.held_claim_for_client(request.options(), request.wait_ms)).await
-        }
+        JsonRequest::TakeClaim(request) => take_claim(log, &request, sender).await,
         JsonRequest::KeepClaim(claim, seconds) => run(sender, log.keep_claim(claim, seconds)).await,
         JsonRequest::RenewClaim(RenewClaim { held, seconds }) => {
             run(sender, log.keep_claim(held.into(), seconds)).await

@@ -69,6 +69,7 @@ fn parse_line(line: &str) -> Option<Socket> {
 }
 
 /// The kernel prints each four bytes of an address as a number in the byte order of the machine.
+#[expect(clippy::host_endian_bytes, reason = "the kernel prints numbers of this machine")]
 fn parse_ip(digits: &str) -> Option<IpAddr> {
     let mut bytes = Vec::new();
     for start in (0..digits.len()).step_by(8) {

@@ -121,10 +121,6 @@ impl Log {
         } else {
             Some("the storage has failed or is not responding".to_owned())
         };
-        let refuses_because = match protocol.conflict {
-            Some(conflict) => Some(conflict.to_string()),
-            None => protocol.refused.clone().or_else(|| protocol.quorum_refusal()),
-        };
 
         Status {
             node_id: self.context.config.node.get(),
@@ -147,7 +143,7 @@ impl Log {
             end_lsn: stats.end_lsn.get(),
             degraded: protocol.degraded,
             degraded_because: protocol.degraded_because().map(str::to_owned),
-            refuses_because,
+            refuses_because: why_it_refuses(protocol),
             is_forming: !protocol.is_formed,
             is_live,
             is_ready: not_ready_because.is_none(),
@@ -214,6 +210,13 @@ impl Log {
         !self.context.config.has_other_replicas()
             && protocol.members.len() <= 1
             && protocol.connected.is_empty()
+    }
+}
+
+fn why_it_refuses(protocol: &NodeStatus) -> Option<String> {
+    match protocol.conflict {
+        Some(conflict) => Some(conflict.to_string()),
+        None => protocol.refused.clone().or_else(|| protocol.quorum_refusal()),
     }
 }
 

@@ -53,6 +53,21 @@ fn failing_job() -> JobStatus {
     job
 }
 
+fn full_survival() -> Survival {
+    Survival {
+        lost_with_cluster: Some(4),
+        pause_ms: Some(250),
+        without: [(1, Some(250))].into(),
+        critical_zones: vec![text()],
+        warning: Some(text()),
+        ..Survival::default()
+    }
+}
+
+fn lagging_standby() -> StandbyStatus {
+    StandbyStatus { node_id: 4, connected: true, behind_bytes: Some(4096), behind_ms: Some(20) }
+}
+
 /// A status in which each optional field has a value, and each list an entry.
 fn full_status() -> Status {
     let mut archive = Archive::default();
@@ -63,12 +78,7 @@ fn full_status() -> Status {
     Status {
         learners_behind_bytes: [(4, 4096)].into(),
         learners_catch_up_ms: [(4, Some(9000))].into(),
-        standbys: vec![StandbyStatus {
-            node_id: 4,
-            connected: true,
-            behind_bytes: Some(4096),
-            behind_ms: Some(20),
-        }],
+        standbys: vec![lagging_standby()],
         build_commit: Some(text()),
         zone: Some(text()),
         setting_differences: vec![SettingDifference {
@@ -84,14 +94,7 @@ fn full_status() -> Status {
         links: vec![PeerLink::default()],
         leader_heard_ms: Some(20),
         failover_ms: Some(250),
-        survival: Some(Survival {
-            lost_with_cluster: Some(4),
-            pause_ms: Some(250),
-            without: [(1, Some(250))].into(),
-            critical_zones: vec![text()],
-            warning: Some(text()),
-            ..Survival::default()
-        }),
+        survival: Some(full_survival()),
         log_id: Some(7),
         degraded_because: Some(text()),
         refuses_because: Some(text()),
