@@ -5,7 +5,7 @@
 //! by their stored lengths, as retention does. Test: `a_size_limit_counts_the_real_lengths` in
 //! tests/commands/previews.rs.
 //!
-//! Bounds: the lengths of [`WINDOW_OFFSETS_MAX`] records, and reads for [`COUNT_TIME_MAX`].
+//! Bounds: the lengths of `WINDOW_OFFSETS_MAX` records, and reads for `COUNT_TIME_MAX`.
 
 use std::iter::Sum;
 use std::ops::Range;
