@@ -507,6 +507,8 @@ pub fn bare_endpoint(port: u16, limits: &Limits) -> Result<quinn::Endpoint, Tran
     let control = CongestionControl::default();
     let endpoint = Endpoint::open(address, &security, limits, control, None, None)?;
     let mut bare = endpoint.inner.quinn.clone();
+    // Its drop takes the server's settings away, so it must come before they are set.
+    drop(endpoint);
     bare.set_server_config(Some(incoming_settings(&security, limits, control, None)?));
     let outgoing = outgoing_settings(&security, limits, control, 1, Caller::Client)?;
     bare.set_default_client_config(outgoing.peers);
