@@ -39,7 +39,7 @@ const FRONTEND: &str = "memory incoming network scope tokens permissions access 
     notes leader_notes issued append transactions receipt ordered describe
     consumers tree basins read counting read_index consumed prefix descriptions many claims chunks
     live session
-    clients state released";
+    clients state";
 
 /// A folder whose modules are in an order.
 struct OrderedFolder {
@@ -315,9 +315,7 @@ fn imports_point_downward() {
         for (name, text) in all() {
             let Some(path) = name.strip_prefix(folder) else { continue };
             let module = path.split(['/', '.']).next().unwrap_or_default();
-            // `compat` keeps deprecated names, which the current modules re-export.
-            let is_exempt =
-                path.contains("interleavings") || ["lib", "mod", "compat"].contains(&module);
+            let is_exempt = path.contains("interleavings") || ["lib", "mod"].contains(&module);
             if is_test(&name) || is_exempt {
                 continue;
             }
@@ -435,13 +433,6 @@ fn http_uses_only_the_api_for_front_ends() {
     }
     for (path, names) in names_in_http(|_| "cairnlog_engine::".to_owned()) {
         assert!(names.is_empty(), "http/{path} uses {names:?} of the engine");
-    }
-
-    let hidden_methods = names_after(&read("replication/src/frontend/released.rs"), "async fn ");
-    assert!(!hidden_methods.is_empty(), "the hidden methods of `NodeStreams` were found");
-    for (path, methods) in names_in_http(|_| "streams.".to_owned()) {
-        let hidden = methods.iter().find(|method| hidden_methods.contains(method));
-        assert!(hidden.is_none(), "http/{path} calls the hidden method {hidden:?}");
     }
 }
 

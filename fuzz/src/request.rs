@@ -5,17 +5,13 @@
 //!  Q2. Encoding a decoded request or response gives the same bytes.
 //!  Q3. No bytes are both a valid request and a valid response.
 //!  Q4. A node accepts a JSON request that it has parsed and encoded, and parses it the same way.
-//!  Q5. The released enums decode and refuse as a node does, except for kinds that they lack.
 
 use cairnlog_replication::internals::{
     normalize_json_request, reencode_login, reencode_request, reencode_response,
 };
-use cairnlog_replication::wire::frame::{Fault, LENGTH_BYTES, length};
-use cairnlog_replication::wire::request_codec::{
-    decode_request, decode_response, encode_request, encode_response,
-};
+use cairnlog_replication::wire::frame::{LENGTH_BYTES, length};
 
-/// Checks Q1 to Q5 on the bytes of a frame, without its length.
+/// Checks Q1 to Q4 on the bytes of a frame, without its length.
 pub fn check(bytes: &[u8]) {
     let request = reencode_request(bytes);
     let response = reencode_response(bytes);
@@ -28,13 +24,6 @@ pub fn check(bytes: &[u8]) {
         let again = normalize_json_request(&frame[LENGTH_BYTES..]);
         assert_eq!(again, Some(frame), "Q4");
     }
-
-    let released = decode_request(bytes).map(|request| encode_request(&request));
-    if !matches!(released, Err(Fault::Kind(44..))) {
-        assert_eq!(released, request, "Q5");
-    }
-    let released = decode_response(&bytes.to_vec().into());
-    assert_eq!(released.map(|response| encode_response(&response)), response, "Q5");
 }
 
 fn check_same(frame: &[u8], bytes: &[u8]) {

@@ -89,31 +89,11 @@
 //! # What programs may use
 //!
 //! These pages are the API, except for [`internals`], which has no stability guarantee.
-//!
-//! The following items are frozen: they keep working, but get no new features. All except the first
-//! row are hidden from the documentation.
-//!
-//! | frozen | use instead |
-//! | --- | --- |
-//! | the feature `etcd` | [`Coordination::Quorum`], with a witness for two replicas |
-//! | the modules `client`, `server` and `status` | the types of the same names at the crate root |
-//! | `NodeStreams`, `StreamUse`, `StreamWatch` at the root | the same names in [`frontend`] |
-//! | `NodeStreams::read`, `read_on` | [`frontend::NodeStreams::read_records`] |
-//! | `StreamPart`, `StreamRecords` | [`frontend::ReadProgress`], [`frontend::ReadCursor`] |
-//! | `NodeStreams::find_place`, `read_folder` | [`frontend::NodeStreams::open_prefix`] |
-//! | `FolderPlace`, `FolderRecord` | [`frontend::PrefixPosition`], [`frontend::PrefixRecord`] |
-//! | `NodeStreams::open_claims` | [`frontend::NodeStreams::claims_of`] |
-//! | `https_settings` at the root | [`frontend::https_settings`] |
-//! | `StorageError` at the root | [`ServerError::is_storage`] |
-//! | `events::queue::Teller` and its `tell` | `EventSink` and its `emit` |
-//! | `coordination::quorum::Keeper` | `VoterConfig` |
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "server")]
 mod admission;
 mod boxed;
-#[doc(hidden)]
-mod compat;
 #[cfg(test)]
 mod golden_tests;
 mod layout;
@@ -201,23 +181,6 @@ pub use wire::erasure::{
 };
 pub use wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome};
 pub use wire::streams::{Claim, ClaimOptions, LogChange, LogLimits, NewLogs};
-
-// The frozen names of the table in the crate documentation.
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use driver::storage::StorageError;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use frontend::{
-    NodeStreams, PrefixPosition as FolderPlace, ReadProgress as StreamPart, StreamUse, StreamWatch,
-    released::FolderRecord,
-};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use node::read::cursor::RecordCursor as StreamRecords;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use transport::https_settings;
 
 // Compiles the examples of the README.
 #[cfg(all(doctest, feature = "server"))]

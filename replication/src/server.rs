@@ -3,9 +3,6 @@
 //! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
 //! which holds the streams under one name prefix.
 //!
-//! The crate root re-exports what programs use; this module's own public names are deprecated,
-//! except for [`Coordination`] and [`ServerError`].
-//!
 //! `handle` starts a server and `shutdown` stops it. `session` serves a client, `logs` manages the
 //! logs other than log 1, and `node` runs a single log. Two servers in one process share nothing.
 
@@ -46,11 +43,6 @@ use crate::traffic::changes::ChangeLog;
 use logs::Logs;
 use memory::ClientMemory;
 use refusals::Refusals;
-
-#[allow(deprecated, reason = "they are released")]
-pub use crate::compat::server::{Server, ServerConfig};
-pub use crate::node::ServerError;
-pub use crate::node::config::Coordination;
 
 /// State that the tasks of a server share.
 pub(crate) struct Process {

@@ -9,7 +9,6 @@ mod backup_server;
 mod callers;
 mod client;
 mod common;
-mod compat;
 mod competing;
 mod deleting;
 mod each_call;

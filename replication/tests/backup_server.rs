@@ -22,9 +22,10 @@ use cairnlog_replication::backup::{
     BackupUrl, Copier, RestoreOptions, Target, open_store, read_manifest, restore,
 };
 use cairnlog_replication::events::{EventKind, EventReceiver, Level, queue};
+use cairnlog_replication::frontend::StreamUse;
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientConfig, NewLogs, ReadOptions, Server, ServerConfig, Status,
-    StreamAppend, StreamSettings, StreamUse,
+    StreamAppend, StreamSettings,
 };
 
 clocked_tests!(

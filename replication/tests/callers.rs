@@ -16,8 +16,8 @@ use cairnlog_replication::protocol::node_id::NodeId;
 use cairnlog_replication::transport::{
     Accepted, Authority, Endpoint, Limits, Security, TransportError, make_development_certificates,
 };
-use cairnlog_replication::wire::request::{Ack, Failure, Reason, Request, Response};
-use cairnlog_replication::wire::request_codec::{decode_response, encode_request};
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Failure, Reason};
 use quinn::crypto::rustls::QuicClientConfig;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -214,7 +214,7 @@ async fn i5_endless_requests_leave_capacity_for_others() {
         let connection = connect(folder.path(), &server).await;
         for _ in 0..250 {
             let (mut sender, receiver) = connection.open().await.unwrap().split();
-            sender.send(encode_request(&Request::WatchLeader)).await.unwrap();
+            sender.send(Request::WatchLeader.encode()).await.unwrap();
             waiting.push((sender, receiver));
         }
         waiting.last_mut().unwrap().1.receive().await.unwrap();
@@ -244,7 +244,7 @@ async fn i6_unread_responses_do_not_delay_others() {
     let connection = endpoint.connect_server(&server.local_addr().to_string()).await.unwrap();
     let (mut sender, receiver) = connection.open().await.unwrap().split();
     let sending = tokio::spawn(async move {
-        let frames = vec![encode_request(&append(Ack::Local, "x")); 1000];
+        let frames = vec![append(Ack::Local, "x").encode(); 1000];
         // The server disconnects it.
         while sender.send_all(frames.clone()).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -283,8 +283,8 @@ async fn long_appends_of_one_client_do_not_block_each_other() {
         loop {
             let (mut sender, mut receiver) = connection.open().await.unwrap().split();
             // The server may refuse the append before all of it was sent.
-            let _sent = sender.send(encode_request(&append(Ack::Local, &long))).await;
-            match decode_response(&receiver.receive().await.unwrap().unwrap().into()).unwrap() {
+            let _sent = sender.send(append(Ack::Local, &long).encode()).await;
+            match Response::decode(&receiver.receive().await.unwrap().unwrap().into()).unwrap() {
                 Response::Appended { .. } => return,
                 Response::Failed(Failure { reason: Reason::Busy, .. }) => {}
                 other => panic!("{other:?}"),

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairnlog_replication::transport::{Accepted, Endpoint, Lane, Limits, Security};
-use cairnlog_replication::wire::request::{Outcome, Request, Response, WireRecord};
-use cairnlog_replication::wire::request_codec::{decode_request, encode_response};
+use cairnlog_replication::wire::json::JsonRequest;
+use cairnlog_replication::wire::messages::LogRead;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Outcome, WireRecord};
 use cairnlog_replication::{AppendOptions, Client, ClientConfig, ClientError, ReadOptions};
 use cairnlog_replication::{Epoch, Lsn};
 use tokio::time::timeout;
@@ -40,14 +42,14 @@ async fn serve(lane: Lane, log: Log) {
         if frame[0] == MARKED_READ_KIND {
             frame[0] = READ_KIND;
         }
-        let responses = match decode_request(&frame).unwrap() {
+        let responses = match Request::decode(&frame).unwrap() {
             Request::Append { ack, records, .. } => {
                 let (first, end) = append(&log, records);
                 let epoch = Epoch::new(1);
                 let replicas = Vec::new();
                 vec![Response::Appended { lsns: first..end, epoch, ack, replicas }]
             }
-            Request::Read { from, .. } => {
+            Request::Read(LogRead { from, .. }) => {
                 let log = log.lock().unwrap().clone();
                 let from = from.unwrap_or(Lsn::FIRST);
                 let kept = log.into_iter().filter(|record| record.lsn >= from);
@@ -60,16 +62,19 @@ async fn serve(lane: Lane, log: Log) {
             Request::Copy(_) => vec![Response::Copied(None)],
             Request::Lineages(known) => vec![Response::Lineages(known)],
             // A reader asks for the history of the log first. An empty one is unknown.
-            Request::Streams(json) if json.contains("history") => {
+            Request::Streams(body)
+                if matches!(body.request(), Some(JsonRequest::History { .. })) =>
+            {
                 vec![Response::Json("[]".to_owned())]
             }
             // The leader never changes.
-            Request::WatchLeader | Request::AppendToStreams { .. } | Request::Streams(_) => {
+            Request::WatchLeader | Request::AppendToStreams(_) | Request::Streams(_) => {
                 continue;
             }
+            other => panic!("this server does not know {other:?}"),
         };
         for response in responses {
-            if sender.send(encode_response(&response)).await.is_err() {
+            if sender.send(response.encode()).await.is_err() {
                 return;
             }
         }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use cairnlog_replication::transport::{Endpoint, Limits, Security};
-use cairnlog_replication::wire::request::{Ack, Request, Response};
-use cairnlog_replication::wire::request_codec::encode_request;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::Ack;
 use cairnlog_replication::{StreamAppend, StreamSettings};
 use tokio::task::JoinSet;
 
@@ -72,7 +72,7 @@ async fn a_follower_forwards_beside_a_crowd_of_clients() {
         let Ok(connection) = endpoint.connect_server(&address).await else { continue };
         for _ in 0..10 {
             let (mut sender, receiver) = connection.open().await.unwrap().split();
-            sender.send(encode_request(&Request::WatchLeader)).await.unwrap();
+            sender.send(Request::WatchLeader.encode()).await.unwrap();
             lanes.push((sender, receiver));
         }
     }

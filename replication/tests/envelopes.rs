@@ -10,7 +10,8 @@ use cairnlog_replication::backup::{
     BackupError, BackupUrl, Copier, DirectorySource, RestoreOptions, Store, StoreError, Version,
     open_store, restore,
 };
-use cairnlog_replication::wire::request::{CopyPart, Request, Response};
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::CopyPart;
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, NewLogs, NewRecord,
     OptionsChange, ReadOptions, Record, Server, ServerConfig, StreamAppend, StreamError,

@@ -6,9 +6,11 @@ use std::time::Duration;
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_replication::frontend::ReadCursor;
+use cairnlog_replication::frontend::StreamUse;
 use cairnlog_replication::lineage::go_on_alone;
 use cairnlog_replication::{
-    Ack, Client, ClientConfig, Role, Server, ServerConfig, StreamAppend, StreamSettings, StreamUse,
+    Ack, Client, ClientConfig, Role, Server, ServerConfig, StreamAppend, StreamSettings,
 };
 
 use crate::common::clocked::clocked_tests;
@@ -107,8 +109,9 @@ impl Cluster {
 async fn texts(server: &Server, name: &str) -> Vec<String> {
     let streams = server.streams();
     let info = streams.look(name, StreamUse::Look).await.unwrap();
-    let read = streams.read(&info, 0, Vec::new(), |all, (.., record)| {
-        all.push(String::from_utf8(record.to_vec()).unwrap());
+    let mut cursor = ReadCursor::at(0);
+    let read = streams.read_records(&info, &mut cursor, Vec::new(), |all, record| {
+        all.push(String::from_utf8(record.bytes.to_vec()).unwrap());
         std::ops::ControlFlow::Continue(())
     });
     read.await.unwrap().0

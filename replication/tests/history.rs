@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use cairnlog_replication::frontend::{PrefixPosition, PrefixReader};
 use cairnlog_replication::lineage::{go_on_alone, roll_back};
-use cairnlog_replication::wire::request::{Outcome, Request, Response};
+use cairnlog_replication::wire::json::JsonBody;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::Outcome;
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, ErrorKind, Lsn, ReadOptions,
     Server, ServerConfig, StreamAppend, StreamError, StreamReadOptions, StreamReader,
@@ -219,7 +221,7 @@ async fn a_released_client_is_refused_by_its_last_lsn() {
             "stream": "a", "id": id, "from": {"sequence": from}, "count": 1, "min_lsn": min_lsn,
             "follows": true,
         });
-        let request = Request::Streams(json!({"read": read}).to_string());
+        let request = Request::Streams(JsonBody::parse(json!({"read": read}).to_string()));
         ask(node.folder.path(), &node.server, request).await
     };
 

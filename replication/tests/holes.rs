@@ -3,13 +3,15 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
+use cairnlog_replication::frontend::StreamUse;
 use cairnlog_replication::frontend::{MergeStep, MergedVisitor, ReadCursor, RecordView};
-use cairnlog_replication::wire::request::{Request, Response};
+use cairnlog_replication::wire::json::JsonBody;
+use cairnlog_replication::wire::messages::{Request, Response};
 use cairnlog_replication::wire::streams::StreamRefusal;
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, KeyOptions, NewRecord,
     OptionsChange, Server, ServerConfig, StreamAppend, StreamError, StreamReadOptions,
-    StreamSettings, StreamUse,
+    StreamSettings,
 };
 use tempfile::TempDir;
 
@@ -137,7 +139,8 @@ async fn a_client_reads_across_holes() {
 async fn an_older_read_ends_at_a_hole() {
     let mut nodes = Nodes::start_cleaned(1).await;
     let read = r#"{"read":{"stream":"a","from":{"sequence":1}}}"#.to_owned();
-    let responses = ask(nodes.folder.path(), &nodes.servers[0], Request::Streams(read)).await;
+    let responses =
+        ask(nodes.folder.path(), &nodes.servers[0], Request::Streams(JsonBody::parse(read))).await;
     let [_, Response::Records(records), Response::StreamRefused(json)] = &responses[..] else {
         panic!("{responses:?}")
     };

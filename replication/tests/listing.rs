@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use cairnlog_replication::frontend::Permissions;
-use cairnlog_replication::wire::request::{Request, Response};
+use cairnlog_replication::wire::json::JsonBody;
+use cairnlog_replication::wire::messages::{Request, Response};
 use cairnlog_replication::{
     AppendOptions, Client, ClientConfig, OptionsChange, Server, ServerConfig, StreamAppend,
     StreamInfo, StreamSettings,
@@ -27,7 +28,7 @@ async fn client_of(folder: &Path, configs: &[ServerConfig]) -> Client {
 
 /// Sends the request of a client that does not support pages.
 async fn list_without_pages(folder: &Path, server: &Server, max: usize) -> Response {
-    let request = Request::Streams(format!(r#"{{"list":{{"max":{max}}}}}"#));
+    let request = Request::Streams(JsonBody::parse(format!(r#"{{"list":{{"max":{max}}}}}"#)));
     ask(folder, server, request).await.remove(0)
 }
 

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_replication::frontend::ReadCursor;
+use cairnlog_replication::frontend::{NodeStreams, PrefixPosition, StreamUse};
 use cairnlog_replication::lineage::{go_on_alone, roll_back};
 use cairnlog_replication::{
-    Ack, AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Coordination, FolderPlace,
-    LogChange, LogLimits, MembershipChange, NewLogs, NodeStreams, Role, Server, ServerConfig,
-    Status, StreamAppend, StreamError, StreamInfo, StreamReadOptions, StreamSettings, StreamUse,
-    make_development_certificates,
+    Ack, AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Coordination, LogChange,
+    LogLimits, MembershipChange, NewLogs, Role, Server, ServerConfig, Status, StreamAppend,
+    StreamError, StreamInfo, StreamReadOptions, StreamSettings, make_development_certificates,
 };
 
 use crate::common::clocked::clocked_tests;
@@ -86,8 +87,9 @@ async fn describe(streams: &NodeStreams, name: &str) -> Result<StreamInfo, Clien
 
 async fn texts(streams: &NodeStreams, name: &str) -> Vec<String> {
     let info = describe(streams, name).await.unwrap();
-    let read = streams.read(&info, 0, Vec::new(), |all, (.., record)| {
-        all.push(String::from_utf8(record.to_vec()).unwrap());
+    let mut cursor = ReadCursor::at(0);
+    let read = streams.read_records(&info, &mut cursor, Vec::new(), |all, record| {
+        all.push(String::from_utf8(record.bytes.to_vec()).unwrap());
         ControlFlow::Continue(())
     });
     read.await.unwrap().0
@@ -280,7 +282,6 @@ async fn workers_get_records_of_all_logs() {
     create(&streams, "jobs/new").await.unwrap();
     let wanted = ClaimOptions::of_folder("c", "jobs/").with_wait(Duration::from_secs(60));
     let mut seen = Vec::new();
-    let mut place = FolderPlace::default();
     for _ in 0..2 {
         let claim = streams.claim(&wanted).await.unwrap().unwrap();
         let result = |name| StreamAppend::to(name).creating(StreamSettings::default()).record("x");
@@ -305,15 +306,17 @@ async fn workers_get_records_of_all_logs() {
         };
         assert_eq!(tokio::join!(wait, append).0.stream, name);
     }
+    let mut reader =
+        streams.open_prefix("jobs/", PrefixPosition::default()).await.unwrap().unwrap();
     let mut names = Vec::new();
     while names.len() < 4 {
         let until = tokio::time::Instant::now() + Duration::from_secs(60);
-        let found = streams.read_folder("jobs/", &mut place, (1, 1000), until).await.unwrap();
-        names.extend(found.0.into_iter().map(|(stream, ..)| stream.to_string()));
+        let found = reader.next_batch(1, 1000, until).await.unwrap();
+        names.extend(found.records.into_iter().map(|next| next.stream.to_string()));
     }
     // No log hides the others.
     assert_eq!(names, ["jobs/old", "jobs/new", "jobs/old", "jobs/new"]);
-    assert!(streams.find_place("jobs/", &place).await.unwrap());
+    assert!(streams.open_prefix("jobs/", reader.position().clone()).await.unwrap().is_some());
     server.shutdown().await.unwrap();
 }
 

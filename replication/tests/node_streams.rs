@@ -11,9 +11,10 @@ mod responses;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
+use cairnlog_replication::frontend::ReadCursor;
+use cairnlog_replication::frontend::{NodeStreams, StreamUse};
 use cairnlog_replication::{
-    Ack, ClaimOptions, ClientError, NodeStreams, Server, StreamAppend, StreamError, StreamInfo,
-    StreamSettings, StreamUse,
+    Ack, ClaimOptions, ClientError, Server, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
 use tokio::time::timeout;
 
@@ -53,9 +54,10 @@ async fn describe(streams: &NodeStreams, name: &str) -> StreamInfo {
 }
 
 async fn texts(streams: &NodeStreams, info: &StreamInfo) -> Vec<String> {
-    let read = streams.read(info, 0, Vec::new(), |all, (sequence, .., record)| {
-        assert_eq!(sequence, all.len() as u64);
-        all.push(String::from_utf8(record.to_vec()).unwrap());
+    let mut cursor = ReadCursor::at(0);
+    let read = streams.read_records(info, &mut cursor, Vec::new(), |all, record| {
+        assert_eq!(record.sequence, all.len() as u64);
+        all.push(String::from_utf8(record.bytes.to_vec()).unwrap());
         ControlFlow::Continue(())
     });
     let (texts, part) = read.await.unwrap();
@@ -212,7 +214,9 @@ async fn a_watch_is_woken_by_its_stream() {
     streams[2].append(&[StreamAppend::to("a").deleting()], Ack::Quorum).await.unwrap();
     timeout(Duration::from_secs(20), changed).await.expect("the end of its stream");
     until_committed(&servers).await;
-    let gone = streams[1].read(&info, 0, (), |(), _| ControlFlow::Break(())).await;
+    let mut cursor = ReadCursor::at(0);
+    let gone =
+        streams[1].read_records(&info, &mut cursor, (), |(), _| ControlFlow::Break(())).await;
     assert!(matches!(gone, Err(ClientError::Stream(StreamError::Deleted(_)))), "{gone:?}");
 }
 

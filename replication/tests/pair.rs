@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Lsn;
 use cairnlog_replication::Role;
 use cairnlog_replication::coordination::{ConfigStore, MemoryStore, Register};
-use cairnlog_replication::wire::request::{Ack, Outcome, Request, Response, Visibility};
+use cairnlog_replication::wire::messages::LogRead;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Outcome, Visibility};
 use cairnlog_replication::{Coordination, Server, ServerConfig};
 
 use crate::common::clocked::{assert_in_time, clocked_tests};
@@ -218,8 +220,14 @@ async fn a_new_leader_reports_no_record_as_missing() {
     let ending = tokio::spawn(async move { gone.shutdown().await });
     let from = Some(Lsn::new(3));
     let visibility = Visibility::Committed;
-    let read =
-        Request::Read { from, to: None, count: None, min_lsn: None, visibility, follows: false };
+    let read = Request::Read(LogRead {
+        from,
+        to: None,
+        count: None,
+        min_lsn: None,
+        visibility,
+        follows: false,
+    });
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         let responses = ask(folder, &servers[0], read.clone()).await;

@@ -12,8 +12,8 @@ use cairnlog_engine::{Config, Lsn, LsnRange};
 use cairnlog_replication::lineage::{go_on_alone, roll_back};
 use cairnlog_replication::producers::{Limits, ProducerTable, Run, encode};
 use cairnlog_replication::transport::ClientConnection;
-use cairnlog_replication::wire::request::{Ack, Outcome, Reason, Request, Response, Sequence};
-use cairnlog_replication::wire::request_codec::{decode_response, encode_request};
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Outcome, Reason, Sequence};
 use cairnlog_replication::{Server, ServerConfig};
 
 use crate::common::clocked::clocked_tests;
@@ -70,7 +70,7 @@ async fn next_sequence(folder: &Path, server: &Server, producer_id: u128) -> Res
 /// Sends an append and does not wait for the response.
 async fn send_and_forget(connection: &ClientConnection, request: Request) {
     let (mut sender, _receiver) = connection.open().await.unwrap().split();
-    sender.send(encode_request(&request)).await.unwrap();
+    sender.send(request.encode()).await.unwrap();
     sender.finish().await.unwrap();
 }
 
@@ -145,11 +145,11 @@ async fn records_below_quorum_do_not_count_as_done() {
 /// Sends several appends at once on one lane, and collects the responses.
 async fn ask_at_once(connection: &ClientConnection, requests: &[Request]) -> Vec<Response> {
     let (mut sender, mut receiver) = connection.open().await.unwrap().split();
-    sender.send_all(requests.iter().map(encode_request).collect()).await.unwrap();
+    sender.send_all(requests.iter().map(Request::encode).collect()).await.unwrap();
     sender.finish().await.unwrap();
     let mut responses = Vec::new();
     while let Some(frame) = receiver.receive().await.unwrap() {
-        responses.push(decode_response(&frame.into()).unwrap());
+        responses.push(Response::decode(&frame.into()).unwrap());
     }
     responses
 }
@@ -311,13 +311,13 @@ async fn a_forgotten_producer_is_refused() {
     let responses = tokio::spawn(async move {
         let mut responses = 0;
         while let Some(frame) = receiver.receive().await.unwrap() {
-            appended(&[decode_response(&frame.into()).unwrap()]);
+            appended(&[Response::decode(&frame.into()).unwrap()]);
             responses += 1;
         }
         responses
     });
     for producer_id in 2..2 + (1 << 14) {
-        sender.send(encode_request(&pair(producer_id, 0, Ack::Local))).await.unwrap();
+        sender.send(pair(producer_id, 0, Ack::Local).encode()).await.unwrap();
     }
     sender.finish().await.unwrap();
     assert_eq!(responses.await.unwrap(), 1 << 14);

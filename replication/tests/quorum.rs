@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use cairnlog_replication::Role;
 use cairnlog_replication::protocol::members::MembershipChange;
 use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::wire::request::{Ack, Request, Response};
-use cairnlog_replication::wire::request_codec::{decode_response, encode_request};
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::Ack;
 use cairnlog_replication::{Coordination, Server, ServerConfig};
 use tokio::time::{sleep, timeout};
 
@@ -94,10 +94,10 @@ async fn clients_learn_of_each_new_leader() {
     .await;
     let connection = connect(folder.path(), watched).await;
     let (mut sender, mut receiver) = connection.open().await.unwrap().split();
-    sender.send(encode_request(&Request::WatchLeader)).await.unwrap();
+    sender.send(Request::WatchLeader.encode()).await.unwrap();
     let mut told = async || {
         let frame = timeout(Duration::from_secs(20), receiver.receive()).await;
-        match decode_response(&frame.unwrap().unwrap().unwrap().into()).unwrap() {
+        match Response::decode(&frame.unwrap().unwrap().unwrap().into()).unwrap() {
             Response::Leader { epoch, node, address } => (epoch.get(), node.get(), address),
             other => panic!("{other:?}"),
         }

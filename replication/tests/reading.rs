@@ -4,7 +4,9 @@
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use cairnlog_replication::wire::request::{Ack, Outcome, Reason, Request, Response, Visibility};
+use cairnlog_replication::wire::messages::LogRead;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Outcome, Reason, Visibility};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
@@ -83,13 +85,13 @@ async fn only_the_leader_reports_a_missing_record() {
     ask(folder.path(), &servers[0], append(Ack::All, "one")).await;
     until("the follower knows the leader", || servers[1].status().leader == Some(1)).await;
     for (server, outcome) in servers.iter().zip([Outcome::Final, Outcome::Retryable]) {
-        let Request::Read { to, count, min_lsn, visibility, follows, .. } =
+        let Request::Read(LogRead { to, count, min_lsn, visibility, follows, .. }) =
             read(Visibility::Committed)
         else {
             unreachable!()
         };
         let from = Some(cairnlog_engine::Lsn::new(9));
-        let request = Request::Read { from, to, count, min_lsn, visibility, follows };
+        let request = Request::Read(LogRead { from, to, count, min_lsn, visibility, follows });
         let responses = ask(folder.path(), server, request).await;
         let [Response::Failed(failure)] = &responses[..] else { panic!("{responses:?}") };
         assert_eq!(failure.outcome, outcome, "{failure:?}");
@@ -174,8 +176,14 @@ async fn a_tail_leaves_a_partitioned_node() {
     }
     let from = Some(cairnlog_engine::Lsn::FIRST);
     let visibility = Visibility::Committed;
-    let request =
-        Request::Read { from, to: None, count: None, min_lsn: None, visibility, follows: true };
+    let request = Request::Read(LogRead {
+        from,
+        to: None,
+        count: None,
+        min_lsn: None,
+        visibility,
+        follows: true,
+    });
     let following = tokio::spawn(async move { ask_over(&connection, request).await });
     for _ in 0..2 {
         servers.remove(0).shutdown().await.unwrap();
@@ -201,14 +209,14 @@ async fn a_reader_of_lost_records_gets_an_error() {
     for (server, outcome) in servers.iter().zip([Outcome::Final, Outcome::Retryable]) {
         // A reader that was connected, or one that comes back with the LSN that it noted.
         let go_on = async |last: u64, min_lsn: Option<u64>| {
-            let request = Request::Read {
+            let request = Request::Read(LogRead {
                 from: Some(cairnlog_engine::Lsn::new(last)),
                 to: None,
                 count: Some(1),
                 min_lsn: min_lsn.map(cairnlog_engine::Lsn::new),
                 visibility: Visibility::Committed,
                 follows: true,
-            };
+            });
             let asked = ask(folder.path(), server, request);
             let responses = tokio::time::timeout(Duration::from_secs(20), asked).await;
             responses.expect("the reader gets a response")

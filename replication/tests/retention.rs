@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::{Config, Lsn};
 use cairnlog_replication::FollowerStatus;
-use cairnlog_replication::wire::request::{Ack, Request, Response, Visibility};
+use cairnlog_replication::wire::messages::LogRead;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Visibility};
 use cairnlog_replication::{Server, ServerConfig};
 
 use crate::common::clocked::clocked_tests;
@@ -57,14 +59,14 @@ async fn a_read_starts_at_the_oldest_record() {
     until("the node leads", || server.status().is_ready).await;
     append_segments(folder.path(), &server, 1).await;
     let min_lsn = Some(Lsn::new(500));
-    let wanted = Request::Read {
+    let wanted = Request::Read(LogRead {
         from: None,
         to: None,
         count: Some(1),
         min_lsn,
         visibility: Visibility::Committed,
         follows: false,
-    };
+    });
     let connection = connect(folder.path(), &server).await;
     let reading = tokio::spawn(async move { ask_over(&connection, wanted).await });
     let deadline = Instant::now() + Duration::from_secs(60);

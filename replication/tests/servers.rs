@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::wire::request::{Ack, Reason, Request, Response, Visibility};
-use cairnlog_replication::wire::request_codec::encode_request;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Reason, Visibility};
 use cairnlog_replication::{AppendOptions, Client, ClientConfig, Role, ServerError};
 use tokio::time::timeout;
 
@@ -124,7 +124,7 @@ async fn an_abandoned_append_ends_only_its_lane() {
     until("the node leads", || leader(&servers).is_some()).await;
     let connection = connect(folder.path(), &servers[0]).await;
     let (mut sender, receiver) = connection.open().await.unwrap().split();
-    let long = encode_request(&append(Ack::Local, &"x".repeat(16 << 20)));
+    let long = append(Ack::Local, &"x".repeat(16 << 20)).encode();
     let sent = timeout(Duration::ZERO, sender.send(long)).await;
     assert!(sent.is_err(), "the append is too long to be sent at once");
     drop((sender, receiver));

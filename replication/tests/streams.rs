@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use cairnlog_engine::Config;
-use cairnlog_replication::wire::request::{Ack, Request, Response, Sequence};
+use cairnlog_replication::wire::messages::StreamsAppend;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Sequence};
 use cairnlog_replication::wire::streams::StreamPart;
 use cairnlog_replication::{
     AppendOptions, AppendedToStreams, Client, ClientConfig, ClientError, Outcome, Server,
@@ -129,7 +131,7 @@ fn numbered(first: u64, text: &str, changes: &str) -> Request {
     };
     let parts = vec![part("a", changes, &[text, "second"]), part("b", "{\"create\":{}}", &[text])];
     let sequence = Some(Sequence { producer_id: 77, first });
-    Request::AppendToStreams { ack: Ack::Quorum, sequence, parts }
+    Request::AppendToStreams(StreamsAppend { ack: Ack::Quorum, sequence, parts })
 }
 
 async fn a_retry_gets_the_first_response() {

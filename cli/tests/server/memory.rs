@@ -8,8 +8,9 @@ use crate::common::{NO_PACKING, Scratch, bare, cairnlog, feed, stdout_of};
 use cairnlog_replication::transport::{
     ClientConnection, Endpoint, LaneReceiver, LaneSender, Limits, Security, TransportError,
 };
-use cairnlog_replication::wire::request::{Ack, Request, Visibility};
-use cairnlog_replication::wire::request_codec::encode_request;
+use cairnlog_replication::wire::messages::LogRead;
+use cairnlog_replication::wire::messages::Request;
+use cairnlog_replication::wire::request::{Ack, Visibility};
 
 /// The memory of a server with the default settings, according to cli/docs/reference/limits.md.
 pub(crate) const SERVER_BYTES_MAX: u64 = 640 << 20;
@@ -54,7 +55,7 @@ async fn storm(
         let records = vec![vec![7; 8 << 20]];
         let append =
             Request::Append { ack: Ack::Quorum, expected_lsn: None, sequence: None, records };
-        let mut frame = encode_request(&append);
+        let mut frame = append.encode();
         frame.truncate(4 << 20);
         let (mut sender, receiver) = connection.open().await?.split();
         // The task ends with the connection.
@@ -65,16 +66,16 @@ async fn storm(
         lanes.push(OpenLane { _sender: None, _receiver: receiver });
     } else {
         for _ in 0..2 {
-            let read = Request::Read {
+            let read = Request::Read(LogRead {
                 from: None,
                 to: None,
                 count: None,
                 min_lsn: None,
                 visibility: Visibility::Committed,
                 follows: false,
-            };
+            });
             let (mut sender, receiver) = connection.open().await?.split();
-            sender.send(encode_request(&read)).await?;
+            sender.send(read.encode()).await?;
             lanes.push(OpenLane { _sender: Some(sender), _receiver: receiver });
         }
     }

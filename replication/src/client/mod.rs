@@ -2,8 +2,6 @@
 //!
 //! An append is *in doubt* if an earlier attempt may have been stored.
 //!
-//! The crate root re-exports what programs use; this module's own public names are deprecated.
-//!
 //! | modules | job |
 //! | --- | --- |
 //! | `handle`, `options`, `error` | the client itself, its settings, and how calls fail |
@@ -62,11 +60,3 @@ mod test_cluster;
 mod time_search;
 mod usage;
 mod window;
-
-pub use self::error::{ClientError, Why};
-pub use self::options::Numbering;
-#[allow(deprecated, reason = "they are released")]
-pub use crate::compat::client::{
-    AppendAnswers, AppendOptions, AppendSubmitter, Appended, Appender, Client, ClientConfig,
-    ReadOptions, Reader,
-};

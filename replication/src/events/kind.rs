@@ -6,8 +6,7 @@
 //! its meaning.
 //!
 //! Invariants
-//!  EVENT-KIND-1. Every kind has one name, and the discriminants of the kinds have no gap.
-//!      Test: `every_kind_is_there_once`.
+//!  EVENT-KIND-1. Every kind has a name of its own. Test: `every_kind_is_there_once`.
 //!
 //! Units: the suffix of a field's name gives its unit, `_ms` or `_bytes`. LSNs, epochs and segments
 //! are numbers.
@@ -54,15 +53,14 @@ struct KindRow {
 }
 
 /// Declares the kinds, in the order in which the manual lists them. Each line gives a kind's
-/// discriminant in [`EventKind`], its level, its name and its message. Names, levels and
-/// discriminants of released kinds never change. A new kind gets the next discriminant.
+/// variant, its level, its name and its message. Names and levels of released kinds never change.
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $at:literal => $kind:ident: $level:ident, $name:literal, $text:literal;)*) => {
+    ($($(#[$doc:meta])* $kind:ident: $level:ident, $name:literal, $text:literal;)*) => {
         /// The kind of an event. Each variant lists its fields.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum EventKind {
-            $($(#[$doc])* $kind = $at,)*
+            $($(#[$doc])* $kind,)*
         }
 
         const TABLE: &[KindRow] = &[$(
@@ -73,264 +71,264 @@ macro_rules! kinds {
 
 kinds! {
     /// The server starts, and opens its log. `version`, `node`, `directory`.
-    52 => Starting: Info, "starting", "the server is starting and opening its log";
+    Starting: Info, "starting", "the server is starting and opening its log";
     /// The log is open, and needed no recovery. `end_lsn`, `segments`, `backend`.
-    0 => Opened: Info, "opened", "the log is open";
+    Opened: Info, "opened", "the log is open";
     /// The log is open. Recovery removed a torn tail, which was never acknowledged. `verdict`, and
     /// the fields of `Opened`.
-    1 => OpenedTorn: Warn, "opened_torn",
+    OpenedTorn: Warn, "opened_torn",
         "the log is open; an incomplete, unacknowledged write at its end (torn tail) was removed";
     /// The log is open, but records that were durable are corrupt or missing. Recovery truncated
     /// the log at the first of them, and saved the removed bytes next to the log. `verdict`, and
     /// the fields of `Opened`.
-    2 => OpenedDamaged: Error, "opened_damaged",
+    OpenedDamaged: Error, "opened_damaged",
         "the log is open, but it was truncated at the first corrupt or missing record";
     /// Both addresses are bound. The log is open, or the node waits for it. `node`, `quic`, `http`.
-    3 => Serving: Info, "serving", "listening for clients and other nodes";
+    Serving: Info, "serving", "listening for clients and other nodes";
     /// The operator should check how this server is set up. `reason`.
-    4 => Warning: Warn, "warning", "possible problem with this server's setup";
+    Warning: Warn, "warning", "possible problem with this server's setup";
     /// This node has no log yet, and waits for the other nodes. `reason`.
-    5 => WaitsForOthers: Info, "waits_for_others",
+    WaitsForOthers: Info, "waits_for_others",
         "waiting for other nodes before this node starts";
     /// This node knows the members of the cluster for the first time. `members`.
-    6 => ClusterFounded: Info, "cluster_founded",
+    ClusterFounded: Info, "cluster_founded",
         "the initial membership of the cluster is established";
     /// This node is a learner: its directory is not a member's, or has lost data.
-    7 => Learns: Warn, "learns",
+    Learns: Warn, "learns",
         "this node is a learner: it replicates the log, but is not a voter";
     /// This node started an election. `epoch`.
-    8 => Stands: Info, "stands", "this node started an election";
+    Stands: Info, "stands", "this node started an election";
     /// This node did not become the leader. `epoch`, `reason`.
-    9 => PromotionFailed: Warn, "promotion_failed", "this node did not become the leader";
+    PromotionFailed: Warn, "promotion_failed", "this node did not become the leader";
     /// This node became the leader. `epoch`; after another leader also `leaderless_ms`, the time
     /// without a leader as far as this node knows.
-    10 => Leads: Info, "leads", "this node is the leader";
+    Leads: Info, "leads", "this node is the leader";
     /// This leader asks another node to lead, because its own disk is full or much slower than
     /// those of the followers, or it cannot load its tables. `node`.
-    11 => HandsOver: Warn, "hands_over",
+    HandsOver: Warn, "hands_over",
         "the leader's disk is full, slow or corrupt: handing leadership over to another node";
     /// This node stopped leading. `epoch`.
-    12 => LeadershipLost: Warn, "leadership_lost", "this node is no longer the leader";
+    LeadershipLost: Warn, "leadership_lost", "this node is no longer the leader";
     /// The cluster has had no leader for 10 s. `reason`: the cause, and what to do.
-    53 => NoLeader: Error, "no_leader", "the cluster has no leader: nothing can be appended";
+    NoLeader: Error, "no_leader", "the cluster has no leader: nothing can be appended";
     /// This node cannot get an epoch, and so cannot become the leader: the register does not
     /// respond, is full, or belongs to another cluster. `reason`.
-    13 => RegisterSilent: Warn, "register_silent",
+    RegisterSilent: Warn, "register_silent",
         "the epoch store (etcd or the election quorum) is unavailable: this node cannot become \
          the leader";
     /// The register responds again.
-    14 => RegisterAnswers: Info, "register_answers", "the epoch store is available again";
+    RegisterAnswers: Info, "register_answers", "the epoch store is available again";
     /// This node follows a leader. `node`, `epoch`.
-    15 => Follows: Info, "follows", "this node follows a leader";
+    Follows: Info, "follows", "this node follows a leader";
     /// The heartbeats of the leader have stopped. `node`, `silent_ms`.
-    16 => LeaderLost: Warn, "leader_lost", "no heartbeats from the leader";
+    LeaderLost: Warn, "leader_lost", "no heartbeats from the leader";
     /// The heartbeats of the leader arrive again. `node`.
-    17 => LeaderHeard: Info, "leader_heard", "heartbeats from the leader arrive again";
+    LeaderHeard: Info, "leader_heard", "heartbeats from the leader arrive again";
     /// This node voted for another node: it accepts no other leader in this epoch, and no lower
     /// epoch. `node`, `epoch`.
-    18 => Promised: Info, "promised", "this node voted for another node in a leader election";
+    Promised: Info, "promised", "this node voted for another node in a leader election";
     /// The leader acknowledges appends at level `local` although they request `quorum` or `all`.
     /// `reason`; `changes` if the state changed several times since the last event.
-    19 => DegradedBegan: Warn, "degraded_began",
+    DegradedBegan: Warn, "degraded_began",
         "durability is reduced: appends are acknowledged below the requested ack level";
     /// The leader acknowledges appends at the requested level again. `changes`.
-    20 => DegradedEnded: Info, "degraded_ended",
+    DegradedEnded: Info, "degraded_ended",
         "appends are acknowledged at the requested level again";
     /// The ack level `all` no longer waits for a follower. `node`.
-    21 => FollowerOutOfService: Warn, "follower_out_of_service",
+    FollowerOutOfService: Warn, "follower_out_of_service",
         "a follower is out of sync: appends with ack level `all` no longer wait for it";
     /// The ack level `all` waits for a follower again. `node`.
-    22 => FollowerInService: Info, "follower_in_service",
+    FollowerInService: Info, "follower_in_service",
         "a follower is in sync again: appends with ack level `all` wait for it";
     /// Retention no longer waits for a follower, which must replace its log. `node`.
-    23 => FollowerLetGo: Warn, "follower_let_go",
+    FollowerLetGo: Warn, "follower_let_go",
         "a follower lags too far behind: the leader no longer retains old records for it, so the \
          follower must copy the log again";
     /// A peer needs records that this node has trimmed, and cannot rebuild its log from this node.
     /// `node`.
-    24 => PeerTooFarBehind: Warn, "peer_too_far_behind",
+    PeerTooFarBehind: Warn, "peer_too_far_behind",
         "the peer cannot catch up: it needs old records that this node has already deleted";
     /// A peer's directory is an older copy of itself, for example after a restore from a backup.
     /// The peer does not count for a quorum until it has caught up. `node`.
-    25 => PeerCameWithLess: Error, "peer_came_with_less",
+    PeerCameWithLess: Error, "peer_came_with_less",
         "the peer's data directory was replaced by an older copy: the peer is not a voter until it \
          has caught up";
     /// A peer violated the protocol. `node`.
-    26 => PeerMisbehaved: Error, "peer_misbehaved", "the peer violated the protocol";
+    PeerMisbehaved: Error, "peer_misbehaved", "the peer violated the protocol";
     /// A peer has another log, or another lineage of this one. They exchange no records. `node`.
-    27 => PeerIsStrange: Error, "peer_is_strange",
+    PeerIsStrange: Error, "peer_is_strange",
         "cannot replicate with the peer: it has a different log, or its history has diverged. To \
          replace the outdated node's log, restart that node with `serve --adopt`";
     /// A node was refused: its version does not support the format level of the log. `node`.
-    67 => PeerTooOld: Error, "peer_too_old",
+    PeerTooOld: Error, "peer_too_old",
         "the peer's version does not support the format level of the log: upgrade the peer";
     /// Two servers have the same number. The server whose directory is a member stays connected,
     /// and the other is refused. The refused server reports `address` (of the connected server) and
     /// `refused_by`. Other nodes report `node`, `address` (of the refused server) and `connected`
     /// (the address of the connected server).
-    54 => NodeIdTaken: Error, "node_id_taken",
+    NodeIdTaken: Error, "node_id_taken",
         "two servers have the same node_id: the second one is refused";
     /// A setting that should be the same on all nodes differs: with other limits, records that one
     /// leader accepts are refused by the next. `node`, `setting`, `own`, `theirs`: the values here
     /// and on that node.
-    55 => SettingsDiffer: Warn, "settings_differ",
+    SettingsDiffer: Warn, "settings_differ",
         "a setting differs between this node and a peer: use the same value on all nodes";
     /// The clock of a node differs from that of most nodes by more than 10 s. Timestamps of records
     /// follow the clock of the majority. `node`, and `ahead_ms` or `behind_ms`.
-    56 => ClockDiffers: Warn, "clock_differs",
+    ClockDiffers: Warn, "clock_differs",
         "the clock of a node differs from that of most nodes: check its time synchronization";
     /// The timestamp of the newest record is in the future, because a clock was wrong. New records
     /// get the same timestamp until the clock catches up. `ahead_ms`.
-    57 => DatesAhead: Warn, "dates_ahead",
+    DatesAhead: Warn, "dates_ahead",
         "the newest record has a timestamp in the future: new records get that timestamp until the \
          clock catches up";
     /// The other nodes continued without this directory, in another lineage. The server renamed it.
     /// `directory`: its new name.
-    28 => SetAside: Warn, "set_aside",
+    SetAside: Warn, "set_aside",
         "this node rejoins the cluster with an empty log, because the cluster continued without \
          it after a forced promotion, rollback or restore; its old data was moved to another \
          directory";
     /// Operators continued this log in another lineage, so this node no longer leads, votes or
     /// acknowledges. `reason`, which also lists the ways to recover.
-    58 => LineageStopped: Error, "lineage_stopped",
+    LineageStopped: Error, "lineage_stopped",
         "this log now continues in another cluster, after a forced promotion, rollback or \
          restore: this node no longer accepts appends, and does not vote";
     /// The lineage of this node may continue, because an operator gave up the other one.
-    59 => LineageResumed: Info, "lineage_resumed",
+    LineageResumed: Info, "lineage_resumed",
         "an operator resolved a split brain in favor of this cluster: this node can accept \
          appends and vote again";
     /// A connection to a peer is open. `node`; `changes` if it changed several times since the last
     /// event.
-    29 => Connected: Info, "connected", "connected to a peer";
+    Connected: Info, "connected", "connected to a peer";
     /// A connection to a peer has closed. `node`, `changes`.
-    30 => ConnectionLost: Warn, "connection_lost", "lost the connection to a peer";
+    ConnectionLost: Warn, "connection_lost", "lost the connection to a peer";
     /// Three attempts to reach a peer failed in a row, or one failed for a new reason. `node`,
     /// `reason`.
-    31 => PeerUnreachable: Warn, "peer_unreachable", "cannot reach a peer";
+    PeerUnreachable: Warn, "peer_unreachable", "cannot reach a peer";
     /// The log was truncated: it had records that the leader does not have. `first_lsn`, `end_lsn`
     /// (half-open), `fork`: the file with these records. `unsaved_records`, if that file lacks
     /// damaged ones.
-    32 => SuffixCut: Warn, "suffix_cut",
+    SuffixCut: Warn, "suffix_cut",
         "this node truncated its log to remove records that the leader does not have";
     /// The log was replaced, and starts where the leader's does, with the leader's checkpoint.
     /// `state_lsn`; if the old log had other records, also the fields of `SuffixCut`.
-    33 => LogBegunAnew: Warn, "log_begun_anew",
+    LogBegunAnew: Warn, "log_begun_anew",
         "this node discarded its log, and replicates again from the leader's checkpoint \
          (snapshot)";
     /// Old records were deleted from this node's disk. `first_lsn`, `end_lsn` (half-open),
     /// `first_time`, `last_time`: when the first and the last of them were appended, in UTC;
     /// `reason`: the setting that caused it.
-    60 => RecordsDropped: Info, "records_dropped", "old records were deleted";
+    RecordsDropped: Info, "records_dropped", "old records were deleted";
     /// This leader removes no stream or record by age, because the log was restored, rolled back,
     /// or continued in a new cluster.
-    68 => ExpiryPaused: Warn, "expiry_paused",
+    ExpiryPaused: Warn, "expiry_paused",
         "stream expiry is paused after a restore or rollback: resume it with `cairnlog stream \
          resume-expiry`";
     /// The backup cannot be written, read or pruned. The server keeps trying. `reason`.
-    61 => BackupFails: Error, "backup_fails", "the log cannot be backed up";
+    BackupFails: Error, "backup_fails", "the log cannot be backed up";
     /// The backup can be written again.
-    62 => BackupWorks: Info, "backup_works", "the backup works again";
+    BackupWorks: Info, "backup_works", "the backup works again";
     /// A segment has more corruption than its parity can repair. The node asks its peers for it.
     /// `segment`.
-    34 => SegmentDamaged: Error, "segment_damaged",
+    SegmentDamaged: Error, "segment_damaged",
         "a segment has more corruption than its parity can repair";
     /// A segment was repaired with data from a peer. `segment`.
-    35 => SegmentMended: Info, "segment_mended", "a segment was repaired from a peer";
+    SegmentMended: Info, "segment_mended", "a segment was repaired from a peer";
     /// Records that were durable here are damaged or lost. The node does not count for a quorum
     /// until it has them again. `lsn`: an upper bound for the lost records.
-    36 => RecordsMissing: Error, "records_missing",
+    RecordsMissing: Error, "records_missing",
         "records that this node had synced to disk are corrupt or lost";
     /// The node has the lost records again, and counts for a quorum.
-    37 => RecordsRefilled: Info, "records_refilled", "the corrupt or lost records were restored";
+    RecordsRefilled: Info, "records_refilled", "the corrupt or lost records were restored";
     /// Damaged blocks were repaired from parity. `blocks`.
-    38 => BlocksMended: Warn, "blocks_mended", "corrupt blocks were repaired from parity";
+    BlocksMended: Warn, "blocks_mended", "corrupt blocks were repaired from parity";
     /// Replicas have different records in a sealed segment. `segment`, `node`: the replica that
     /// differs from the majority, if known.
-    39 => DigestsDiffer: Error, "digests_differ", "replicas have different records in a segment";
+    DigestsDiffer: Error, "digests_differ", "replicas have different records in a segment";
     /// The disk is unresponsive, so nothing becomes durable. `stalled_ms`.
-    40 => DiskStalled: Error, "disk_stalled", "the disk is not responding";
+    DiskStalled: Error, "disk_stalled", "the disk is not responding";
     /// The disk responds again. `stalled_ms`.
-    41 => DiskAnswers: Info, "disk_answers", "the disk is responding again";
+    DiskAnswers: Info, "disk_answers", "the disk is responding again";
     /// The log refuses records, for example on a full disk. It recovers automatically, without a
     /// restart. `reason`; `changes` if the state changed several times since the last event.
-    42 => StorageRefuses: Error, "storage_refuses", "records cannot be stored at the moment";
+    StorageRefuses: Error, "storage_refuses", "records cannot be stored at the moment";
     /// The log accepts records again. `changes`.
-    43 => StorageTakes: Info, "storage_takes", "records can be stored again";
+    StorageTakes: Info, "storage_takes", "records can be stored again";
     /// The server uses new certificates, without a restart.
-    44 => CertificatesRenewed: Info, "certificates_renewed", "new certificates are in use";
+    CertificatesRenewed: Info, "certificates_renewed", "new certificates are in use";
     /// The certificate files have changed, but are not valid. The server keeps the old
     /// certificates. `reason`.
-    45 => CertificatesUnusable: Error, "certificates_unusable",
+    CertificatesUnusable: Error, "certificates_unusable",
         "the new certificates are not valid: the old ones stay in use";
     /// A certificate expires soon. Repeated once a day. `certificate`: `own`, `authority`,
     /// `public`, or `node-N` for a connected node; `days`.
-    63 => CertificateEnds: Warn, "certificate_ends",
+    CertificateEnds: Warn, "certificate_ends",
         "a certificate expires soon: replace its files";
     /// A certificate has expired, or is not valid yet. Connections that use the certificate
     /// fail, unless it is the CA's. Repeated once a day. `certificate`, `reason`.
-    64 => CertificateInvalid: Error, "certificate_invalid",
+    CertificateInvalid: Error, "certificate_invalid",
         "a certificate has expired or is not valid yet: replace its files";
     /// The server was asked to stop. It finishes the requests in flight, and syncs the log.
-    65 => Stopping: Info, "stopping", "finishing requests and syncing the log";
+    Stopping: Info, "stopping", "finishing requests and syncing the log";
     /// The log is synced and closed, and the server exits. `end_lsn`, if the log was open.
-    66 => Stopped: Info, "stopped", "the log is closed, and the server exits";
+    Stopped: Info, "stopped", "the log is closed, and the server exits";
     /// The server cannot continue, for example after a failed write, which poisons the log.
     /// `reason`.
-    46 => Failed: Error, "failed", "the server cannot continue";
+    Failed: Error, "failed", "the server cannot continue";
     /// A log of this server has failed, or cannot be opened. The other logs keep running. `log`,
     /// `reason`.
-    69 => LogClosed: Error, "log_closed",
+    LogClosed: Error, "log_closed",
         "one log has failed and is closed; the other logs keep running";
     /// A client connected. `address`.
-    47 => ClientConnected: Debug, "client_connected", "a client connected";
+    ClientConnected: Debug, "client_connected", "a client connected";
     /// A client disconnected. `address`.
-    48 => ClientGone: Debug, "client_gone", "a client disconnected";
+    ClientGone: Debug, "client_gone", "a client disconnected";
     /// The server refused a client, because its memory for clients is used up. `address`.
-    49 => ClientRefused: Debug, "client_refused",
+    ClientRefused: Debug, "client_refused",
         "a client was refused: the server's memory limit for client connections is reached";
     /// The server disconnected an idle client that held memory which other clients needed.
     /// `address`.
-    50 => ClientCutOff: Warn, "client_cut_off",
+    ClientCutOff: Warn, "client_cut_off",
         "an idle client was disconnected: it held memory that other clients needed";
     /// Events were dropped because the queue was full. `events`: how many.
-    51 => EventsLost: Warn, "events_lost", "events were dropped because the event queue was full";
+    EventsLost: Warn, "events_lost", "events were dropped because the event queue was full";
     /// Messages from other nodes are repeatedly late, so this node waits longer before it starts an
     /// election. `backoff_ms`.
-    70 => TimeoutsExtended: Info, "timeouts_extended",
+    TimeoutsExtended: Info, "timeouts_extended",
         "messages from other nodes arrive late: the election timeouts were extended";
     /// The election timeouts are the configured ones again.
-    71 => TimeoutsRestored: Info, "timeouts_restored",
+    TimeoutsRestored: Info, "timeouts_restored",
         "the election timeouts are back at their configured values";
     /// A checkpoint file is corrupt or missing. The node repairs it, writes a new checkpoint, or
     /// fetches one from a peer. `reason`: the file and its fault.
-    72 => CheckpointDamaged: Error, "checkpoint_damaged", "a checkpoint is corrupt or missing";
+    CheckpointDamaged: Error, "checkpoint_damaged", "a checkpoint is corrupt or missing";
     /// The tables of streams and producers cannot be loaded or updated. `reason`: the file, and the
     /// next step.
-    73 => TablesFailed: Error, "tables_failed", "this node cannot serve clients, and is not ready";
+    TablesFailed: Error, "tables_failed", "this node cannot serve clients, and is not ready";
     /// The tables work again.
-    74 => TablesLoaded: Info, "tables_loaded", "this node has loaded its streams and producers";
+    TablesLoaded: Info, "tables_loaded", "this node has loaded its streams and producers";
     /// The leader has replaced a missing or corrupt object of the backup. `object`, `reason`.
-    75 => BackupRepaired: Warn, "backup_repaired", "an object of the backup was written again";
+    BackupRepaired: Warn, "backup_repaired", "an object of the backup was written again";
     /// The leader cannot replace such an object. `object`, `reason`.
-    76 => BackupDamaged: Error, "backup_damaged", "an object of the backup cannot be repaired";
+    BackupDamaged: Error, "backup_damaged", "an object of the backup cannot be repaired";
     /// A client has deleted a topic through this node. `topic`, `address`, and `token` if the
     /// client has one.
-    77 => TopicDeleted: Info, "topic_deleted", "a topic was deleted";
+    TopicDeleted: Info, "topic_deleted", "a topic was deleted";
     /// The tokens in the token file have changed. `tokens`.
-    78 => TokensReloaded: Info, "tokens_reloaded", "this node uses a changed token file";
+    TokensReloaded: Info, "tokens_reloaded", "this node uses a changed token file";
     /// A client of this node has set a limit, trimmed or deleted. `action`; `stream`, `basin` or
     /// `log`; the new limits; `outcome`, `protocol`, `address`; `token` and `client_id` if known.
-    79 => DestructiveChange: Info, "destructive_change", "a client set a limit, trimmed or deleted";
+    DestructiveChange: Info, "destructive_change", "a client set a limit, trimmed or deleted";
     /// Such changes have exceeded the rate limit of their event. `changes`.
-    80 => ChangesOmitted: Info, "changes_omitted", "there were too many changes to log each one";
+    ChangesOmitted: Info, "changes_omitted", "there were too many changes to log each one";
     /// The changed token file lacks tokens that this node has accepted so far. `tokens`, `names`.
-    81 => TokensRemoved: Warn, "tokens_removed", "the clients of these tokens are now refused";
+    TokensRemoved: Warn, "tokens_removed", "the clients of these tokens are now refused";
     /// A TLS handshake with a client or a node has failed. Rate-limited. `listener`, `address`,
     /// `reason`, `detail`.
-    82 => HandshakeFailed: Warn, "handshake_failed", "a TLS handshake has failed";
+    HandshakeFailed: Warn, "handshake_failed", "a TLS handshake has failed";
     /// A client of this node has changed the leader, the members or the logs. `action`, `log`,
     /// `outcome`, `protocol`, `address`; `node` and `token` if known.
-    83 => ClusterChange: Info, "cluster_change", "a client changed the cluster";
+    ClusterChange: Info, "cluster_change", "a client changed the cluster";
 }
 
 /// Number of kinds.
@@ -468,8 +466,6 @@ mod tests {
     /// EVENT-KIND-1.
     #[test]
     fn every_kind_is_there_once() {
-        let numbers: BTreeSet<usize> = EventKind::all().map(|kind| kind as usize).collect();
-        assert!(numbers.into_iter().eq(0..KINDS), "the places have no gap");
         let names: BTreeSet<&str> = EventKind::all().map(EventKind::name).collect();
         assert_eq!(names.len(), KINDS);
         assert!(names.iter().all(|name| name.chars().all(|c| c.is_ascii_lowercase() || c == '_')));

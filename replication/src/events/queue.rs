@@ -22,10 +22,6 @@ use parking_lot::{Condvar, Mutex};
 use super::kind::{Event, EventKind, KINDS, Level};
 use super::now_ms;
 
-// Deprecated names.
-#[doc(hidden)]
-pub use self::EventSink as Teller;
-
 /// An event, with its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -198,12 +194,6 @@ impl EventSink {
     pub fn emit(&self, event: Event) {
         self.count(event.kind);
         self.say(event);
-    }
-
-    #[deprecated(note = "use `emit`")]
-    #[doc(hidden)]
-    pub fn tell(&self, event: Event) {
-        self.emit(event);
     }
 
     /// Counts an event without sending it, for kinds that occur too often to print.

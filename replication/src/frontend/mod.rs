@@ -145,7 +145,6 @@ mod prefix;
 mod read;
 mod read_index;
 mod receipt;
-pub(crate) mod released;
 mod route;
 mod scope;
 mod session;

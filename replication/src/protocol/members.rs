@@ -22,10 +22,6 @@ use crate::layout::{UpTo, layout};
 
 pub use super::quorum::{commit_quorum, vote_quorum};
 
-// Deprecated names.
-#[doc(hidden)]
-pub use self::MembershipChange as Wish;
-
 /// Maximum number of nodes in a cluster. The limit comes from the size of the log's metadata, in
 /// which a node stores the members.
 pub const MEMBERS_MAX: usize = 12;

@@ -16,7 +16,7 @@ use super::gaps::ReadWithHoles;
 use super::history::ResumeOffset;
 use super::prefix::Scan;
 use super::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
-use super::streams::{Claim, ClaimOptions, LogLimits, NewLogs, StreamRead, StreamRequest};
+use super::streams::{Claim, ClaimOptions, LogLimits, NewLogs, StreamRead};
 use crate::layout::{Decoder, Layout, Malformed, Sink, Text};
 
 /// Precedes the parse error in the refusal of unsupported JSON.
@@ -166,7 +166,7 @@ impl JsonBody {
     }
 
     pub(crate) fn parse(text: String) -> JsonBody {
-        let request = serde_json::from_str(&text).map_err(|error| refusal_of(&text, error));
+        let request = serde_json::from_str(&text).map_err(|error| refusal_of(&error));
         JsonBody { text, request: Box::new(request) }
     }
 
@@ -186,10 +186,8 @@ impl JsonBody {
     }
 }
 
-/// JSON-REQUEST-1. The error of serde contains the names of the enum and of all its variants, so
-/// the words come from the frozen [`StreamRequest`].
-fn refusal_of(text: &str, error: serde_json::Error) -> Failure {
-    let error = serde_json::from_str::<StreamRequest>(text).err().unwrap_or(error);
+/// JSON-REQUEST-1.
+fn refusal_of(error: &serde_json::Error) -> Failure {
     let text = format!("{UNSUPPORTED_PREFIX}{error}");
     Failure { outcome: Outcome::Final, reason: Reason::Invalid, text }
 }

@@ -12,7 +12,6 @@ use super::frame::FRAME_BYTES_MAX;
 use crate::layout::{Checked, Text, layout};
 use crate::protocol::node_id::NodeId;
 
-pub use crate::compat::wire::{Request, Response};
 pub use crate::protocol::message::ADDRESS_BYTES_MAX;
 
 /// Maximum number of records in a request or response.

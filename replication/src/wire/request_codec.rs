@@ -14,8 +14,6 @@ use super::request::{Ack, Sequence};
 use super::streams::StreamPart;
 use crate::layout::{Checked, Layout, put, put_count};
 
-pub use crate::compat::wire::{decode_request, decode_response, encode_request, encode_response};
-
 /// The size of the message kind, which follows the length prefix.
 const KIND_BYTES: usize = 4;
 /// The size of a frame's record count.

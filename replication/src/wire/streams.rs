@@ -13,8 +13,6 @@ use super::request::{JSON_BYTES_MAX, RECORDS_MAX};
 use crate::layout::{Checked, Text, UpTo, layout};
 use crate::setters::setters;
 
-pub use crate::compat::wire::StreamRequest;
-
 /// Maximum number of streams in one response.
 pub(crate) const LISTED_MAX: usize = 10_000;
 
@@ -485,15 +483,6 @@ mod tests {
         let begins = json(StreamReadBegins { id: Lsn::new(1), first_sequence: 2 });
         let all = requests.chain(appends).chain(errors).chain([committed, begins]);
         assert_kept("streams", all);
-    }
-
-    #[test]
-    fn the_released_enum_has_the_same_json() {
-        for request in requests() {
-            let text = serde_json::to_string(&request).unwrap();
-            let released: StreamRequest = serde_json::from_str(&text).unwrap();
-            assert_eq!(json(released), json(request));
-        }
     }
 
     #[test]

@@ -18,8 +18,9 @@ use cairnlog_replication::protocol::node_id::NodeId;
 use cairnlog_replication::transport::{
     ClientConnection, Endpoint, Limits, Security, TransportError, make_development_certificates,
 };
-use cairnlog_replication::wire::request::{Ack, Request, Response, Sequence, Visibility};
-use cairnlog_replication::wire::request_codec::{decode_response, encode_request};
+use cairnlog_replication::wire::messages::LogRead;
+use cairnlog_replication::wire::messages::{Request, Response};
+use cairnlog_replication::wire::request::{Ack, Sequence, Visibility};
 use cairnlog_replication::{Coordination, Server, ServerConfig, ServerError};
 
 /// Port of the next cluster of this process, below the range that the system assigns to clients.
@@ -193,11 +194,11 @@ pub(crate) async fn ask(folder: &Path, server: &Server, request: Request) -> Vec
 
 pub(crate) async fn ask_over(connection: &ClientConnection, request: Request) -> Vec<Response> {
     let (mut sender, mut receiver) = connection.open().await.unwrap().split();
-    sender.send(encode_request(&request)).await.unwrap();
+    sender.send(request.encode()).await.unwrap();
     sender.finish().await.unwrap();
     let mut responses = Vec::new();
     while let Some(frame) = receiver.receive().await.unwrap() {
-        responses.push(decode_response(&frame.into()).unwrap());
+        responses.push(Response::decode(&frame.into()).unwrap());
     }
     responses
 }
@@ -212,7 +213,7 @@ pub(crate) fn read(visibility: Visibility) -> Request {
     let to = None;
     let count = None;
     let min_lsn = None;
-    Request::Read { from, to, count, min_lsn, visibility, follows: false }
+    Request::Read(LogRead { from, to, count, min_lsn, visibility, follows: false })
 }
 
 /// The records that a node shows, once it knows the end of the log.

@@ -8,9 +8,9 @@ use std::task::{Context, Waker};
 use cairnlog_replication::frontend::{
     AccessPolicy, BasinConfig, BasinError, Caller, Permissions, ROOT_BASIN, Token, Tokens,
 };
+use cairnlog_replication::frontend::{NodeStreams, StreamUse};
 use cairnlog_replication::{
-    Ack, Client, ClientConfig, NewLogs, NodeStreams, Server, ServerConfig, StreamAppend,
-    StreamSettings, StreamUse,
+    Ack, Client, ClientConfig, NewLogs, Server, ServerConfig, StreamAppend, StreamSettings,
 };
 
 use super::{append, create, describe, of, texts};

@@ -5,10 +5,11 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_replication::frontend::{NodeStreams, PrefixPosition, StreamUse};
+use cairnlog_replication::frontend::{PrefixRecord, ReadCursor};
 use cairnlog_replication::{
     Ack, AppendOptions, AppendedToStreams, ClaimOptions, Client, ClientConfig, ClientError,
-    FolderPlace, NewLogs, NodeStreams, Outcome, Server, StreamAppend, StreamError, StreamSettings,
-    StreamUse,
+    NewLogs, Outcome, Server, StreamAppend, StreamError, StreamSettings,
 };
 use tokio::time::{Instant, timeout};
 
@@ -60,15 +61,20 @@ async fn delete(streams: &NodeStreams, name: &str) {
 }
 
 /// All records below a prefix after a place, as `stream number content`, without waiting.
-async fn read_prefix(streams: &NodeStreams, prefix: &str, place: &mut FolderPlace) -> Vec<String> {
+async fn read_prefix(
+    streams: &NodeStreams,
+    prefix: &str,
+    place: &mut PrefixPosition,
+) -> Vec<String> {
+    let mut reader = streams.open_prefix(prefix, place.clone()).await.unwrap().unwrap();
     let mut all = Vec::new();
     loop {
-        let read = streams.read_folder(prefix, place, (1000, 1 << 20), Instant::now());
-        let (records, has_more) = read.await.unwrap();
-        for (stream, record, _) in records {
+        let batch = reader.next_batch(1000, 1 << 20, Instant::now()).await.unwrap();
+        place.clone_from(reader.position());
+        for PrefixRecord { stream, record, .. } in batch.records {
             all.push(format!("{stream} {} {}", record.sequence, String::from_utf8_lossy(&record)));
         }
-        if !has_more {
+        if !batch.may_have_more {
             return all;
         }
     }
@@ -152,7 +158,9 @@ async fn a_description_stays_with_its_stream() {
         .await;
         assert!(is_deleted(streams.look_again(&old, StreamUse::Read).await.unwrap_err()));
         assert!(is_deleted(streams.sequence_at_time(&old, 0).await.unwrap_err()));
-        let read = streams.read(&old, 0, (), |(), _| ControlFlow::Break(())).await;
+        let mut cursor = ReadCursor::at(0);
+        let read =
+            streams.read_records(&old, &mut cursor, (), |(), _| ControlFlow::Break(())).await;
         assert!(is_deleted(read.unwrap_err()));
         // A witness does not know the LSN.
         assert!(streams.lsn_before(&old, 1).await.map_or_else(is_deleted, |lsn| lsn.is_none()));
@@ -169,8 +177,9 @@ async fn an_append_keeps_its_time_when_its_stream_is_gone() {
         let records = StreamAppend::to("brief").records(&["one", "two"]);
         let receipt = streams.append_with_receipt(&[records], Ack::Quorum).await.unwrap();
         let info = streams.look("brief", StreamUse::Look).await.unwrap();
-        let read = streams.read(&info, 0, Vec::new(), |times, (_, _, time_ms, _)| {
-            times.push(Some(time_ms));
+        let mut cursor = ReadCursor::at(0);
+        let read = streams.read_records(&info, &mut cursor, Vec::new(), |times, record| {
+            times.push(Some(record.time_ms));
             ControlFlow::Continue(())
         });
         let (times, _) = read.await.unwrap();
@@ -191,7 +200,8 @@ async fn a_node_without_a_majority_lists_nothing() {
     let leader = servers.remove(some_leader(&servers).await);
     let streams = leader.streams();
     fill(&streams, "shop/a", &["one"]).await;
-    let mut reader = streams.open_prefix("shop/", FolderPlace::default()).await.unwrap().unwrap();
+    let mut reader =
+        streams.open_prefix("shop/", PrefixPosition::default()).await.unwrap().unwrap();
     assert_eq!(reader.next_batch(10, 1000, Instant::now()).await.unwrap().records.len(), 1);
     for follower in servers {
         follower.shutdown().await.unwrap();
@@ -223,7 +233,7 @@ async fn a_lagging_node_reads_a_prefix_through_the_leader() {
     fill(&streams, "shop/b", &["two"]).await;
     let back = start_again(&configs[away]).await;
     let streams = back.streams();
-    let mut place = FolderPlace::default();
+    let mut place = PrefixPosition::default();
     let (read, listed) =
         tokio::join!(read_prefix(&streams, "shop/", &mut place), streams.list("shop/", None, 10));
     assert_eq!(read, ["shop/a 0 one", "shop/b 0 two"]);
@@ -234,7 +244,7 @@ async fn a_witness_reads_a_prefix() {
     let folder = tempfile::tempdir().unwrap();
     let servers = with_witness(folder.path()).await;
     let streams = servers[2].streams();
-    let mut place = FolderPlace::default();
+    let mut place = PrefixPosition::default();
     assert_eq!(read_prefix(&streams, "shop/", &mut place).await, [""; 0], "before any stream");
     let mut expected = Vec::new();
     // Too far from each other for one read, and more than one response fetches.
@@ -247,7 +257,6 @@ async fn a_witness_reads_a_prefix() {
     // Each node continues at the place of another one.
     for (number, server) in servers.iter().enumerate() {
         fill(&streams, "shop/b", &["next"]).await;
-        assert!(server.streams().find_place("shop/", &place).await.unwrap());
         let read = read_prefix(&server.streams(), "shop/", &mut place).await;
         assert_eq!(read, [format!("shop/b {number} next")]);
     }
@@ -266,7 +275,8 @@ async fn a_follower_follows_a_prefix() {
     let writer = servers[leader].streams();
     let follower = servers[(leader + 1) % 3].streams();
     fill(&writer, "other", &["x"]).await;
-    let mut reader = follower.open_prefix("shop/", FolderPlace::default()).await.unwrap().unwrap();
+    let mut reader =
+        follower.open_prefix("shop/", PrefixPosition::default()).await.unwrap().unwrap();
     let wait_until = Instant::now() + Duration::from_secs(3600);
 
     for round in 0..12 {

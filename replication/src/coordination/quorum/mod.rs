@@ -29,7 +29,3 @@ mod voter_files;
 pub use exchange::Exchange;
 pub use store::QuorumStore;
 pub use voter_config::VoterConfig;
-
-// Deprecated names.
-#[doc(hidden)]
-pub use self::VoterConfig as Keeper;

@@ -70,7 +70,7 @@ pub(crate) enum ReadAttempt<T> {
 /// The position of a reader. Its segment stays open until an error, or until the visitor declines a
 /// record.
 #[derive(Debug)]
-pub struct RecordCursor {
+pub(crate) struct RecordCursor {
     position: CursorPosition,
     source: Option<RecordSource>,
     /// Whether the next read needs a permit.

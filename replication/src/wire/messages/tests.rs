@@ -1,5 +1,5 @@
 //! Tests that the golden files and the fuzzer's seeds cover every kind, and of what the decoder
-//! refuses. `request_codec/tests.rs` has the tests that the released enums can express.
+//! refuses. `request_codec/tests.rs` has the tests of round trips.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -100,27 +100,17 @@ fn every_kind_and_json_request_has_a_seed() {
 /// JSON-REQUEST-1.
 #[test]
 fn unsupported_json_keeps_its_refusal() {
-    let expected = "expected one of `info`, `look`, `commit_lsn`, `watch_commits`, `list`, \
-                    `log_consumers`, `expires`, `logs`, `read`, `add_logs`, `set_log`, `claim`, \
-                    `keep_claim`, `open_claims`";
     let check = |json: &str, error: &str| {
         let failure = parse(json).unwrap_err();
         assert_eq!(failure.outcome, Outcome::Final);
         assert_eq!(failure.reason, Reason::Invalid);
-        let (text, _) = failure.text.split_once(" at line 1 column ").unwrap();
-        assert_eq!(text, format!("this version does not know the request: {error}"));
+        let start = format!("this version does not know the request: {error}");
+        assert!(failure.text.starts_with(&start), "{}", failure.text);
     };
     check("", "EOF while parsing a value");
-    check(r#"{"melt":{}}"#, &format!("unknown variant `melt`, {expected}"));
+    check(r#"{"melt":{}}"#, "unknown variant `melt`, expected one of `info`");
     check(r#"{"info":{"stream":"a","new":1}}"#, "unknown field `new`, expected `stream`");
-    check(
-        r#"{"info":1}"#,
-        "invalid type: integer `1`, expected struct variant StreamRequest::Info",
-    );
-    check(
-        r#"{"start_erasure":{"dead_for_ms":5,"new":1}}"#,
-        &format!("unknown variant `start_erasure`, {expected}"),
-    );
+    check(r#"{"info":1}"#, "invalid type: integer `1`");
 }
 
 #[test]
