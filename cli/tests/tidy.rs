@@ -27,9 +27,9 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_le
     events jobs directory wal record segment checkpoint epoch_history recovery log read consumer
     state_log replica streams offline engine_error raft_log sim";
 const REPLICATION: &str =
-    "setters boxed layout text_file ticks protocol wire transport coordination events driver
-    producers admission tables traffic dates_ahead status lineage backup
-    node client server frontend internals sim";
+    "setters boxed layout text_file ticks protocol wire transport client wall_clock storage_error
+    checked_file cluster_state lineage_file producers dates_ahead lineage backup coordination events
+    driver admission tables traffic status node server frontend internals sim";
 const STREAMS: &str =
     "error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries cleaning

@@ -19,9 +19,9 @@ use std::{fmt, io};
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
-use crate::driver::checked_file::CheckedFile;
-use crate::events::{now_ms, utc};
+use crate::checked_file::CheckedFile;
 use crate::layout::{UpTo, layout};
+use crate::wall_clock::{now_ms, utc};
 
 /// Two clocks agree if they differ by no more than this.
 pub(crate) const SKEW_MS_MAX: u64 = 10_000;

@@ -22,9 +22,6 @@ pub use crate::backup::fuzzing::decode_unchecked_manifest;
 pub use crate::dates_ahead::{DatesAhead, DoubtfulTime, NotedDates};
 #[cfg(feature = "server")]
 #[doc(inline)]
-pub use crate::driver::storage::StorageError;
-#[cfg(feature = "server")]
-#[doc(inline)]
 pub use crate::node::{disk_id, rejoin_advice};
 #[cfg(feature = "server")]
 #[doc(inline)]
@@ -39,6 +36,9 @@ pub use crate::status::parsed::{
 };
 #[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use crate::storage_error::StorageError;
 #[doc(inline)]
 pub use crate::text_file::{decode_stream, decode_text, decode_utf8, describe_lookalike};
 #[cfg(feature = "server")]

@@ -94,10 +94,18 @@
 #[cfg(feature = "server")]
 mod admission;
 mod boxed;
+#[cfg(feature = "server")]
+mod checked_file;
+#[cfg(feature = "server")]
+mod cluster_state;
 #[cfg(test)]
 mod golden_tests;
 mod layout;
+#[cfg(feature = "server")]
+mod lineage_file;
 mod setters;
+#[cfg(feature = "server")]
+mod storage_error;
 #[cfg(feature = "server")]
 mod tables;
 mod text_file;
@@ -105,6 +113,8 @@ mod text_file;
 mod ticks;
 #[cfg(feature = "server")]
 mod traffic;
+#[cfg(feature = "server")]
+mod wall_clock;
 
 #[cfg(feature = "server")]
 pub mod backup;

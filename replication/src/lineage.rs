@@ -31,12 +31,12 @@ use cairnlog_engine::offline::ForkError;
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::{Config, Lsn};
 
-use crate::driver::{cluster_state, lineage_file};
 use crate::producers::{encode, stored_table};
 use crate::protocol::lineages::Lineages;
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
+use crate::{cluster_state, lineage_file};
 
 pub(crate) use adoption::{Adoption, Choice};
 pub(crate) use directories::{move_logs_back, set_aside};

@@ -19,7 +19,7 @@ use crate::common::{
 };
 use cairnlog_engine::{Config, LogReader, Lsn};
 use cairnlog_replication::backup::{
-    BackupUrl, Copier, RestoreOptions, Target, open_store, read_manifest, restore,
+    BackupUrl, Copier, RestoreOptions, Target, log_source, open_store, read_manifest, restore,
 };
 use cairnlog_replication::events::{EventKind, EventReceiver, Level, queue};
 use cairnlog_replication::frontend::StreamUse;
@@ -312,7 +312,7 @@ async fn a_new_leader_continues_and_a_restore_makes_a_cluster() {
     // A client copies from any node.
     let other =
         open_store(&BackupUrl::Directory(folder.path().join("other")), Duration::ZERO).unwrap();
-    let mut source = client.log_source();
+    let mut source = log_source(&client);
     let target = other.clone();
     let copied = tokio::task::spawn_blocking(move || {
         Copier::new(target).copy(&mut *source, true, &mut |_| ()).unwrap()

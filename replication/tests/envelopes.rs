@@ -8,7 +8,7 @@ use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Config, Log};
 use cairnlog_replication::backup::{
     BackupError, BackupUrl, Copier, DirectorySource, RestoreOptions, Store, StoreError, Version,
-    open_store, restore,
+    log_source, open_store, restore,
 };
 use cairnlog_replication::wire::messages::{Request, Response};
 use cairnlog_replication::wire::request::CopyPart;
@@ -363,7 +363,7 @@ async fn a_restore_has_envelopes_and_options() {
     let before = client.stream_info("other").await.unwrap();
 
     let store = store_in(folder.path());
-    let mut source = client.log_source();
+    let mut source = log_source(&client);
     let mut copier = Copier::new(Arc::clone(&store));
     let copy = tokio::task::spawn_blocking(move || copier.copy(&mut *source, true, &mut |_| ()));
     copy.await.unwrap().unwrap();

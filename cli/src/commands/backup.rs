@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::LackingStream;
+use cairnlog_replication::backup::log_source;
 use cairnlog_replication::backup::recovery::Folders;
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
@@ -142,7 +143,7 @@ fn copy_log(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Cop
         Location::Directory(directory) => copy_directory(copier, directory, url),
         Location::Servers(cluster) => connecting::run_with_network_thread(async {
             let client = connecting::connect(cluster).await?;
-            let mut source = client.log_source();
+            let mut source = log_source(&client);
             let url = url.clone();
             let joined =
                 tokio::task::spawn_blocking(move || run_copier(copier, &mut *source, &url)).await;

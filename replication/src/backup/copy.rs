@@ -58,7 +58,7 @@ use super::parallel::try_each;
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
 use crate::dates_ahead::DatesAhead;
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// The target size of an object.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;

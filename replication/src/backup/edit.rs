@@ -27,7 +27,7 @@ use super::parallel::in_order;
 use super::plan::Cut;
 use super::store::{Store, StoreError, Version};
 use super::{BackupError, Progress};
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// The maximum number of attempts if other processes keep replacing the manifest.
 const ATTEMPTS_MAX: usize = 20;

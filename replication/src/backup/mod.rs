@@ -72,7 +72,7 @@ pub(crate) use prune::prune_before;
 pub use prune::{Kept, Pruned, prune};
 #[doc(hidden)]
 pub use prune::{LogPrune, Unfinished, prune_logs};
-pub(crate) use remote::{RemoteSource, serve_copy_request};
+pub use remote::{SentCheckpoints, ServedLog, log_source, serve_copy_request};
 #[doc(hidden)]
 pub use restore::has_unfinished_restore;
 #[cfg(feature = "sim")]
@@ -81,10 +81,8 @@ pub use restore::restore_first_log_on;
 #[cfg(feature = "sim")]
 pub(crate) use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
-#[cfg(test)]
-pub(crate) use scrub::Point;
 pub(crate) use scrub::{
-    Findings, Probe, Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState,
+    Findings, Point, Probe, Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState,
 };
 pub(crate) use source::{CachedRawReader, server_source_state};
 pub use source::{

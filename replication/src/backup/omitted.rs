@@ -35,7 +35,7 @@ use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS,
 use super::outline::Outline;
 use super::pages::{describe_object, read_head, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// A prune stores the manifest within this time after it has dated its removals, and a server after
 /// it has dated its lease.

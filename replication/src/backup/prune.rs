@@ -33,7 +33,7 @@ use super::pages::{Loaded, PageCache};
 use super::plan::Cut;
 use super::store::Store;
 use super::{BackupError, Progress};
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// The retention policy of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

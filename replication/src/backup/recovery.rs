@@ -9,9 +9,9 @@ use cairnlog_engine::{Lsn, Verdict};
 
 pub use super::folders::{FolderStart, Folders, LastWrite};
 pub use super::restore::{BackupExtent, backup_extents};
-use crate::driver::lineage_file;
 pub use crate::lineage::directories::{move_logs_back, parked_logs_path};
 use crate::lineage::{LineageError, only_member_of};
+use crate::lineage_file;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 

@@ -1,14 +1,17 @@
 //! Both sides of a backup over the network: [`serve_copy_request`] serves requests, and
-//! [`RemoteSource`] sends them. Any replica can serve any request, because all replicas hold the
+//! [`log_source`] sends them. Any replica can serve any request, because all replicas hold the
 //! same bytes.
 //!
 //! The log is transferred as raw batches and segment headers.
 
-use std::io::{self, Cursor, Read};
+use std::collections::VecDeque;
+use std::io::{self, Chain, Cursor, Read};
 
 use bytes::Bytes;
 use cairnlog_engine::Lsn;
-use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::answers::CheckpointReader;
+use cairnlog_engine::replica::{Identity, LogPosition, Replica};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{StoredStart, hex, parse_hex};
@@ -16,7 +19,7 @@ use super::source::{
     CachedRawReader, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
     server_source_state,
 };
-use crate::driver::storage::{SentCheckpoint, Storage};
+use crate::client::handle::Client;
 use crate::wire::request::CopyPart;
 
 /// The size of one response. A response with batches may exceed it by one batch.
@@ -86,24 +89,51 @@ impl StoredState {
     }
 }
 
+/// A checkpoint that a backup copies in parts.
+#[derive(Debug)]
+struct SentCheckpoint {
+    /// The LSN of the checkpoint.
+    lsn: Lsn,
+    /// The offset of the next byte.
+    offset: u64,
+    /// The bytes from `offset` on.
+    rest: Chain<Cursor<Vec<u8>>, CheckpointReader>,
+}
+
+/// The checkpoints that backups are copying from one log, newest first.
+#[derive(Debug, Default)]
+pub struct SentCheckpoints(Mutex<VecDeque<SentCheckpoint>>);
+
+/// A log that a server has open.
+#[derive(Clone, Copy, Debug)]
+pub struct ServedLog<'a> {
+    /// The engine's replica.
+    pub replica: &'a Replica,
+    /// Its identity. Asking the replica for it could wait for the disk.
+    pub identity: Identity,
+    /// The transfers of its checkpoints that are in progress.
+    pub sent_checkpoints: &'a SentCheckpoints,
+}
+
 /// Serves a request for a part of this server's log. Returns `None` if the log does not contain
 /// that part. `now_ms` comes from the clock that timestamps records.
 pub(crate) fn serve_copy_request(
-    storage: &Storage,
+    log: ServedLog<'_>,
     part: CopyPart,
     now_ms: u64,
 ) -> Result<Option<Vec<u8>>, SourceError> {
     match part {
         CopyPart::State => {
-            let state = StoredState::of(&server_source_state(storage, now_ms));
+            let state = StoredState::of(&server_source_state(log, now_ms));
             let json = serde_json::to_vec(&state);
             json.map(Some).map_err(|error| SourceError::Server(error.to_string()))
         }
-        CopyPart::Pieces(from) => CachedRawReader::default()
-            .read(from, RESPONSE_BYTES, || storage.replica().read_raw(from)),
-        CopyPart::Checkpoint => read_checkpoint_part(storage, NEWEST_CHECKPOINT, 0, u64::MAX),
+        CopyPart::Pieces(from) => {
+            CachedRawReader::default().read(from, RESPONSE_BYTES, || log.replica.read_raw(from))
+        }
+        CopyPart::Checkpoint => read_checkpoint_part(log, NEWEST_CHECKPOINT, 0, u64::MAX),
         CopyPart::CheckpointPart { lsn, from } => {
-            read_checkpoint_part(storage, lsn, from, RESPONSE_BYTES as u64)
+            read_checkpoint_part(log, lsn, from, RESPONSE_BYTES as u64)
         }
     }
 }
@@ -112,7 +142,7 @@ pub(crate) fn serve_copy_request(
 /// header. `None` if there is no such checkpoint. A transfer begins with the newest checkpoint, or
 /// with [`HORIZON_CHECKPOINT`].
 fn read_checkpoint_part(
-    storage: &Storage,
+    log: ServedLog<'_>,
     lsn: Lsn,
     from: u64,
     bytes_max: u64,
@@ -120,7 +150,7 @@ fn read_checkpoint_part(
     let to_source_error = |error: io::Error| SourceError::Server(error.to_string());
     // Continue the open transfer that stopped at this offset, if there is one.
     let transfer = {
-        let mut open_transfers = storage.sent_checkpoints.lock();
+        let mut open_transfers = log.sent_checkpoints.0.lock();
         let found = open_transfers
             .iter()
             .position(|open| from > 0 && open.lsn == lsn && open.offset == from);
@@ -133,9 +163,9 @@ fn read_checkpoint_part(
         None if from > 0 => return Ok(None),
         None => {
             let checkpoint = if lsn == HORIZON_CHECKPOINT {
-                storage.replica().horizon_checkpoint()
+                log.replica.horizon_checkpoint()
             } else {
-                let newest = storage.replica().log().newest_checkpoint()?;
+                let newest = log.replica.log().newest_checkpoint()?;
                 newest.filter(|found| [NEWEST_CHECKPOINT, found.lsn()].contains(&lsn))
             };
             let Some(checkpoint) = checkpoint else { return Ok(None) };
@@ -149,7 +179,7 @@ fn read_checkpoint_part(
     if bytes.len() as u64 == bytes_max {
         // The open reader is kept for the next request: it stays readable when a newer checkpoint
         // replaces its file.
-        let mut open_transfers = storage.sent_checkpoints.lock();
+        let mut open_transfers = log.sent_checkpoints.0.lock();
         // The oldest readers are dropped first. They belong to backups that were interrupted.
         open_transfers.truncate(OPEN_TRANSFERS_MAX - 1);
         open_transfers.push_front(SentCheckpoint { lsn, offset: from + bytes_max, rest });
@@ -157,15 +187,28 @@ fn read_checkpoint_part(
     Ok(Some(bytes))
 }
 
+/// A source that reads the log of a client's cluster, for a [`Copier`](super::Copier). Its calls
+/// block: see [`Client::log_parts`].
+///
+/// # Panics
+/// Outside of a Tokio runtime.
+#[must_use]
+pub fn log_source(client: &Client) -> Box<dyn Source + Send> {
+    let mut parts = client.log_parts();
+    Box::new(RemoteSource::new(move |part| {
+        parts.fetch(part).map_err(|error| SourceError::Server(error.to_string()))
+    }))
+}
+
 /// A [`Source`] that reads a server's log through requests, independently of the transport.
-pub(crate) struct RemoteSource<A> {
+struct RemoteSource<A> {
     request: A,
     has_parts: bool,
 }
 
 impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> RemoteSource<A> {
     /// `request` fetches one part of the log from a server.
-    pub(crate) fn new(request: A) -> RemoteSource<A> {
+    fn new(request: A) -> RemoteSource<A> {
         RemoteSource { request, has_parts: false }
     }
 

@@ -43,9 +43,7 @@ use super::pages::{Cursor, PageCache, Tail, read_head};
 use super::parallel::{readers_of, screen};
 use super::store::{Store, Version};
 use entry::{Entry, entries_of};
-#[cfg(test)]
-pub(crate) use probe::Point;
-pub(crate) use probe::{Findings, Probe};
+pub(crate) use probe::{Findings, Point, Probe};
 use state::{Damage, Pass, STATE};
 pub(crate) use state::{ScrubSettings, ScrubState};
 

@@ -14,10 +14,10 @@ use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart,
 use cairnlog_engine::{Lsn, Verdict};
 
 use super::elements::intact_batches;
-use crate::driver::cluster_state;
-use crate::driver::storage::Storage;
-use crate::events::now_ms;
+use super::remote::ServedLog;
+use crate::cluster_state;
 use crate::protocol::members::is_same_directory;
+use crate::wall_clock::now_ms;
 
 /// The identity and the extent of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -181,10 +181,10 @@ fn has_other_members(reader: &DirectoryReader) -> bool {
 
 /// Returns the state of a log that this server has open. `now_ms` comes from the clock that
 /// timestamps records.
-pub(crate) fn server_source_state(storage: &Storage, now_ms: u64) -> SourceState {
-    let replica = storage.replica();
+pub(crate) fn server_source_state(served: ServedLog<'_>, now_ms: u64) -> SourceState {
+    let replica = served.replica;
     let log = replica.log();
-    let Identity { log_id, lineage_id, .. } = storage.identity();
+    let Identity { log_id, lineage_id, .. } = served.identity;
 
     let end_lsn = log.end_lsn();
     let commit_lsn = replica.commit_lsn().min(log.durable_lsn());

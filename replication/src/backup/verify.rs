@@ -20,7 +20,7 @@ use super::outline::Outline;
 use super::pages::find_damaged_pages;
 use super::store::Store;
 use super::{BackupError, Progress};
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// The name of the object that lists the verified objects.
 const VERIFIED_LIST: &str = "verified.json";

@@ -16,15 +16,9 @@ use super::reader::Reader;
 use super::retry::Idempotence;
 use super::{address, time_search};
 use crate::Lsn;
-#[cfg(feature = "server")]
-use crate::backup;
 use crate::protocol::members::MembershipChange;
 use crate::transport::{Caller, Endpoint, Limits, Security};
 use crate::wire::messages::{Request, Response};
-
-/// A backup searches for the leader for this long, and then begins at any node.
-#[cfg(feature = "server")]
-const BACKUP_LEADER_SEARCH_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A client of a cluster. Clones are cheap and share connections.
 #[derive(Clone, Debug)]
@@ -236,45 +230,6 @@ impl Client {
         self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json_text).await
     }
 
-    /// A backup source that reads the cluster's log, for [`Copier`](crate::backup::Copier). Any
-    /// node can serve the log, but the leader is tried first: others may lack the newest records.
-    /// The calls of the source block, and need a running Tokio runtime: use it in a thread that may
-    /// block, such as those of `spawn_blocking`.
-    ///
-    /// # Panics
-    /// Outside of a Tokio runtime.
-    #[cfg(feature = "server")]
-    #[must_use]
-    pub fn log_source(&self) -> Box<dyn backup::Source + Send> {
-        let cluster = Arc::clone(&self.cluster);
-        let runtime = tokio::runtime::Handle::current();
-        // All calls share one route, so that the source stays with the server that responds.
-        let (mut route, _) = cluster.route_to_leader();
-        let mut is_first_call = true;
-        Box::new(backup::RemoteSource::new(move |part| {
-            if is_first_call {
-                is_first_call = false;
-                // Only a leader accepts this request, so the route ends at the leader. The producer
-                // id is arbitrary.
-                let probe = Request::NextSequence { producer_id: 0, ack: Ack::Local.into() };
-                let search = cluster.request_from_any(&mut route, &probe, decode_sequence);
-                // Ignore the result: without a leader, any node can serve the backup.
-                let _ = runtime.block_on(async {
-                    tokio::time::timeout(BACKUP_LEADER_SEARCH_MAX, search).await
-                });
-            }
-
-            let request = Request::Copy(part);
-            let call = cluster.request_from_any(&mut route, &request, |response| match response {
-                Response::Copied(part) => Ok(part),
-                _ => Err(ClientError::unknown(
-                    "the server sent an unexpected response to a backup request",
-                )),
-            });
-            runtime.block_on(call).map_err(|error| backup::SourceError::Server(error.to_string()))
-        }))
-    }
-
     /// Closes the connections and waits briefly for the servers to notice. Other clones of this
     /// client, its appenders and its readers fail from then on.
     pub async fn close(self) {
@@ -289,7 +244,7 @@ pub(super) fn decode_json_text(response: Response) -> Result<String, ClientError
     }
 }
 
-fn decode_sequence(response: Response) -> Result<u64, ClientError> {
+pub(super) fn decode_sequence(response: Response) -> Result<u64, ClientError> {
     match response {
         Response::NextSequence(sequence) => Ok(sequence),
         _ => Err(ClientError::unknown(

@@ -12,6 +12,8 @@
 //! | `history` | finds out whether a restore has removed what a reader has seen |
 //! | `compaction`, `erasure` | remove dead records on all nodes |
 //! | `usage` | asks a node what fills its disks |
+//! | `log_parts` | fetches the log as it is on disk, for a backup |
+//! | `status` | reads the few fields of a node's status that the client needs |
 //! | `logs` | finds the log that has a stream |
 //! | `retry`, `window`, `cursor` | decisions without I/O: retries, appends in flight, reading |
 //! | `producers` | the sequence numbers that make appends idempotent |
@@ -39,6 +41,7 @@ pub(crate) mod handle;
 pub(crate) mod history;
 pub(crate) mod leader_watch;
 mod lineages;
+pub mod log_parts;
 pub(crate) mod logs;
 mod losses;
 pub(crate) mod net;
@@ -52,6 +55,7 @@ mod retry;
 pub(crate) mod seen_epochs;
 pub(crate) mod slow_connect;
 mod standby;
+mod status;
 mod stream_reader;
 pub(crate) mod streams;
 mod suspension;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::error::ClientError;
 use super::retry::{Idempotence, Route};
-use crate::status::parsed::ParsedStatus;
+use super::status::StatusFields;
 use crate::wire::messages::{LogRead, Request, Response};
 use crate::wire::request::{Outcome, Reason, Visibility};
 use crate::{Lsn, LsnRange};
@@ -192,13 +192,13 @@ impl Search<'_> {
         }
     }
 
-    async fn status(&mut self) -> Result<ParsedStatus, ClientError> {
+    async fn status(&mut self) -> Result<StatusFields, ClientError> {
         let Response::Json(status) = self.request(&Request::Status).await? else {
             return Err(ClientError::retryable(
                 "the server sent an unexpected response to a status request",
             ));
         };
-        Ok(ParsedStatus::from_text(&status))
+        Ok(StatusFields::from_text(&status))
     }
 
     /// Records below this LSN are committed, as far as the server knows.

@@ -19,10 +19,11 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk_thread::RETRY_PAUSE;
 use super::event::Event;
-use super::lineage_file;
+use super::lookup::run_lookup;
 use super::shared_throttle::SharedThrottle;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
+use crate::lineage_file;
 use crate::protocol::action::{Lookup, ReadRequest};
 use crate::protocol::snapshot_install::CHUNK_BYTES_MAX;
 
@@ -150,7 +151,7 @@ impl CatchUp {
             }
             _ => {}
         }
-        match lookup.run(&self.storage, &mut self.snapshots, CHUNK_BYTES_MAX) {
+        match run_lookup(&lookup, &self.storage, &mut self.snapshots, CHUNK_BYTES_MAX) {
             Some(Event::OperationEnded(Err(error))) if error.is_full() => self.postpone(lookup),
             Some(event) => self.report(event),
             None => Ok(()),
@@ -190,7 +191,7 @@ impl CatchUp {
     /// Reads a slice and reports it. Returns its length.
     fn read(&mut self, request: ReadRequest, lowest_rate: Option<u64>) -> Result<u64, LoopEnded> {
         let lookup = Lookup::Read(request);
-        let mut result = lookup.run(&self.storage, &mut self.snapshots, CHUNK_BYTES_MAX);
+        let mut result = run_lookup(&lookup, &self.storage, &mut self.snapshots, CHUNK_BYTES_MAX);
         let mut read_bytes = 0;
         if let Some(Event::SliceRead { slice: Some(slice), gives_way_to, .. }) = &mut result {
             read_bytes = slice.bytes.len() as u64;

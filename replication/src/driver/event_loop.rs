@@ -21,12 +21,12 @@ use super::clock::Clock;
 use super::disk_thread::spawn_disk;
 use super::event::Event;
 use super::handle::Handle;
-use super::lineage_file;
 use super::node_loop::{NodeLoop, Outputs};
 use super::register_client::StoreClient;
 use super::setup::Setup;
 use super::shared_throttle::SharedThrottle;
 use super::storage::StorageError;
+use crate::lineage_file;
 use crate::protocol::lineages::Lineages;
 
 /// Maximum number of events that the loop handles before it publishes its progress again.

@@ -11,78 +11,76 @@ use crate::protocol::action::{Lookup, ReadRequest};
 use crate::protocol::node_id::NodeId;
 use crate::protocol::segment_offset::SegmentOffset;
 
-impl Lookup {
-    /// The event that reports a read error for this lookup. `None` for lookups that report their
-    /// failures in another way.
-    pub(crate) fn failed(&self) -> Option<Event> {
-        match *self {
-            Lookup::Read(ReadRequest { peer, flow: number, .. })
-            | Lookup::Chunk { peer, flow: number, .. }
-            | Lookup::HorizonCheckpoint { peer, flow: number }
-            | Lookup::InGap { peer, number, .. }
-            | Lookup::Position { peer, number, .. } => Some(Event::ReadFailed { peer, number }),
-            Lookup::PositionForSender { peer, number, .. } => {
-                Some(Event::OwnPositionFound { peer, number, position: None })
-            }
-            Lookup::Checkpoint { .. } | Lookup::SaveState(_) | Lookup::SaveLineages(_) => None,
+/// The event that reports a read error for a lookup. `None` for lookups that report their
+/// failures in another way.
+pub(crate) fn failure_of(lookup: &Lookup) -> Option<Event> {
+    match *lookup {
+        Lookup::Read(ReadRequest { peer, flow: number, .. })
+        | Lookup::Chunk { peer, flow: number, .. }
+        | Lookup::HorizonCheckpoint { peer, flow: number }
+        | Lookup::InGap { peer, number, .. }
+        | Lookup::Position { peer, number, .. } => Some(Event::ReadFailed { peer, number }),
+        Lookup::PositionForSender { peer, number, .. } => {
+            Some(Event::OwnPositionFound { peer, number, position: None })
         }
+        Lookup::Checkpoint { .. } | Lookup::SaveState(_) | Lookup::SaveLineages(_) => None,
     }
+}
 
-    /// Runs the lookup. `chunk_bytes` limits the size of a checkpoint chunk. Returns `None` for
-    /// [`Lookup::SaveLineages`], which the caller carries out, and which has no result.
-    pub(crate) fn run(
-        &self,
-        storage: &Storage,
-        snapshots: &mut SnapshotSender,
-        chunk_bytes: usize,
-    ) -> Option<Event> {
-        match *self {
-            Lookup::SaveState(ref state) => {
-                Some(Event::OperationEnded(storage.save_cluster_state(state)))
+/// Runs the lookup. `chunk_bytes` limits the size of a checkpoint chunk. Returns `None` for
+/// [`Lookup::SaveLineages`], which the caller carries out, and which has no result.
+pub(crate) fn run_lookup(
+    lookup: &Lookup,
+    storage: &Storage,
+    snapshots: &mut SnapshotSender,
+    chunk_bytes: usize,
+) -> Option<Event> {
+    match *lookup {
+        Lookup::SaveState(ref state) => {
+            Some(Event::OperationEnded(storage.save_cluster_state(state)))
+        }
+        Lookup::SaveLineages(_) => None,
+        Lookup::Read(request) => {
+            // A flow continues with batches once the peer has installed its checkpoint.
+            snapshots.close_if_sent(request.peer, request.flow);
+            let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
+            match storage.read(request.peer, request.flow, request.from, bytes_max) {
+                Ok(slice) => Some(Event::SliceRead { request, slice, gives_way_to: None }),
+                Err(_) => failure_of(lookup),
             }
-            Lookup::SaveLineages(_) => None,
-            Lookup::Read(request) => {
-                // A flow continues with batches once the peer has installed its checkpoint.
-                snapshots.close_if_sent(request.peer, request.flow);
-                let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
-                match storage.read(request.peer, request.flow, request.from, bytes_max) {
-                    Ok(slice) => Some(Event::SliceRead { request, slice, gives_way_to: None }),
-                    Err(_) => self.failed(),
+        }
+        Lookup::Checkpoint { peer, number } => {
+            // An unreadable checkpoint is treated as a missing checkpoint.
+            let offer = snapshots.find(storage, peer, number).unwrap_or(None);
+            Some(Event::CheckpointFound { peer, number, offer })
+        }
+        Lookup::Chunk { peer, flow, offset } => {
+            match snapshots.read(peer, flow, offset, chunk_bytes) {
+                Some(bytes) => Some(Event::ChunkRead { peer, flow, offset, bytes }),
+                None => failure_of(lookup),
+            }
+        }
+        Lookup::HorizonCheckpoint { peer, flow } => {
+            match snapshots.find_horizon(storage, peer, flow) {
+                Some((lsn, bytes)) => {
+                    Some(Event::HorizonCheckpointFound { peer, flow, lsn, bytes })
                 }
+                None => failure_of(lookup),
             }
-            Lookup::Checkpoint { peer, number } => {
-                // An unreadable checkpoint is treated as a missing checkpoint.
-                let offer = snapshots.find(storage, peer, number).unwrap_or(None);
-                Some(Event::CheckpointFound { peer, number, offer })
-            }
-            Lookup::Chunk { peer, flow, offset } => {
-                match snapshots.read(peer, flow, offset, chunk_bytes) {
-                    Some(bytes) => Some(Event::ChunkRead { peer, flow, offset, bytes }),
-                    None => self.failed(),
-                }
-            }
-            Lookup::HorizonCheckpoint { peer, flow } => {
-                match snapshots.find_horizon(storage, peer, flow) {
-                    Some((lsn, bytes)) => {
-                        Some(Event::HorizonCheckpointFound { peer, flow, lsn, bytes })
-                    }
-                    None => self.failed(),
-                }
-            }
-            Lookup::Position { peer, number, at } => {
-                find_start(storage.replica(), peer, number, at).ok().or_else(|| self.failed())
-            }
-            Lookup::PositionForSender { peer, number, at } => {
-                let position = storage.replica().place_at(at.into()).unwrap_or(None);
-                Some(Event::OwnPositionFound { peer, number, position })
-            }
-            Lookup::InGap { peer, number, at, position } => {
-                // GAPS-2.
-                let is_contained = SegmentOffset::of(&position) == at
-                    && storage.replica().holds(position).unwrap_or(false);
-                let found = Event::PositionFound { peer, number, position: Some(position) };
-                if is_contained { Some(found) } else { self.failed() }
-            }
+        }
+        Lookup::Position { peer, number, at } => {
+            find_start(storage.replica(), peer, number, at).ok().or_else(|| failure_of(lookup))
+        }
+        Lookup::PositionForSender { peer, number, at } => {
+            let position = storage.replica().place_at(at.into()).unwrap_or(None);
+            Some(Event::OwnPositionFound { peer, number, position })
+        }
+        Lookup::InGap { peer, number, at, position } => {
+            // GAPS-2.
+            let is_contained = SegmentOffset::of(&position) == at
+                && storage.replica().holds(position).unwrap_or(false);
+            let found = Event::PositionFound { peer, number, position: Some(position) };
+            if is_contained { Some(found) } else { failure_of(lookup) }
         }
     }
 }

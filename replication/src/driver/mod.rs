@@ -11,7 +11,6 @@
 //! - `throttle` and `catch_up_window` make a catch-up give way to appends.
 //! - `register_client` sends the requests of `protocol::failover` to the register that grants
 //!   epochs.
-//! - `cluster_state` and `lineage_file` encode what a node stores beside its log.
 //! - The loop publishes `ack_progress` for appends and `node_status` for operators.
 //!   `status_source` computes both, and `watcher` derives the operator's events from the status.
 //!   A leader's status includes its `voters`, with the time that `lag` estimates for each.
@@ -20,9 +19,7 @@ pub(crate) mod ack_progress;
 pub(crate) mod anti_entropy;
 pub(crate) mod catch_up;
 mod catch_up_window;
-pub(crate) mod checked_file;
 pub(crate) mod clock;
-pub(crate) mod cluster_state;
 mod degradation;
 pub(crate) mod disk_thread;
 pub(crate) mod event;
@@ -31,9 +28,8 @@ pub(crate) mod handle;
 mod lag;
 mod large_writes;
 mod leaderless;
-pub(crate) mod lineage_file;
 pub(crate) mod log_wakeup;
-mod lookup;
+pub(crate) mod lookup;
 pub(crate) mod node_loop;
 pub(crate) mod node_status;
 pub(crate) mod register_client;

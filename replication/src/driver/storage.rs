@@ -8,12 +8,11 @@ mod operations;
 pub(crate) mod reading;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{Chain, Cursor};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_engine::answers::{CheckpointReader, Truncated};
-use cairnlog_engine::errors::{AppendError, ChangeError, ReadError};
+use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::replica::{Identity, LogPosition, Missing, Promise, Replica, TransferWriter};
 use cairnlog_engine::{Lsn, LsnRange};
 use parking_lot::Mutex;
@@ -21,6 +20,8 @@ use tokio::sync::watch;
 
 use self::reading::Reader;
 use super::weak_acks::WeakAcks;
+use crate::backup::{SentCheckpoints, ServedLog};
+use crate::cluster_state;
 use crate::protocol::action::Outcome;
 use crate::protocol::divergence::{EPOCHS_MAX, Summary};
 use crate::protocol::drain::Intake;
@@ -29,6 +30,7 @@ use crate::protocol::rollback_detection::ClusterState;
 use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 
 pub(crate) use self::reading::Slice;
+pub(crate) use crate::storage_error::{StorageError, is_final};
 
 /// Maximum number of [`Discarded`] values that wait for [`Storage::take_discarded`]. Older ones are
 /// dropped.
@@ -90,39 +92,6 @@ impl Done {
     }
 }
 
-/// An error of the log. After a failed append or change, the outcome of the operation is unknown,
-/// and the log must be reopened.
-#[derive(Debug, thiserror::Error)]
-pub enum StorageError {
-    /// An append failed.
-    #[error(transparent)]
-    Append(#[from] AppendError),
-    /// A change of the superblock failed.
-    #[error(transparent)]
-    Change(#[from] ChangeError),
-    /// A read failed.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-}
-
-impl StorageError {
-    /// Whether the disk was full, and nothing was changed.
-    pub(crate) fn is_full(&self) -> bool {
-        matches!(self, StorageError::Change(ChangeError::Full(_)))
-    }
-}
-
-/// A checkpoint that a backup copies in parts.
-#[derive(Debug)]
-pub(crate) struct SentCheckpoint {
-    /// The LSN of the checkpoint.
-    pub(crate) lsn: Lsn,
-    /// The offset of the next byte.
-    pub(crate) offset: u64,
-    /// The bytes from `offset` on.
-    pub(crate) rest: Chain<Cursor<Vec<u8>>, CheckpointReader>,
-}
-
 /// A checkpoint that this replica receives in chunks.
 #[derive(Debug)]
 pub(super) struct ReceivedCheckpoint {
@@ -138,8 +107,8 @@ pub(crate) struct Storage {
     identity: Identity,
     /// The checkpoint that is being received.
     received_checkpoint: Mutex<Option<ReceivedCheckpoint>>,
-    /// The checkpoints that backups are copying, newest first.
-    pub(crate) sent_checkpoints: Mutex<VecDeque<SentCheckpoint>>,
+    /// The checkpoints that backups are copying.
+    sent_checkpoints: SentCheckpoints,
     /// Copy of the superblock's content, so that readers don't wait for the disk.
     metadata: Mutex<Metadata>,
     /// The open segment of each peer's flow, so that sequential reads need not find their position
@@ -179,7 +148,7 @@ impl Storage {
     /// Wraps an open replica.
     pub(crate) fn new(replica: Replica) -> Storage {
         let identity = replica.identity();
-        let cluster_state = super::cluster_state::decode(&replica.log().cell());
+        let cluster_state = cluster_state::decode(&replica.log().cell());
         let promised = replica.promised();
         let missing = replica.missing();
         let metadata = Mutex::new(Metadata { promised, missing, cluster_state });
@@ -187,7 +156,7 @@ impl Storage {
             replica,
             identity,
             received_checkpoint: Mutex::default(),
-            sent_checkpoints: Mutex::default(),
+            sent_checkpoints: SentCheckpoints::default(),
             metadata,
             readers: Mutex::default(),
             discarded: Mutex::default(),
@@ -282,6 +251,15 @@ impl Storage {
         self.identity
     }
 
+    /// The log as a backup copies it.
+    pub(crate) fn served(&self) -> ServedLog<'_> {
+        ServedLog {
+            replica: &self.replica,
+            identity: self.identity,
+            sent_checkpoints: &self.sent_checkpoints,
+        }
+    }
+
     /// Summarizes this replica for its peers. Does not wait for the disk.
     pub(crate) fn summary(&self) -> Summary {
         let identity = self.identity;
@@ -330,7 +308,7 @@ impl Storage {
     /// # Errors
     /// The disk failed; see [`StorageError`].
     pub(crate) fn save_cluster_state(&self, state: &ClusterState) -> Result<Done, StorageError> {
-        self.replica.log().set_cell(&super::cluster_state::encode(state))?;
+        self.replica.log().set_cell(&cluster_state::encode(state))?;
         self.metadata.lock().cluster_state = Some(state.clone());
         Ok(Done::StateSaved)
     }
@@ -369,11 +347,6 @@ impl Storage {
         self.close_readers();
         self.replica.close()
     }
-}
-
-/// Whether the error is permanent: the log accepts no more appends until it is reopened.
-pub(crate) fn is_final(error: &AppendError) -> bool {
-    matches!(error, AppendError::Poisoned(_) | AppendError::Closed)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use self::sweep::{Faults, sweep};
 use super::{LineageError, RollbackTarget, StoppedLog};
-use crate::driver::cluster_state;
+use crate::cluster_state;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 

@@ -24,9 +24,9 @@ use cairnlog_engine::replica::{NewLineage, Replica};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
 
 use super::{LineageError, RollbackTarget, StoppedLog, start_lineage};
-use crate::driver::{cluster_state, lineage_file};
 use crate::producers::{encode, table_at};
 use crate::protocol::node_id::NodeId;
+use crate::{cluster_state, lineage_file};
 
 /// Result of a rollback.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use cairnlog_engine::{Log, LogReader, Lsn, LsnRange, Verdict};
 
 use super::LineageError;
 use crate::dates_ahead::NotedDates;
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// The point to roll back to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

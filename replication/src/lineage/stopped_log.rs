@@ -15,7 +15,7 @@ use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::{Config, Log, LogReader};
 
-use crate::driver::cluster_state;
+use crate::cluster_state;
 use crate::protocol::members::{Members, is_same_directory};
 
 /// A log in a directory, or on a simulated disk.

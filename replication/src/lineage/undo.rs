@@ -13,7 +13,7 @@ use cairnlog_engine::{Config, LogReader, Lsn, LsnRange};
 use super::rollback::rollback_config;
 use super::rollback_target::check_end_is_known;
 use super::{LineageError, StoppedLog, go_on_alone};
-use crate::driver::cluster_state;
+use crate::cluster_state;
 
 /// Undoes a rollback: restores the removed records at their old LSNs, with their streams, producers
 /// and timestamps. Fails if anything else has been appended since. If other nodes have joined a

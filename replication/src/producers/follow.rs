@@ -13,7 +13,7 @@ use cairnlog_engine::replica::Replica;
 
 use super::codec::decode;
 use super::table::{Limits, ProducerTable, Run};
-use crate::driver::storage::{StorageError, is_final};
+use crate::storage_error::{StorageError, is_final};
 
 /// The maximum size of a table that is read from a checkpoint.
 const TABLE_BYTES_MAX: u64 = 64 << 20;

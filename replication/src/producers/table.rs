@@ -26,7 +26,7 @@ use cairnlog_engine::{Lsn, LsnRange};
 
 use super::forgotten::Forgotten;
 use super::history::{History, Stretch, Truncated, Verdict};
-use crate::wire::request::APPENDS_IN_FLIGHT_MAX;
+use crate::protocol::message::APPENDS_IN_FLIGHT_MAX;
 
 /// The maximum size of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,6 +24,9 @@ use crate::layout::{CheckedRest, Rest, Text, UpTo, layout};
 
 /// Longest address of a node in a message, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 256;
+/// Maximum number of idempotent appends that one producer may have in flight. The leader remembers
+/// the LSNs of this many appends.
+pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of facts in [`Message::About`].
 pub(crate) const FACTS_MAX: usize = 64;
 /// The encoding of a name and its value.

@@ -64,14 +64,15 @@ pub(super) async fn serve(
 
     let budget = client.long_response_budget(RESPONSE_BYTES).await;
     let now_ms = log.context.peers.clocks.now_ms();
-    let response =
-        match log.run_blocking(move |log| serve_copy_request(log.storage(), part, now_ms)).await {
-            Ok(Ok(part)) => Response::Copied(part.map(Bytes::from)),
-            Ok(Err(error)) => {
-                Response::Failed(failure(Outcome::Retryable, Reason::Storage, error.to_string()))
-            }
-            Err(failure) => Response::Failed(failure),
-        };
+    let served =
+        log.run_blocking(move |log| serve_copy_request(log.storage().served(), part, now_ms));
+    let response = match served.await {
+        Ok(Ok(part)) => Response::Copied(part.map(Bytes::from)),
+        Ok(Err(error)) => {
+            Response::Failed(failure(Outcome::Retryable, Reason::Storage, error.to_string()))
+        }
+        Err(failure) => Response::Failed(failure),
+    };
     client.transfer_or_evict(budget.holds, respond(client, started, sender, &response)).await
 }
 

@@ -12,13 +12,10 @@ use super::frame::FRAME_BYTES_MAX;
 use crate::layout::{Checked, Text, layout};
 use crate::protocol::node_id::NodeId;
 
-pub use crate::protocol::message::ADDRESS_BYTES_MAX;
+pub use crate::protocol::message::{ADDRESS_BYTES_MAX, APPENDS_IN_FLIGHT_MAX};
 
 /// Maximum number of records in a request or response.
 pub const RECORDS_MAX: usize = 65_536;
-/// Maximum number of idempotent appends that one producer may have in flight. The leader remembers
-/// the LSNs of this many appends.
-pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 /// Longest text in a response, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4096;
 /// The longest JSON string: a frame, less 4 bytes each for the message kind and the string's

@@ -13,7 +13,7 @@ use cairnlog_engine::internals::RecordOrigin;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_http::health::replicas_of;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
+use cairnlog_replication::backup::{DirectorySource, Source, SourceError, log_source};
 use cairnlog_replication::internals::ParsedStatus;
 
 use super::file::{DigestFile, Version};
@@ -69,7 +69,7 @@ impl<'a> Subject<'a> {
             (Streams::Servers { runtime, client }, Some(name)) => {
                 let client = runtime.block_on(client.of_stream(name))?;
                 let _guard = runtime.enter();
-                client.log_source().state()
+                log_source(&client).state()
             }
         };
         let state = state.map_err(|error| match error {

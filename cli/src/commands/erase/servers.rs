@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::KeySearch;
+use cairnlog_replication::backup::log_source;
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, LogErasure,
     StreamAppend, StreamInfo,
@@ -76,7 +77,7 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
                 report.set_backup(url.to_string(), log.number, progress, None);
                 continue;
             }
-            let mut source = log.client.log_source();
+            let mut source = log_source(&log.client);
             block_in_place(|| {
                 backup::erase(args, url, log.number, &mut *source, log.end_lsn, &mut report);
             });

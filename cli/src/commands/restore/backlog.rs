@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::internals::{Fate, Generation};
 use cairnlog_http::health::replicas_of;
 use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
-use cairnlog_replication::backup::{LogStore, RestoreError, Store, read_outline};
+use cairnlog_replication::backup::{LogStore, RestoreError, Store, log_source, read_outline};
 use cairnlog_replication::{Client, ClientError, StreamError};
 use tokio::runtime::{Builder, Runtime};
 
@@ -126,7 +126,7 @@ fn follow_log(
 ) -> Result<(), Failure> {
     let SearchedLog { backup, replayed } = log;
     let client = runtime.block_on(connecting::connect(cluster))?;
-    let mut source = runtime.block_on(async { client.log_source() });
+    let mut source = runtime.block_on(async { log_source(&client) });
     if source.state().is_ok_and(|state| state.log_id != backup.manifest().log_id) {
         runtime.block_on(client.close());
         return Ok(());

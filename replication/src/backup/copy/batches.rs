@@ -31,7 +31,7 @@ use crate::backup::free_space::has_space_for_uploads;
 use crate::backup::manifest::{Object, SEGMENTS};
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// A long copy saves the manifest this often, so that little is lost if it is interrupted.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);

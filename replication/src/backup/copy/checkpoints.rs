@@ -9,7 +9,7 @@ use super::{Copier, OBJECT_BYTES};
 use crate::backup::BackupError;
 use crate::backup::manifest::{Checkpoint, MANIFEST, digest};
 use crate::backup::source::{Source, SourceCheckpoint};
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// A checkpoint is copied at the latest when the backup's newest checkpoint is this old.
 pub(super) const CHECKPOINT_INTERVAL_MAX: Duration = Duration::from_secs(3600);

@@ -17,7 +17,7 @@ use crate::backup::pages::{PageCache, PageWriter, fold_removed};
 use crate::backup::scrub::ScrubState;
 use crate::backup::source::SourceState;
 use crate::backup::store::Store;
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// The pause between two copies is this many times as long as saving the manifest takes.
 const PAUSE_TO_SAVE_TIME_RATIO: u32 = 10;

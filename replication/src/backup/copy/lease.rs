@@ -19,7 +19,7 @@ use super::head::{HEARTBEAT_INTERVAL, PAUSE_EXTENSION_MAX};
 use crate::backup::BackupError;
 use crate::backup::manifest::Lease;
 use crate::backup::source::Source;
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// What a lease allows for the requests of one copy, besides the pauses between two saves.
 const COPY_TIME: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use cairnlog_engine::{Lsn, LsnRange};
 
 use crate::backup::BackupError;
 use crate::backup::manifest::{Checkpoint, Manifest, Object};
-use crate::events::utc;
+use crate::wall_clock::utc;
 
 /// Why a log was not restored.
 #[derive(Debug, thiserror::Error)]

@@ -17,7 +17,7 @@ use crate::backup::omitted::{Listing, Omitted, is_still_listed, load_listing};
 use crate::backup::outline::Outline;
 use crate::backup::pages::read_head;
 use crate::backup::store::{Store, StoreError};
-use crate::events::now_ms;
+use crate::wall_clock::now_ms;
 
 /// A log to restore.
 pub(super) struct SelectedLog {

@@ -22,9 +22,9 @@ use crate::client::net::Lane;
 use crate::client::options::Ack;
 use crate::client::producers::{AppenderProducer, Producers};
 use crate::client::retry::{Idempotence, Route};
+use crate::client::status::StatusFields;
 use crate::client::streams::decode_appended_to_stream;
 use crate::client::window::{AppendResult, Window};
-use crate::status::parsed::ParsedStatus;
 use crate::transport::await_optional;
 use crate::wire::messages::Request;
 use crate::wire::request::{Outcome, Reason, Sequence};
@@ -457,7 +457,7 @@ async fn fetch_record_limit(cluster: Arc<Cluster>, server: String) -> Option<usi
     loop {
         let response = cluster.request_from_server(&server, &Request::Status).await;
         if let Ok(status) = response.and_then(decode_json_text) {
-            return ParsedStatus::from_text(&status).record_bytes_max;
+            return StatusFields::from_text(&status).record_bytes_max;
         }
         sleep(LIMIT_RETRY_PAUSE).await;
     }

@@ -9,6 +9,7 @@ use cairnlog_engine::{Config, Lsn};
 
 use super::{Done, Slice, Storage};
 use crate::driver::event::Event;
+use crate::driver::lookup::run_lookup;
 use crate::driver::snapshot_sender::SnapshotSender;
 use crate::protocol::action::{Lookup, Operation, Outcome, SnapshotChunk};
 use crate::protocol::node_id::NodeId;
@@ -232,7 +233,7 @@ fn a_flow_starts_before_a_segment_header() {
     let first_segment_end = fill_until_segment(&storage, 2);
     let start_of_flow = |at: (u64, u64)| {
         let lookup = Lookup::Position { peer: NodeId::FIRST, number: 1, at: at.into() };
-        match lookup.run(&storage, &mut SnapshotSender::default(), 0) {
+        match run_lookup(&lookup, &storage, &mut SnapshotSender::default(), 0) {
             Some(Event::PositionFound { position, .. }) => position,
             _ => panic!("the lookup fails"),
         }

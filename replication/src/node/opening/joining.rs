@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Opening;
 use super::storage::{NewLog, create, free_bytes, new_lineage_id};
-use crate::driver::lineage_file;
 use crate::driver::storage::{Storage, StorageError};
 use crate::events::{Event, EventKind};
 use crate::lineage::{Adoption, Choice, random, set_aside};
+use crate::lineage_file;
 use crate::node::peers::LogIdentity;
 use crate::node::peers::handler::{PeerEvent, PeerHandler};
 use crate::node::{ServerError, UNKNOWN_BYTES};

@@ -68,7 +68,7 @@ struct NodeSource<'a> {
 impl Source for NodeSource<'_> {
     fn state(&mut self) -> Result<SourceState, SourceError> {
         // No restore to a time is simulated, so the time is of no use.
-        Ok(server_source_state(self.storage, 0))
+        Ok(server_source_state(self.storage.served(), 0))
     }
 
     fn read(

@@ -21,7 +21,7 @@ use cairnlog_engine::{Config, Lsn};
 
 use super::streams::check_all_records;
 use super::{Recovery, World};
-use crate::driver::cluster_state;
+use crate::cluster_state;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 use crate::sim::Broken;

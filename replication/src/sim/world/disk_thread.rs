@@ -192,10 +192,10 @@ impl World {
         let lookup = process.lookups.pop_front().expect("the end of a lookup was scheduled");
 
         // Not every kind of lookup can fail.
-        let injected_failure = if should_fail { lookup.failed() } else { None };
+        let injected_failure = if should_fail { failure_of(&lookup) } else { None };
         let is_fault = injected_failure.is_some();
         let result = injected_failure
-            .or_else(|| lookup.run(&process.storage, &mut process.snapshots, CHUNK_BYTES));
+            .or_else(|| run_lookup(&lookup, &process.storage, &mut process.snapshots, CHUNK_BYTES));
         if reads_ahead && let Lookup::Read(read) = &lookup {
             process.storage.read_ahead(read.peer, READ_AHEAD_BYTES);
         }

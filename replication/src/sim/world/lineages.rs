@@ -11,7 +11,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::NewLineage;
 
 use super::{Event, World};
-use crate::driver::cluster_state;
+use crate::cluster_state;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;

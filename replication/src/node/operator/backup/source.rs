@@ -51,7 +51,7 @@ impl ServerSource {
 impl Source for ServerSource {
     fn state(&mut self) -> Result<SourceState, SourceError> {
         let now_ms = self.now_ms();
-        Ok(server_source_state(&*self.storage()?, now_ms))
+        Ok(server_source_state(self.storage()?.served(), now_ms))
     }
 
     fn now_ms(&self) -> u64 {

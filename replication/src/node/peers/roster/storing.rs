@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::{NODES_MAX, Roster};
 use crate::backup::has_log;
-use crate::driver::checked_file::CheckedFile;
+use crate::checked_file::CheckedFile;
 use crate::driver::node_status::NodeStatus;
 use crate::layout::{UpTo, layout};
 use crate::node::Log;

@@ -13,7 +13,7 @@
 //!
 //! Invariant CELL-1: encoding and decoding are inverse. Test: `an_encoded_state_decodes_to_itself`.
 //!
-//! The cell can hold more than [`MEMBERS_MAX`](crate::wire::frame::MEMBERS_MAX) members. Test:
+//! The cell can hold more than [`MEMBERS_MAX`](crate::protocol::members::MEMBERS_MAX) members. Test:
 //! `the_largest_cluster_fits`.
 
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ mod tests {
     use cairnlog_engine::answers::Epoch;
 
     use super::*;
-    use crate::wire::frame::MEMBERS_MAX;
+    use crate::protocol::members::MEMBERS_MAX;
 
     fn node(number: u64) -> NodeId {
         NodeId::new(number).expect("not 0")
