@@ -26,10 +26,10 @@ const OWNERS: &str = "read_state health space packing_queue segment_pool rate_li
 const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_lengths error
     events jobs directory wal record segment checkpoint epoch_history recovery log read consumer
     state_log replica streams offline engine_error raft_log sim";
-const REPLICATION: &str =
-    "setters boxed layout text_file ticks protocol wire transport client wall_clock storage_error
-    checked_file cluster_state lineage_file producers dates_ahead lineage backup coordination events
-    driver admission tables traffic status node server frontend internals sim";
+const CLIENT: &str = "boxed text_file wire transport client";
+const DATADIR: &str = "wall_clock storage_error checked_file cluster_state lineage_file producers dates_ahead lineage";
+const SERVER: &str = "setters ticks coordination events driver admission tables traffic status node
+    server frontend internals sim";
 const STREAMS: &str =
     "error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries cleaning
@@ -53,9 +53,11 @@ struct OrderedFolder {
 const ORDERED_FOLDERS: &[OrderedFolder] = &[
     OrderedFolder { root: "engine/src/lib.rs", prefix: "crate::", order: ENGINE },
     OrderedFolder { root: "engine/src/streams/mod.rs", prefix: "crate::streams::", order: STREAMS },
-    OrderedFolder { root: "replication/src/lib.rs", prefix: "crate::", order: REPLICATION },
+    OrderedFolder { root: "replication/client/src/lib.rs", prefix: "crate::", order: CLIENT },
+    OrderedFolder { root: "replication/datadir/src/lib.rs", prefix: "crate::", order: DATADIR },
+    OrderedFolder { root: "replication/server/src/lib.rs", prefix: "crate::", order: SERVER },
     OrderedFolder {
-        root: "replication/src/frontend/mod.rs",
+        root: "replication/server/src/frontend/mod.rs",
         prefix: "crate::frontend::",
         order: FRONTEND,
     },
@@ -335,7 +337,7 @@ fn imports_point_downward() {
                 );
             }
         }
-        assert!(edges > 100, "the imports of {folder} were found");
+        assert!(edges > 10, "the imports of {folder} were found");
     }
 }
 
@@ -531,14 +533,14 @@ fn new_hidden_names_are_exceptions() {
     let files = all();
     let mut names = Vec::new();
     for (name, text) in &files {
-        if name.starts_with("engine/src/") || name.starts_with("replication/src/") {
+        if name.starts_with("engine/src/") || name.starts_with("replication/") {
             names.extend(hidden_names(text));
         }
         if name == "engine/src/lib.rs" {
             let (_, rest) = text.split_once("\npub mod internals {").expect("the module");
             names.extend(exported_names(rest.split("\n}").next().unwrap_or_default()));
         }
-        if name == "replication/src/internals.rs" {
+        if name == "replication/server/src/internals.rs" {
             names.extend(exported_names(text));
         }
     }
@@ -633,7 +635,7 @@ fn the_code_map_is_right() {
     let mut count = 0;
     for name in names.filter(|name| name.ends_with('/') || name.ends_with(".rs")) {
         let neighbours = before.with_file_name("");
-        let places = [root(), root().join("replication/src"), before, neighbours];
+        let places = [root(), root().join("replication"), before, neighbours];
         let found = places.iter().map(|place| place.join(name)).find(|path| path.exists());
         before = found.unwrap_or_else(|| panic!("the code map names {name}, which is not there"));
         count += 1;

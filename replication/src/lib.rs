@@ -91,106 +91,10 @@
 //! These pages are the API, except for [`internals`], which has no stability guarantee.
 #![forbid(unsafe_code)]
 
+#[cfg(not(feature = "server"))]
+pub use cairnlog_client::*;
 #[cfg(feature = "server")]
-mod admission;
-mod boxed;
-#[cfg(feature = "server")]
-mod checked_file;
-#[cfg(feature = "server")]
-mod cluster_state;
-#[cfg(test)]
-mod golden_tests;
-mod layout;
-#[cfg(feature = "server")]
-mod lineage_file;
-mod setters;
-#[cfg(feature = "server")]
-mod storage_error;
-#[cfg(feature = "server")]
-mod tables;
-mod text_file;
-#[cfg(feature = "server")]
-mod ticks;
-#[cfg(feature = "server")]
-mod traffic;
-#[cfg(feature = "server")]
-mod wall_clock;
-
-#[cfg(feature = "server")]
-pub mod backup;
-#[doc(hidden)]
-pub mod client;
-#[cfg(feature = "server")]
-pub mod coordination;
-#[cfg(feature = "server")]
-mod dates_ahead;
-#[cfg(feature = "server")]
-mod driver;
-#[cfg(feature = "server")]
-pub mod events;
-#[cfg(feature = "server")]
-pub mod frontend;
-pub mod internals;
-#[cfg(feature = "server")]
-pub mod lineage;
-#[cfg(feature = "server")]
-mod node;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod producers;
-#[doc(hidden)]
-pub mod protocol;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod server;
-#[cfg(feature = "sim")]
-pub mod sim;
-#[doc(hidden)]
-pub mod status;
-#[doc(hidden)]
-pub mod transport;
-#[doc(hidden)]
-pub mod wire;
-
-pub use cairnlog_engine::streams::{
-    BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,
-    NewRecord, OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
-    StreamPlace, StreamSettings, StreamsSummary, TimestampMode,
-};
-pub use cairnlog_engine::{Epoch, Lsn, LsnRange};
-pub use client::append::Appended;
-pub use client::appender::{AppendAnswers, AppendSubmitter, Appender};
-pub use client::error::{ClientError, ErrorKind, Why};
-pub use client::handle::Client;
-pub use client::options::{Ack, AppendOptions, ClientConfig, ReadOptions, Visibility};
-pub use client::reader::{Reader, Record};
-pub use client::slow_connect::SlowConnect;
-pub use client::streams::{AppendedToStreams, StreamReadOptions, StreamReader, StreamRecord};
-#[cfg(feature = "server")]
-pub use events::{Event, EventKind};
-#[cfg(feature = "server")]
-pub use node::ServerError;
-#[cfg(feature = "server")]
-pub use node::config::{Coordination, ServerConfig};
-pub use protocol::members::MembershipChange;
-pub use protocol::node_id::NodeId;
-#[cfg(feature = "server")]
-pub use server::handle::Server;
-#[cfg(feature = "server")]
-pub use status::report::{
-    AtRisk, BackupGap, BackupPeriod, BackupStatus, FollowerStatus, LogStatus, MismatchStatus,
-    Restorability, Role, Status,
-};
-pub use transport::{CertificateStatus, CongestionControl, TransportError, certificates_in};
-#[cfg(feature = "server")]
-pub use transport::{
-    development_hosts, make_development_certificates, make_development_certificates_for,
-};
-pub use wire::erasure::{
-    BackupErasure, Copies, ErasureProgress, ErasureState, LogErasure, NodeErasure,
-};
-pub use wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome};
-pub use wire::streams::{Claim, ClaimOptions, LogChange, LogLimits, NewLogs};
+pub use cairnlog_server::*;
 
 // Compiles the examples of the README.
 #[cfg(all(doctest, feature = "server"))]

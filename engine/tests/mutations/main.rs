@@ -40,6 +40,8 @@ static ENGINE: Subject = Subject {
     package: "cairnlog-engine",
     kind: Kind::Library,
     folder: "engine",
+    sources: "engine/src",
+    crates: &[],
     made_of: &[],
     without: &[],
     env: &[("CAIRNLOG_STATES", "300"), ("CAIRNLOG_STRIDE", "4"), ("CAIRNLOG_CALL_STRIDE", "1")],

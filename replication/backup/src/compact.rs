@@ -484,7 +484,7 @@ impl Span {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::manifest;
+    use crate::manifest::tests::manifest;
 
     /// An object of segment 1.
     fn object_until(offset: u64, lsn: u64) -> Object {

@@ -45,6 +45,9 @@ use self::lease::Leaseholder;
 pub(crate) use self::lease::PeerWriters;
 use self::slots::UploadLimit;
 pub(crate) use self::slots::UploadSlots;
+use cairnlog_datadir::dates_ahead::DatesAhead;
+use cairnlog_datadir::wall_clock::now_ms;
+
 use super::BackupError;
 use super::compact::delete_late_uploads;
 use super::elements::disk_order;
@@ -57,8 +60,6 @@ use super::pages::{PageCache, delete_removed};
 use super::parallel::try_each;
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
-use crate::dates_ahead::DatesAhead;
-use crate::wall_clock::now_ms;
 
 /// The target size of an object.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
@@ -573,8 +574,8 @@ fn is_within(time: Option<Instant>, interval: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::manifest;
-    use crate::backup::store::LocalStore;
+    use crate::manifest::tests::manifest;
+    use crate::store::LocalStore;
 
     #[test]
     #[should_panic(expected = "COPY-2")]

@@ -98,10 +98,10 @@ impl<'a> Deleter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::manifest;
-    use crate::backup::manifest::{Checkpoint, FORMAT_PAGED, MANIFEST, PageId, SpanPages, digest};
-    use crate::backup::pages::delete_removed;
-    use crate::backup::store::LocalStore;
+    use crate::manifest::tests::manifest;
+    use crate::manifest::{Checkpoint, FORMAT_PAGED, MANIFEST, PageId, SpanPages, digest};
+    use crate::pages::delete_removed;
+    use crate::store::LocalStore;
 
     fn page() -> PageId {
         PageId::of(1, b"\n")

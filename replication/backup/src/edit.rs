@@ -13,6 +13,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 
 use super::copy::REMOVED_MS;
@@ -27,7 +28,6 @@ use super::parallel::in_order;
 use super::plan::Cut;
 use super::store::{Store, StoreError, Version};
 use super::{BackupError, Progress};
-use crate::wall_clock::now_ms;
 
 /// The maximum number of attempts if other processes keep replacing the manifest.
 const ATTEMPTS_MAX: usize = 20;

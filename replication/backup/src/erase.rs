@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairnlog_client::wire::erasure::{ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{KeyFinder, LivingStreams};
 
@@ -26,14 +27,12 @@ use super::plan::Cut;
 use super::source::Source;
 use super::store::Store;
 use super::{BackupError, Copier, Progress};
-use crate::wire::erasure::{ErasureProgress, ErasureState};
 
 /// The maximum number of attempts for an erasure that other processes overtake.
 const ATTEMPTS_MAX: usize = 5;
 
 /// How far an erasure has come in the backup of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum BackupErasure {
     /// No object has a record that was dead at `end_lsn`. A bucket with versioning or Object Lock
     /// still has the old objects.

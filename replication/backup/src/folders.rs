@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use cairnlog_datadir::lineage::is_founding_id;
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,6 @@ use super::logs::{LogStore, NONEXISTENT_OBJECT};
 use super::manifest::{MANIFEST, MANIFEST_COPY, SEGMENTS, hex, parse_hex};
 use super::pages::read_head;
 use super::store::{BackupUrl, Store, StoreError, Version, open_store};
-use crate::lineage::is_founding_id;
 
 const RECOVERED: &str = "recovered";
 const INDEX: &str = "recovered/index.json";
@@ -301,7 +301,7 @@ mod tests {
             |lineage_id, expects| url_of_lineage(&url, lineage_id, expects, Duration::ZERO);
         let older = vec![BackupUrl::Directory(scratch.path().join("recovered/0"))];
         assert_eq!(url_of(7, false).unwrap(), (BackupUrl::Directory(folder.clone()), older));
-        for other in [8, crate::lineage::founding_id().unwrap()] {
+        for other in [8, cairnlog_datadir::lineage::founding_id().unwrap()] {
             assert_eq!(url_of(other, true).unwrap(), (url.clone(), Vec::new()));
             assert!(matches!(url_of(other, false), Err(BackupError::AnotherLineage)));
         }

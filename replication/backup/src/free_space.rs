@@ -425,10 +425,10 @@ fn is_cut_off(manifest: &Manifest, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::edit::Unlisted;
-    use crate::backup::manifest::tests::manifest;
-    use crate::backup::outline::{Outline, Pages};
-    use crate::backup::store::LocalStore;
+    use crate::edit::Unlisted;
+    use crate::manifest::tests::manifest;
+    use crate::outline::{Outline, Pages};
+    use crate::store::LocalStore;
 
     #[test]
     fn space_is_short_only_until_a_round_has_freed_enough() {

@@ -11,6 +11,11 @@
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
 //!
 //! All calls block: in an async program, run them on a dedicated thread.
+//!
+//! **This crate is not an API.** It is a part of `cairnlog-replication`, and may change in any
+//! release.
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod addresses;
 mod compact;
@@ -22,6 +27,9 @@ mod erase;
 mod fetch;
 mod folders;
 mod free_space;
+#[cfg(test)]
+#[path = "../../tests/common/golden.rs"]
+mod golden_tests;
 mod history;
 mod lacking;
 mod listing;

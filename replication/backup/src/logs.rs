@@ -7,12 +7,12 @@ use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
+use cairnlog_client::transport::LOG_MAX;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::internals::sync_directory;
 
 use super::manifest::{MANIFEST, MANIFEST_COPY};
 use super::store::{Replaced, Store, StoreError, Version};
-use crate::transport::LOG_MAX;
 
 /// A name that no object has, for probing how the store responds to a missing object.
 pub(super) const NONEXISTENT_OBJECT: &str = "none";

@@ -384,14 +384,14 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in crate::backup) fn position(segment: u64, offset: u64, lsn: u64) -> LogPosition {
+    pub(crate) fn position(segment: u64, offset: u64, lsn: u64) -> LogPosition {
         let lsn = Lsn::new(lsn);
         let epoch = Epoch::new(1);
         LogPosition { segment, offset, lsn, epoch, link: u32::try_from(offset).unwrap() }
     }
 
     /// A manifest of the start of a log, with an object for each end.
-    pub(in crate::backup) fn manifest(ends: &[(u64, u64, u64)]) -> Manifest {
+    pub(crate) fn manifest(ends: &[(u64, u64, u64)]) -> Manifest {
         let mut span = Span::new(None);
         for (segment, offset, lsn) in ends {
             let start = span.end_place();

@@ -22,6 +22,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, LsnRange};
@@ -35,7 +36,6 @@ use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS,
 use super::outline::Outline;
 use super::pages::{describe_object, read_head, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
-use crate::wall_clock::now_ms;
 
 /// A prune stores the manifest within this time after it has dated its removals, and a server after
 /// it has dated its lease.
@@ -280,8 +280,8 @@ mod tests {
     use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 
     use super::*;
-    use crate::backup::store::LocalStore;
-    use crate::backup::{Copier, DirectorySource};
+    use crate::store::LocalStore;
+    use crate::{Copier, DirectorySource};
 
     /// OMITTED-2.
     #[test]

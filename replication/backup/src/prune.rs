@@ -19,6 +19,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::internals::LackingStream;
 use cairnlog_engine::{Lsn, LsnRange};
 
@@ -33,7 +34,6 @@ use super::pages::{Loaded, PageCache};
 use super::plan::Cut;
 use super::store::Store;
 use super::{BackupError, Progress};
-use crate::wall_clock::now_ms;
 
 /// The retention policy of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use cairnlog_engine::{Lsn, Verdict};
 
 pub use super::folders::{FolderStart, Folders, LastWrite};
 pub use super::restore::{BackupExtent, backup_extents};
-pub use crate::lineage::directories::{move_logs_back, parked_logs_path};
-use crate::lineage::{LineageError, only_member_of};
-use crate::lineage_file;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::node_id::NodeId;
+pub use cairnlog_datadir::lineage::directories::{move_logs_back, parked_logs_path};
+use cairnlog_datadir::lineage::{LineageError, only_member_of};
+use cairnlog_datadir::lineage_file;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::node_id::NodeId;
 
 /// How the records in a backup relate to those in a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

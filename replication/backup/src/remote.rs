@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use std::io::{self, Chain, Cursor, Read};
 
 use bytes::Bytes;
+use cairnlog_client::client::handle::Client;
+use cairnlog_client::wire::request::CopyPart;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::replica::{Identity, LogPosition, Replica};
@@ -19,8 +21,6 @@ use super::source::{
     CachedRawReader, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
     server_source_state,
 };
-use crate::client::handle::Client;
-use crate::wire::request::CopyPart;
 
 /// The size of one response. A response with batches may exceed it by one batch.
 const RESPONSE_BYTES: usize = 1 << 20;

@@ -43,11 +43,14 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use build::{Builder, Built};
+use cairnlog_datadir::lineage::go_on_alone;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::internals::sync_directory;
 use cairnlog_engine::replica::DirectoryReader;
 use cairnlog_engine::streams::LogList;
-use cairnlog_engine::{LogReader, Lsn, LsnRange};
+use cairnlog_engine::{LogReader, Lsn, LsnRange, setters};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::fetch::{if_usable, is_manifest_damaged, read_intact, read_outline, salvage_outline};
 use super::logs::{LogStore, allow_default_packing, directories, directory_of, logs_in};
@@ -56,10 +59,6 @@ use super::omitted::load_listing;
 use super::outline::{Outline, Pages};
 use super::store::Store;
 use super::{BackupError, Progress};
-use crate::lineage::go_on_alone;
-use crate::protocol::node_id::NodeId;
-use crate::setters::setters;
-use build::{Builder, Built};
 pub use directory::has_unfinished_restore;
 use directory::{
     FINISHED, UNFINISHED, check_empty, discard_unfinished, move_into_place, remove_discarded,

@@ -6,18 +6,18 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairnlog_datadir::cluster_state;
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart, RawReader};
 use cairnlog_engine::{Lsn, Verdict};
+use cairnlog_protocol::members::is_same_directory;
 
 use super::elements::intact_batches;
 use super::remote::ServedLog;
-use crate::cluster_state;
-use crate::protocol::members::is_same_directory;
-use crate::wall_clock::now_ms;
 
 /// The identity and the extent of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]

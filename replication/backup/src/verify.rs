@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairnlog_datadir::wall_clock::now_ms;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::elements::disk_order;
@@ -20,7 +21,6 @@ use super::outline::Outline;
 use super::pages::find_damaged_pages;
 use super::store::Store;
 use super::{BackupError, Progress};
-use crate::wall_clock::now_ms;
 
 /// The name of the object that lists the verified objects.
 const VERIFIED_LIST: &str = "verified.json";

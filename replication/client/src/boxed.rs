@@ -8,5 +8,4 @@ use std::pin::Pin;
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// For a public future that is `Sync`. Programs may rely on that.
-#[cfg(feature = "server")]
 pub(crate) type SyncBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;

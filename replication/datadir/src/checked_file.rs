@@ -10,8 +10,7 @@ use std::io::Write;
 use std::path::Path;
 
 use cairnlog_engine::internals::sync_directory;
-
-use crate::layout::{Decoder, Layout, put};
+use cairnlog_protocol::layout::{Decoder, Layout, put};
 
 /// One kind of file.
 pub(crate) struct CheckedFile {

@@ -13,15 +13,15 @@
 //!
 //! Invariant CELL-1: encoding and decoding are inverse. Test: `an_encoded_state_decodes_to_itself`.
 //!
-//! The cell can hold more than [`MEMBERS_MAX`](crate::protocol::members::MEMBERS_MAX) members. Test:
+//! The cell can hold more than [`MEMBERS_MAX`](cairnlog_protocol::members::MEMBERS_MAX) members. Test:
 //! `the_largest_cluster_fits`.
 
 use std::collections::BTreeMap;
 
-use crate::layout::{Decoder, Layout, Malformed, put, take_count};
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::{ClusterState, MemberHistory};
+use cairnlog_protocol::layout::{Decoder, Layout, Malformed, put, take_count};
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::{ClusterState, MemberHistory};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"CLn2");
 const MAGIC_OLD: u32 = u32::from_le_bytes(*b"CLnt");
@@ -95,9 +95,9 @@ fn insert_history(
 #[cfg(test)]
 mod tests {
     use cairnlog_engine::answers::Epoch;
+    use cairnlog_protocol::members::MEMBERS_MAX;
 
     use super::*;
-    use crate::protocol::members::MEMBERS_MAX;
 
     fn node(number: u64) -> NodeId {
         NodeId::new(number).expect("not 0")

@@ -16,11 +16,11 @@
 use std::path::Path;
 use std::{fmt, io};
 
-use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
+use cairnlog_engine::Lsn;
+use cairnlog_protocol::layout::{UpTo, layout};
 
 use crate::checked_file::CheckedFile;
-use crate::layout::{UpTo, layout};
 use crate::wall_clock::{now_ms, utc};
 
 /// Two clocks agree if they differ by no more than this.

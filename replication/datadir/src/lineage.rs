@@ -24,18 +24,16 @@ use std::path::Path;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
-use cairnlog_engine::internals::{
-    ReplicaStreams, has_compaction_mark, sync_directory, with_compaction_mark,
-};
+use cairnlog_engine::internals::{ReplicaStreams, has_compaction_mark, sync_directory, with_compaction_mark};
 use cairnlog_engine::offline::ForkError;
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 
 use crate::producers::{encode, stored_table};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
 use crate::{cluster_state, lineage_file};
 
 pub(crate) use adoption::{Adoption, Choice};

@@ -8,8 +8,9 @@
 use std::io;
 use std::path::Path;
 
+use cairnlog_protocol::lineages::Lineages;
+
 use super::checked_file::CheckedFile;
-use crate::protocol::lineages::Lineages;
 
 const FILE: CheckedFile = CheckedFile { name: "lineages", magic: *b"CLln" };
 

@@ -204,7 +204,6 @@ pub struct ReadRequest {
 
 /// An event that may be of interest to operators or callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Notice {
     /// This node started to lead the epoch.
     Leads(Epoch),
@@ -229,7 +228,6 @@ pub enum Notice {
 
 /// Why a candidate did not become leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reason {
     /// The candidate got too few votes in time.
     TooFewPromises,

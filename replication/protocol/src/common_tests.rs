@@ -13,7 +13,7 @@ use super::members::{Members, Sets};
 use super::message::Message;
 use super::node::{Node, Settings};
 use super::node_id::NodeId;
-use crate::protocol::action::SentPiece;
+use crate::action::SentPiece;
 
 impl Summary {
     /// The summary of an empty log.

@@ -294,7 +294,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::common_tests::{self, new_leader_of_three, node_id, promise};
+    use crate::common_tests::{self, new_leader_of_three, node_id, promise};
 
     const FLOW: u64 = 99;
 

@@ -77,9 +77,9 @@ mod tests {
     use cairnlog_engine::replica::LogPosition;
 
     use super::*;
-    use crate::protocol::common_tests::{LEADERS, end, new_leader, node_id, promise, takes_all};
-    use crate::protocol::divergence::Summary;
-    use crate::protocol::message::Message;
+    use crate::common_tests::{LEADERS, end, new_leader, node_id, promise, takes_all};
+    use crate::divergence::Summary;
+    use crate::message::Message;
 
     const END: LogPosition = LogPosition { segment: 1, offset: 1024, ..LogPosition::START };
 

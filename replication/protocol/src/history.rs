@@ -32,7 +32,6 @@ pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
 /// serialized as a pair, because clients have stored positions in that format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u32, Lsn)", into = "(u32, Lsn)")]
-#[cfg_attr(not(feature = "server"), allow(unnameable_types, reason = "`frontend` exports it"))]
 pub struct HistoryPosition {
     /// A digest of a lineage that has the records before the position. 0 if it is unknown.
     pub lineage: u32,

@@ -4,8 +4,13 @@
 //! out the [`action::Action`]s that it returns. Two more state machines run beside the node:
 //! `failover::Failover` decides when the node campaigns, and `anti_entropy::AntiEntropy`
 //! compares and repairs sealed segments.
-#![doc = include_str!("../../PROTOCOL.md")]
-#![cfg_attr(not(feature = "server"), allow(dead_code, reason = "the client uses its types alone"))]
+//!
+//! `replication/PROTOCOL.md` describes the protocol. [`layout`] encodes the fields of its messages.
+//!
+//! **This crate is not an API.** It is a part of `cairnlog-replication`, and may change in any
+//! release.
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod action;
 pub mod alone;
@@ -30,6 +35,7 @@ pub(crate) mod history;
 mod idle;
 mod inbound;
 mod invariants;
+pub mod layout;
 mod leader;
 pub mod lease;
 pub mod lineages;

@@ -284,7 +284,7 @@ impl<const N: usize> From<[(NodeId, u128); N]> for Members {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::common_tests::node_id as node;
+    use crate::common_tests::node_id as node;
 
     fn members(since: u64, third: u128, lost: &[u64]) -> Members {
         let set: Members = [(node(1), 11), (node(2), 12), (node(3), third)].into();

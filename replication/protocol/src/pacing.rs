@@ -128,10 +128,10 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::action::{Action, Lookup, SentPiece};
-    use crate::protocol::common_tests::{self, actions, new_leader_of_three, node_id, promise};
-    use crate::protocol::divergence::Summary;
-    use crate::protocol::message::Message;
+    use crate::action::{Action, Lookup, SentPiece};
+    use crate::common_tests::{self, actions, new_leader_of_three, node_id, promise};
+    use crate::divergence::Summary;
+    use crate::message::Message;
 
     const FLOW: u64 = 99;
 

@@ -88,11 +88,9 @@ mod tests {
     use cairnlog_engine::replica::LogPosition;
 
     use super::*;
-    use crate::protocol::common_tests::{
-        LEADERS, end, new_leader_of_three, node_id, promise, takes_all,
-    };
-    use crate::protocol::divergence::Summary;
-    use crate::protocol::message::Message;
+    use crate::common_tests::{LEADERS, end, new_leader_of_three, node_id, promise, takes_all};
+    use crate::divergence::Summary;
+    use crate::message::Message;
 
     fn own_summary() -> Summary {
         let end = LogPosition { segment: 1, offset: 1024, ..end(1, 1) };

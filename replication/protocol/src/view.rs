@@ -13,7 +13,6 @@ use super::quorum::{commit_quorum, vote_quorum};
 
 /// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RoleKind {
     /// It leads.
     Leader,

@@ -14,16 +14,12 @@
 //! | `transport` | QUIC connections that carry these messages |
 //! | `producers` | the table that detects duplicate appends |
 
-#[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::backup::fuzzing::decode_unchecked_manifest;
-#[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::dates_ahead::{DatesAhead, DoubtfulTime, NotedDates};
-#[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::node::{disk_id, rejoin_advice};
-#[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::server::predecessor::retry_while_in_use;
 #[doc(inline)]
@@ -36,12 +32,10 @@ pub use crate::status::parsed::{
 };
 #[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};
-#[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::storage_error::StorageError;
 #[doc(inline)]
 pub use crate::text_file::{decode_stream, decode_text, decode_utf8, describe_lookalike};
-#[cfg(feature = "server")]
 #[doc(hidden)]
 pub use crate::transport::bare_endpoint;
 #[doc(inline)]

@@ -4,8 +4,6 @@
 
 pub(crate) mod kafka_groups;
 pub(crate) mod parsed;
-#[cfg(feature = "server")]
 pub(crate) mod report;
 pub(crate) mod settings;
-#[cfg(feature = "server")]
 pub(crate) mod survival;

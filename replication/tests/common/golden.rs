@@ -1,12 +1,14 @@
 //! What nodes and clients send and save stays as it is, so that a cluster can be upgraded node by
 //! node.
 //!
+//! The unit tests of the crates in `replication` include this file.
+//!
 //! `tests/golden` has a line for each example: its name, then its bytes in hexadecimal digits, or
 //! its JSON. Lines of a released version never change. After a new kind of message, add the missing
 //! lines:
 //!
 //! ```text
-//! CAIRNLOG_GOLDEN=add cargo test -p cairnlog-replication --lib bytes_stay
+//! CAIRNLOG_GOLDEN=add cargo test --lib bytes_stay
 //! ```
 
 use std::collections::BTreeMap;
@@ -16,7 +18,7 @@ use std::path::Path;
 
 /// Compares encoded examples with the lines of a golden file. An example is named after its kind.
 pub(crate) fn assert_kept<T: Debug>(file: &str, examples: impl IntoIterator<Item = (T, Vec<u8>)>) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(file);
     let known = fs::read_to_string(&path).unwrap_or_default();
     let mut kept: BTreeMap<&str, &str> =
         known.lines().filter_map(|line| line.split_once(' ')).collect();
@@ -41,7 +43,7 @@ pub(crate) fn assert_kept<T: Debug>(file: &str, examples: impl IntoIterator<Item
     assert!(kept.is_empty(), "{file}: these lines have no example: {:?}", kept.keys());
     if !added.is_empty() {
         let may_add = std::env::var_os("CAIRNLOG_GOLDEN").is_some_and(|value| value == "add");
-        assert!(may_add, "{file} lacks lines; see the head of golden_tests.rs:\n{added}");
+        assert!(may_add, "{file} lacks lines; see the head of tests/common/golden.rs:\n{added}");
         fs::write(path, known + &added).expect("the file is written");
     }
 }

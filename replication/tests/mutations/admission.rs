@@ -15,7 +15,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
         what: "admission: an append is acknowledged before the quorum has it",
         edits: &[
             (
-                "admission/level.rs",
+                "server/src/admission/level.rs",
                 "Ack::Quorum => progress.is_on_quorum(end_lsn),",
                 "Ack::Quorum => is_durable,",
             ),
@@ -25,18 +25,21 @@ pub(super) const ADMISSION: &[Mutation] = &[
     },
     Mutation {
         what: "admission: the level all is satisfied by a quorum",
-        edits: &[("admission/level.rs", "&& progress.all_lsn >= end_lsn,", ",")],
+        edits: &[("server/src/admission/level.rs", "&& progress.all_lsn >= end_lsn,", ",")],
         test: CLUSTERS,
     },
     Mutation {
         what: "admission: degraded mode reports the requested level",
-        edits: &[("admission/level.rs", "Some(Ack::Local)", "Some(self.ack)"), WITHOUT_ASSERTIONS],
+        edits: &[
+            ("server/src/admission/level.rs", "Some(Ack::Local)", "Some(self.ack)"),
+            WITHOUT_ASSERTIONS,
+        ],
         test: CLUSTERS,
     },
     Mutation {
         what: "admission: a leader degrades although its configuration forbids it",
         edits: &[
-            ("admission/level.rs", "progress.degraded && is_durable {", "is_durable {"),
+            ("server/src/admission/level.rs", "progress.degraded && is_durable {", "is_durable {"),
             WITHOUT_ASSERTIONS,
         ],
         test: CLUSTERS,
@@ -44,7 +47,11 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: the progress of a later epoch acknowledges an append",
         edits: &[
-            ("admission/level.rs", "if progress.led != Some(self.epoch) {", "if false {"),
+            (
+                "server/src/admission/level.rs",
+                "if progress.led != Some(self.epoch) {",
+                "if false {",
+            ),
             WITHOUT_ASSERTIONS,
         ],
         test: CLUSTERS,
@@ -52,7 +59,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: the end of an epoch promises that nothing was stored",
         edits: &[(
-            "admission/level.rs",
+            "server/src/admission/level.rs",
             "return Err(Rejection::EpochEnded);",
             "return Err(Rejection::NotLeading);",
         )],
@@ -61,7 +68,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a deposed leader refuses without confirming its leadership",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "if ack >= Ack::Quorum && !log.is_degraded {",
             "if ack >= Ack::Quorum && !log.is_degraded && false {",
         )],
@@ -70,16 +77,16 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a leader in degraded mode reports a gap",
         edits: &[(
-            "admission/rejection.rs",
+            "server/src/admission/rejection.rs",
             "Rejection::UnknownProducer(gap_text(next))",
             "Rejection::SequenceGap(next)",
         )],
-        test: "unit::a_degraded_leader_reports_no_gap",
+        test: "server::a_degraded_leader_reports_no_gap",
     },
     Mutation {
         what: "admission: an append is acknowledged although its write has failed",
         edits: &[(
-            "admission/acknowledger.rs",
+            "server/src/admission/acknowledger.rs",
             "let result = Err(Rejection::from(error));
              self.failed.push_back(Reply { caller: waiter.caller, result });",
             "let _ = error; waiter.awaits_write = false; self.wait_for_level(waiter);",
@@ -89,7 +96,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a new leader forgets the producers of its uncommitted records",
         edits: &[(
-            "producers/follow.rs",
+            "datadir/src/producers/follow.rs",
             "follow(&mut table, replica, replica.log().durable_lsn())?;",
             "table.advance(replica.log().durable_lsn());",
         )],
@@ -98,7 +105,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a node forgets the producers of a snapshot",
         edits: &[(
-            "producers/follow.rs",
+            "datadir/src/producers/follow.rs",
             "Some(stored) if stored.end_lsn() >= first_lsn => stored,",
             "",
         )],
@@ -108,13 +115,13 @@ pub(super) const ADMISSION: &[Mutation] = &[
         what: "admission: a leader uses the table of its previous epoch",
         edits: &[
             (
-                "admission/admitter.rs",
+                "server/src/admission/admitter.rs",
                 "if self.epoch == Some(epoch) { self.producers.as_mut() } else { None }",
                 "let _ = epoch; self.producers.as_mut()",
             ),
-            ("admission/admitter.rs", "self.producers = None;", ""),
+            ("server/src/admission/admitter.rs", "self.producers = None;", ""),
             (
-                "admission/admitter.rs",
+                "server/src/admission/admitter.rs",
                 "assert!(self.producers.is_none(), \"ADMITTER-2: an epoch has one table\");",
                 "if self.producers.is_some() { return; }",
             ),
@@ -125,17 +132,17 @@ pub(super) const ADMISSION: &[Mutation] = &[
         what: "admission: a refused append is reported as a duplicate",
         edits: &[
             (
-                "admission/admitter.rs",
+                "server/src/admission/admitter.rs",
                 "producers.numbering.settle(admitted, write.is_durable);",
                 "producers.numbering.settle(admitted, true);",
             ),
             // The LSNs of the refused append are assigned again, which the table must tolerate.
             (
-                "producers/numbering.rs",
+                "datadir/src/producers/numbering.rs",
                 "assert!(end_lsn <= run.lsns.start &&",
                 "assert!(end_lsn > Default::default() &&",
             ),
-            ("producers/table.rs", "assert!(self.end_lsn <= lsns.start &&", "assert!("),
+            ("datadir/src/producers/table.rs", "assert!(self.end_lsn <= lsns.start &&", "assert!("),
         ],
         test: CLUSTERS,
     },
@@ -143,12 +150,12 @@ pub(super) const ADMISSION: &[Mutation] = &[
         what: "admission: a retry is appended while its first attempt is in flight",
         edits: &[
             (
-                "admission/admitter.rs",
+                "server/src/admission/admitter.rs",
                 "return Ok(SequenceCheck::Undecided);",
                 "return Ok(SequenceCheck::New);",
             ),
             (
-                "producers/numbering.rs",
+                "datadir/src/producers/numbering.rs",
                 "assert_eq!(in_flight.next_sequence, run.first_sequence, \"only new records are admitted\");",
                 "",
             ),
@@ -158,7 +165,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a retry to streams is checked against the conditions again",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "return Ok(Admission::DuplicateInStreams { first_lsn: lsns.start });",
             "let _ = lsns;",
         )],
@@ -167,7 +174,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: the sequence number of an append to streams is not stored in the log",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "streams.submit(log.epoch, parts, sequence)",
             "streams.submit(log.epoch, parts, sequence.filter(|_| false))",
         )],
@@ -176,7 +183,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a duplicate is acknowledged with the LSNs at the end of the log",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "target: AckTarget { ack: append.ack, epoch: log.epoch, lsns },",
             "target: AckTarget { ack: append.ack, epoch: log.epoch, lsns: {
                  let end = log.replica.log().durable_lsn();
@@ -188,7 +195,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a refusal does not wait for the commit of the records that cause it",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "AckTarget::records_before(end_lsn, append.ack, log.epoch)",
             "AckTarget::records_before(end_lsn.min(Lsn::FIRST), append.ack, log.epoch)",
         )],
@@ -197,7 +204,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: an expected LSN is ignored if the log has passed it",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "if next_lsn == expected_lsn {",
             "if next_lsn >= expected_lsn {",
         )],

@@ -6,7 +6,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     Mutation {
         what: "backups: the copier does not raise the manifests for compaction",
         edits: &[(
-            "backup/elements.rs",
+            "backup/src/elements.rs",
             "if may_be_compacted(batch) {",
             "if false && may_be_compacted(batch) {",
         )],
@@ -15,7 +15,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     Mutation {
         what: "backups: a copy through gaps ends without a checkpoint",
         edits: &[(
-            "backup/copy/checkpoints.rs",
+            "backup/src/copy/checkpoints.rs",
             "(horizon_lsn.get() > checkpoint_lsn)",
             "(false && horizon_lsn.get() > checkpoint_lsn)",
         )],
@@ -23,13 +23,13 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a copier replaces an object by a compacted one",
-        edits: &[("backup/copy/batches.rs", "&& merged.new.horizon_lsn == Lsn::NONE", "")],
+        edits: &[("backup/src/copy/batches.rs", "&& merged.new.horizon_lsn == Lsn::NONE", "")],
         test: "all::a_copy_never_replaces_an_object_by_a_compacted_one",
     },
     Mutation {
         what: "backups: a restore ends before the horizon",
         edits: &[(
-            "backup/plan.rs",
+            "backup/src/plan.rs",
             "start_lsn = start_lsn.max(lsn);",
             "start_lsn = start_lsn.min(lsn);",
         )],
@@ -37,13 +37,13 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a prune compacts although compaction is off",
-        edits: &[("backup/compact.rs", "live.filter(|live| live.is_compaction_on)", "live")],
+        edits: &[("backup/src/compact.rs", "live.filter(|live| live.is_compaction_on)", "live")],
         test: "all::a_prune_compacts_only_if_compaction_is_on",
     },
     Mutation {
         what: "backups: a prune gives up restore points within the kept time",
         edits: &[(
-            "backup/prune.rs",
+            "backup/src/prune.rs",
             "if is_old_enough && format",
             "if (is_old_enough || true) && format",
         )],
@@ -51,23 +51,23 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a prune does not wait for a consumer",
-        edits: &[("backup/compact.rs", ".min(live.consumed_lsn)", "")],
+        edits: &[("backup/src/compact.rs", ".min(live.consumed_lsn)", "")],
         test: "all::a_prune_keeps_what_a_consumer_of_the_log_has_not_read",
     },
     Mutation {
         what: "backups: a prune trusts a wrong checkpoint",
-        edits: &[("backup/compact/check.rs", "Err(BackupError::TableDiffers(lsn))", "Ok(())")],
+        edits: &[("backup/src/compact/check.rs", "Err(BackupError::TableDiffers(lsn))", "Ok(())")],
         test: "all::a_wrong_checkpoint_removes_nothing",
     },
     Mutation {
         what: "backups: a new object is not read back",
-        edits: &[("backup/compact/object.rs", "!= old_summary {", "!= old_summary && false {")],
+        edits: &[("backup/src/compact/object.rs", "!= old_summary {", "!= old_summary && false {")],
         test: "all::an_object_that_changes_on_its_way_is_not_listed",
     },
     Mutation {
         what: "backups: an overtaken prune lists its objects",
         edits: &[(
-            "backup/compact.rs",
+            "backup/src/compact.rs",
             "span_of_oldest_checkpoint(manifest, &self.cut.checkpoint)?;",
             "",
         )],
@@ -76,7 +76,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     Mutation {
         what: "backups: the spare manifest lists deleted objects",
         edits: &[(
-            "backup/edit.rs",
+            "backup/src/edit.rs",
             "store.put(MANIFEST_COPY, encoded)?;",
             "let _ = MANIFEST_COPY;",
         )],
@@ -84,27 +84,39 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: an erasure drops the live records before its checkpoint",
-        edits: &[("backup/erase.rs", "Lsn::new(checkpoint.first_lsn).min(lsn)", "lsn")],
+        edits: &[("backup/src/erase.rs", "Lsn::new(checkpoint.first_lsn).min(lsn)", "lsn")],
         test: "all::an_erasure_leaves_the_marker_in_no_object",
     },
     Mutation {
         what: "backups: an erasure leaves unlisted objects",
-        edits: &[("backup/compact/unlisted.rs", "if !is_awaited {", "if false && !is_awaited {")],
+        edits: &[(
+            "backup/src/compact/unlisted.rs",
+            "if !is_awaited {",
+            "if false && !is_awaited {",
+        )],
         test: "all::an_erasure_deletes_unlisted_objects",
     },
     Mutation {
         what: "backups: an erasure deletes an object that a prune is about to list",
-        edits: &[("backup/compact/unlisted.rs", "if !is_awaited {", "if true || !is_awaited {")],
+        edits: &[(
+            "backup/src/compact/unlisted.rs",
+            "if !is_awaited {",
+            "if true || !is_awaited {",
+        )],
         test: "all::an_erasure_deletes_unlisted_objects",
     },
     Mutation {
         what: "backups: a restored log has no horizon",
-        edits: &[("backup/restore/build.rs", "self.install_horizon(&replica)?;", "")],
+        edits: &[("backup/src/restore/build.rs", "self.install_horizon(&replica)?;", "")],
         test: "all::a_restored_log_has_the_horizon_and_goes_on",
     },
     Mutation {
         what: "backups: a salvage ends before the horizon",
-        edits: &[("backup/restore/build.rs", "&& log_end.lsn >= self.least_end_lsn(replica)", "")],
+        edits: &[(
+            "backup/src/restore/build.rs",
+            "&& log_end.lsn >= self.least_end_lsn(replica)",
+            "",
+        )],
         test: "all::salvage_reaches_the_horizon_without_the_last_object",
     },
 ];

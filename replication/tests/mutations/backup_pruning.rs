@@ -7,7 +7,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a server gives up the restore points of the period",
         edits: &[(
-            "node/operator/backup/pruning.rs",
+            "server/src/node/operator/backup/pruning.rs",
             ".saturating_sub(period_ms)",
             ".max(period_ms)",
         )],
@@ -16,7 +16,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a server copies too few checkpoints for a short period",
         edits: &[(
-            "backup/copy/checkpoints.rs",
+            "backup/src/copy/checkpoints.rs",
             "interval.min(CHECKPOINT_INTERVAL_MAX)",
             "interval.max(CHECKPOINT_INTERVAL_MAX)",
         )],
@@ -25,7 +25,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a failed prune is not reported",
         edits: &[(
-            "node/operator/backup/pruning.rs",
+            "server/src/node/operator/backup/pruning.rs",
             "self.error.clone()",
             "self.error.clone().filter(|_| false)",
         )],
@@ -33,13 +33,13 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a copier finishes all deletions of a prune before it copies",
-        edits: &[("backup/copy.rs", "if is_in_a_hurry &&", "if false && is_in_a_hurry &&")],
+        edits: &[("backup/src/copy.rs", "if is_in_a_hurry &&", "if false && is_in_a_hurry &&")],
         test: "all::the_deletions_of_a_prune_do_not_hold_up_the_copying",
     },
     Mutation {
         what: "backups: only an unchecked checkpoint follows compacted objects",
         edits: &[(
-            "backup/copy/checkpoints.rs",
+            "backup/src/copy/checkpoints.rs",
             "if self.uncovered_horizon().is_none() {",
             "if true || self.uncovered_horizon().is_none() {",
         )],
@@ -48,7 +48,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a damaged description of the last round skips the check",
         edits: &[(
-            "backup/compact/history.rs",
+            "backup/src/compact/history.rs",
             "(self.lsn, self.time_ms) == (checkpoint.lsn, checkpoint.time_ms)",
             "self.lsn == checkpoint.lsn",
         )],
@@ -57,7 +57,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: an erasure reads the objects that were listed before its cut",
         edits: &[(
-            "backup/compact.rs",
+            "backup/src/compact.rs",
             "let listed = &work.compacted.outline;",
             "let listed = before_cut;",
         )],
@@ -66,7 +66,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a late copy leaves its objects",
         edits: &[(
-            "backup/copy.rs",
+            "backup/src/copy.rs",
             "delete_late_uploads(&*self.store, uploaded)",
             "delete_late_uploads(&*self.store, uploaded[..0].to_vec())",
         )],
@@ -75,7 +75,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a late prune leaves its objects",
         edits: &[(
-            "backup/compact/object.rs",
+            "backup/src/compact/object.rs",
             "uploaded.lock().push(object.name());",
             "uploaded.lock().clear();",
         )],
@@ -84,7 +84,7 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a failed copy deletes an object that another one may list",
         edits: &[(
-            "backup/compact/unlisted.rs",
+            "backup/src/compact/unlisted.rs",
             "self.contains(name) &&",
             "(self.contains(name) || true) &&",
         )],
@@ -92,12 +92,12 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a prune trusts a backdated checkpoint",
-        edits: &[("backup/prune.rs", ".max(recent_count + 1)", ".max(recent_count.min(1))")],
+        edits: &[("backup/src/prune.rs", ".max(recent_count + 1)", ".max(recent_count.min(1))")],
         test: "all::a_backdated_checkpoint_costs_no_restore_point",
     },
     Mutation {
         what: "backups: an erasure keeps a checkpoint at the start of the backup",
-        edits: &[("backup/erase.rs", "lsn_min = end_lsn.next();", "lsn_min = end_lsn;")],
+        edits: &[("backup/src/erase.rs", "lsn_min = end_lsn.next();", "lsn_min = end_lsn;")],
         test: "all::an_erasure_removes_a_checkpoint_at_the_start_of_the_backup",
     },
 ];

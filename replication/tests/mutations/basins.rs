@@ -6,7 +6,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: anyone creates a basin",
         edits: &[(
-            "frontend/basins/mod.rs",
+            "server/src/frontend/basins/mod.rs",
             "permissions.check_basin(Operation::CreateBasin, name)?;",
             "let _ = permissions;",
         )],
@@ -15,7 +15,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: anyone changes a basin",
         edits: &[(
-            "frontend/basins/mod.rs",
+            "server/src/frontend/basins/mod.rs",
             "permissions.check_basin(Operation::ReconfigureBasin, name)?;",
             "let _ = permissions;",
         )],
@@ -24,7 +24,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: anyone deletes a basin",
         edits: &[(
-            "frontend/basins/deletion.rs",
+            "server/src/frontend/basins/deletion.rs",
             "permissions.check_basin(Operation::DeleteBasin, name)?;",
             "let _ = (permissions, Operation::DeleteBasin);",
         )],
@@ -33,7 +33,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: a creation takes over existing streams",
         edits: &[(
-            "frontend/basins/mod.rs",
+            "server/src/frontend/basins/mod.rs",
             "if !self.list(&prefix_of(name), None, 1)",
             "if false && !self.list(&prefix_of(name), None, 1)",
         )],
@@ -42,7 +42,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: the root basin can be created",
         edits: &[(
-            "frontend/basins/mod.rs",
+            "server/src/frontend/basins/mod.rs",
             "if name == ROOT_BASIN { return Err(BasinError::Root); } if !is_valid_name(name) {",
             "if !is_valid_name(name) {",
         )],
@@ -51,7 +51,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: a follower uses defaults that are out of date",
         edits: &[(
-            "frontend/notes.rs",
+            "server/src/frontend/notes.rs",
             "let read_index = self.log.read_index_lsn().await?;",
             "let read_index = Lsn::NONE;",
         )],
@@ -60,7 +60,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: the streams of a basin that was not created are deleted",
         edits: &[(
-            "frontend/basins/deletion.rs",
+            "server/src/frontend/basins/deletion.rs",
             "let note = self.basin_note(name).await?;",
             "let all = self.list_summaries(&prefix_of(name), None, 10, Listed::of).await?;
              self.delete_streams(&all).await?;
@@ -71,7 +71,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: a deletion reaches names that merely begin like the basin",
         edits: &[(
-            "frontend/basins/deletion.rs",
+            "server/src/frontend/basins/deletion.rs",
             "let prefix = prefix_of(name);",
             "let prefix = prefix_of(name).replace('/', \"\");",
         )],
@@ -80,7 +80,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: a deletion skips streams with different shard keys",
         edits: &[(
-            "frontend/basins/deletion.rs",
+            "server/src/frontend/basins/deletion.rs",
             "log.delete_separately(deletions).await?",
             "log.delete_separately(&deletions[..1]).await?",
         )],
@@ -89,7 +89,7 @@ pub(super) const BASINS: &[Mutation] = &[
     Mutation {
         what: "basins: the note is deleted before the streams",
         edits: &[(
-            "frontend/basins/deletion.rs",
+            "server/src/frontend/basins/deletion.rs",
             "self.delete_streams(&page).await?;",
             "self.notes(FOLDER).delete(&note).await?; self.delete_streams(&page).await?;",
         )],

@@ -5,42 +5,42 @@ use super::Mutation;
 pub(super) const CATCHING_UP: &[Mutation] = &[
     Mutation {
         what: "catching up: compacted batches are sent without a checkpoint",
-        edits: &[("protocol/gaps.rs", "if outbound.peer_horizon_lsn() >= lsn {", "if true {")],
+        edits: &[("protocol/src/gaps.rs", "if outbound.peer_horizon_lsn() >= lsn {", "if true {")],
         test: "all::a_wiped_node_catches_up_through_gaps_and_leads",
     },
     Mutation {
         what: "catching up: compaction waits for a candidate that already leads",
         edits: &[(
-            "protocol/flows.rs",
+            "protocol/src/flows.rs",
             "if matches!(self.role, Role::Follower { leader: Some(_) }) {",
             "if false {",
         )],
-        test: "unit::compaction_waits_for_a_candidate_only_until_it_leads",
+        test: "protocol::compaction_waits_for_a_candidate_only_until_it_leads",
     },
     Mutation {
         what: "catching up: the chunks of another checkpoint are resumed",
-        edits: &[("protocol/partial_checkpoint.rs", "partial.offered == offered", "true")],
-        test: "unit::only_the_same_checkpoint_is_resumed",
+        edits: &[("protocol/src/partial_checkpoint.rs", "partial.offered == offered", "true")],
+        test: "protocol::only_the_same_checkpoint_is_resumed",
     },
     Mutation {
         what: "catching up: a sender that cannot resume is asked for ever",
-        edits: &[("protocol/partial_checkpoint.rs", "peer.resume_requests += 1;", "")],
-        test: "unit::a_transfer_starts_over_if_the_sender_does_not_resume",
+        edits: &[("protocol/src/partial_checkpoint.rs", "peer.resume_requests += 1;", "")],
+        test: "protocol::a_transfer_starts_over_if_the_sender_does_not_resume",
     },
     Mutation {
         what: "catching up: a checkpoint is offered again without the records after it",
-        edits: &[("driver/snapshot_sender.rs", "open.reader.lsn() < lsn_min", "false")],
-        test: "unit::a_checkpoint_whose_later_records_are_trimmed",
+        edits: &[("server/src/driver/snapshot_sender.rs", "open.reader.lsn() < lsn_min", "false")],
+        test: "server::a_checkpoint_whose_later_records_are_trimmed",
     },
     Mutation {
         what: "catching up: no flow starts inside a gap",
-        edits: &[("driver/lookup.rs", "if divergence.is_none() &&", "if false &&")],
+        edits: &[("server/src/driver/lookup.rs", "if divergence.is_none() &&", "if false &&")],
         test: "all::a_log_that_ends_inside_a_gap_catches_up_and_leads",
     },
     Mutation {
         what: "catching up: the producers are replayed from before the horizon",
         edits: &[(
-            "producers/follow.rs",
+            "datadir/src/producers/follow.rs",
             "replica.log().first_lsn().max(replica.horizon_lsn())",
             "replica.log().first_lsn()",
         )],
@@ -49,7 +49,7 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     Mutation {
         what: "catching up: a forced promotion reports the end of the received records",
         edits: &[(
-            "lineage.rs",
+            "datadir/src/lineage.rs",
             "replica.way_back()?.unwrap_or(replica.log().end_lsn())",
             "replica.log().end_lsn()",
         )],

@@ -6,7 +6,7 @@ pub(super) const ENVELOPES: &[Mutation] = &[
     Mutation {
         what: "envelopes: the level rises although a node is missing",
         edits: &[(
-            "node/streams.rs",
+            "server/src/node/streams.rs",
             "self.require_version(version, None, feature)?;",
             "let _ = self.require_version(version, None, feature);",
         )],
@@ -15,7 +15,7 @@ pub(super) const ENVELOPES: &[Mutation] = &[
     Mutation {
         what: "envelopes: an older backup program gets batches that it cannot read",
         edits: &[(
-            "server/copying.rs",
+            "server/src/server/copying.rs",
             "if level > level_max {",
             "if false && level > level_max {",
         )],
@@ -23,13 +23,13 @@ pub(super) const ENVELOPES: &[Mutation] = &[
     },
     Mutation {
         what: "envelopes: the spare manifest keeps its format",
-        edits: &[("backup/copy.rs", "self.save_manifest_copy()?;", "")],
+        edits: &[("backup/src/copy.rs", "self.save_manifest_copy()?;", "")],
         test: "all::both_manifests_are_raised_before_the_first_envelope",
     },
     Mutation {
         what: "envelopes: a claim contains a command",
         edits: &[(
-            "node/work/mod.rs",
+            "server/src/node/work/mod.rs",
             "if !is_spanned_marker && envelope.command().is_some() {",
             "if false && envelope.command().is_some() {",
         )],

@@ -2,13 +2,13 @@
 
 use super::Mutation;
 
-const NODE: &str = "../../replication/src/node/operator/erasure.rs";
+const NODE: &str = "../../replication/server/src/node/operator/erasure.rs";
 
 pub(super) const ERASE: &[Mutation] = &[
     Mutation {
         what: "erase: the level of compaction needs no newer node",
         edits: &[(
-            "../../replication/src/node/streams.rs",
+            "../../replication/server/src/node/streams.rs",
             "(COMPACTION_VERSION, \"compaction or erasure\")",
             "(STREAMS_VERSION, \"compaction or erasure\")",
         )],
@@ -17,7 +17,7 @@ pub(super) const ERASE: &[Mutation] = &[
     Mutation {
         what: "erase: a node that is down is left out",
         edits: &[(
-            "../../replication/src/node/operator/asking.rs",
+            "../../replication/server/src/node/operator/asking.rs",
             "nodes.retain(|node| Some(*node) != config.witness);",
             "nodes.retain(|node| *node != NodeId::new(3).unwrap());",
         )],
@@ -58,7 +58,7 @@ pub(super) const ERASE: &[Mutation] = &[
     Mutation {
         what: "erase: a replica appends without its cluster",
         edits: &[(
-            "../../replication/src/lineage.rs",
+            "../../replication/datadir/src/lineage.rs",
             "members.directories.len() == 1 && !has_votes",
             "!has_votes",
         )],
@@ -67,7 +67,7 @@ pub(super) const ERASE: &[Mutation] = &[
     Mutation {
         what: "erase: a log with compaction accepts an older node",
         edits: &[(
-            "../../replication/src/node/peers/mod.rs",
+            "../../replication/server/src/node/peers/mod.rs",
             "LEVEL_COMPACTION => COMPACTION_VERSION,",
             "LEVEL_COMPACTION => STREAMS_VERSION,",
         )],

@@ -6,7 +6,7 @@ pub(super) const EVENT_LOOP: &[Mutation] = &[
     Mutation {
         what: "event loop: appended records count as durable before they are written",
         edits: &[(
-            "driver/node_loop.rs",
+            "server/src/driver/node_loop.rs",
             "        let durable = self.storage.replica().durable_place();\n",
             "        let durable = self.storage.replica().end_place();\n",
         )],
@@ -15,7 +15,7 @@ pub(super) const EVENT_LOOP: &[Mutation] = &[
     Mutation {
         what: "event loop: messages are handled with an older summary of the log",
         edits: &[(
-            "driver/node_loop.rs",
+            "server/src/driver/node_loop.rs",
             "            _ => self.summary = self.storage.summary(),\n",
             "            _ => {}\n",
         )],
@@ -24,7 +24,7 @@ pub(super) const EVENT_LOOP: &[Mutation] = &[
     Mutation {
         what: "event loop: a leader does not notice that its log changes",
         edits: &[(
-            "driver/node_loop.rs",
+            "server/src/driver/node_loop.rs",
             "            Operation::Begin(_) => self.log_wakeup.set_listening(true),\n",
             "",
         )],

@@ -6,48 +6,48 @@ pub(super) const FOLLOWER: &[Mutation] = &[
     Mutation {
         what: "a stream continues in truncated records",
         edits: &[(
-            "driver/storage/reading.rs",
+            "server/src/driver/storage/reading.rs",
             "self.flow == flow && at == from && self.reader.is_current()",
             "self.flow == flow && at == from",
         )],
-        test: "unit::a_stream_notices_a_truncation",
+        test: "server::a_stream_notices_a_truncation",
     },
     Mutation {
         what: "a stream of an earlier epoch is accepted",
         edits: &[
             (
-                "protocol/follower.rs",
+                "protocol/src/follower.rs",
                 "-> bool { if self.is_fenced_off(promised) { self.send_fenced(from); return false; } if promised.epoch >",
                 "-> bool { if promised.epoch == self.promised().epoch && promised != self.promised() { self.send_fenced(from); return false; } if promised.epoch >",
             ),
             (
-                "protocol/follower.rs",
+                "protocol/src/follower.rs",
                 "if !inbound.is_flow(from, flow) || inbound.promised() != promised {",
                 "if !inbound.is_flow(from, flow) {",
             ),
         ],
-        test: "unit::nothing_of_an_earlier_epoch",
+        test: "protocol::nothing_of_an_earlier_epoch",
     },
     Mutation {
         what: "a stream continues after a later epoch was promised",
         edits: &[
             (
-                "protocol/node.rs",
+                "protocol/src/node.rs",
                 "        self.stop_leading();\n        self.inbound = None;\n",
                 "        self.stop_leading();\n",
             ),
             (
-                "protocol/follower.rs",
+                "protocol/src/follower.rs",
                 "if !inbound.is_flow(from, flow) || inbound.promised() != promised {",
                 "if !inbound.is_flow(from, flow) {",
             ),
         ],
-        test: "unit::nothing_of_an_earlier_epoch",
+        test: "protocol::nothing_of_an_earlier_epoch",
     },
     Mutation {
         what: "a leader's commit_lsn is applied to records from another leader",
         edits: &[(
-            "protocol/follower.rs",
+            "protocol/src/follower.rs",
             "let Some(inbound) = &mut self.inbound else { return }; if inbound.sender() == from",
             "if self.inbound.is_none() { self.commit(commit_lsn.max(self.commit_lsn)); } let Some(inbound) = &mut self.inbound else { return }; if inbound.sender() == from",
         )],
@@ -56,28 +56,28 @@ pub(super) const FOLLOWER: &[Mutation] = &[
     Mutation {
         what: "records are committed before they arrive",
         edits: &[(
-            "protocol/inbound.rs",
+            "protocol/src/inbound.rs",
             "Some(self.commit_lsn.min(self.received_end.lsn))",
             "Some(self.commit_lsn)",
         )],
-        test: "unit::only_continuous_pieces_are_accepted",
+        test: "protocol::only_continuous_pieces_are_accepted",
     },
     Mutation {
         what: "a refused truncation counts as done",
         edits: &[(
-            "protocol/follower.rs",
+            "protocol/src/follower.rs",
             "if outcome == Outcome::Refused {",
             "if outcome == Outcome::Refused && inbound.start().segment == 0 {",
         )],
-        test: "unit::a_truncation_may_be_refused",
+        test: "protocol::a_truncation_may_be_refused",
     },
     Mutation {
         what: "a truncation counts for any stream",
         edits: &[(
-            "protocol/follower.rs",
+            "protocol/src/follower.rs",
             "if !inbound.awaits_truncation(number) {",
             "let _ = number;\n        if inbound.is_receiving() {",
         )],
-        test: "unit::truncations_for_older",
+        test: "protocol::truncations_for_older",
     },
 ];

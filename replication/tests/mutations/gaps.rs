@@ -2,10 +2,10 @@
 
 use super::Mutation;
 
-const CLIENT_CURSOR: &str = "../../replication/src/client/cursor.rs";
-const CLIENT_READER: &str = "../../replication/src/client/reader.rs";
-const PREFIX: &str = "../../replication/src/frontend/prefix/remote.rs";
-const READING: &str = "../../replication/src/server/reading.rs";
+const CLIENT_CURSOR: &str = "../../replication/client/src/client/cursor.rs";
+const CLIENT_READER: &str = "../../replication/client/src/client/reader.rs";
+const PREFIX: &str = "../../replication/server/src/frontend/prefix/remote.rs";
+const READING: &str = "../../replication/server/src/server/reading.rs";
 const COMPARE: &str = "commands/digest/compare.rs";
 const SUBJECT: &str = "commands/digest/subject.rs";
 
@@ -47,7 +47,7 @@ pub(super) const GAPS: &[Mutation] = &[
     Mutation {
         what: "gaps: a released client is told to retry at a gap",
         edits: &[(
-            "../../replication/src/node/read/cursor.rs",
+            "../../replication/server/src/node/read/cursor.rs",
             "out_of_range(range.start, range.end..self.committed_lsn().max(range.end), &cause)",
             "failure(Outcome::Retryable, Reason::Storage, cause)",
         )],

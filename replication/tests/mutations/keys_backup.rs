@@ -7,7 +7,7 @@ pub(super) const KEYS_BACKUP: &[Mutation] = &[
     Mutation {
         what: "keys: the copier does not raise the manifests for holes",
         edits: &[(
-            "backup/elements.rs",
+            "backup/src/elements.rs",
             "if may_have_skips(batch) {",
             "if false && may_have_skips(batch) {",
         )],
@@ -16,11 +16,11 @@ pub(super) const KEYS_BACKUP: &[Mutation] = &[
     Mutation {
         what: "keys: a released backup copies a log with holes",
         edits: &[(
-            "server/copying.rs",
+            "server/src/server/copying.rs",
             "RecordForm::Whole => LEVEL_PRODUCER_BATCHES,",
             "RecordForm::Whole => u8::MAX,",
         )],
-        test: "unit::a_client_that_states_no_level_gets_no_holes",
+        test: "server::a_client_that_states_no_level_gets_no_holes",
     },
 ];
 

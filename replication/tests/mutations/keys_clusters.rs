@@ -14,7 +14,7 @@ pub(super) const KEYS_CLUSTERS: &[Mutation] = &[
     Mutation {
         what: "keys, clusters: a delayed remove is appended without its checks",
         edits: &[(
-            "../../engine/src/streams/retention/expiry/proposal.rs",
+            "../engine/src/streams/retention/expiry/proposal.rs",
             "self.receipt().is_none() && self.expected.holds(live, state)",
             "self.receipt().is_none() || self.expected.holds(live, state)",
         )],
@@ -23,16 +23,16 @@ pub(super) const KEYS_CLUSTERS: &[Mutation] = &[
     Mutation {
         what: "keys: each log of a node runs a pass of its own",
         edits: &[(
-            "node/context.rs",
+            "server/src/node/context.rs",
             "match self.sibling(1)",
             "match self.sibling(1).filter(|_| false)",
         )],
-        test: "unit::the_logs_of_a_node_take_turns",
+        test: "server::the_logs_of_a_node_take_turns",
     },
     Mutation {
         what: "keys, clusters: an erasure leaves records of its key",
         edits: &[(
-            "../../engine/src/streams/key_erasure.rs",
+            "../engine/src/streams/key_erasure.rs",
             "if !needs_marker {",
             "if !needs_marker && record.sequence % 2 == 0 {",
         )],

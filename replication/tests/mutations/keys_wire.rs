@@ -6,7 +6,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
     Mutation {
         what: "keys: a read passes its end in a hole",
         edits: &[(
-            "node/read/cursor.rs",
+            "server/src/node/read/cursor.rs",
             "records.end_before(end);",
             "records.end_before(end.saturating_add(1 << 20));",
         )],
@@ -15,7 +15,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
     Mutation {
         what: "keys: a merged read passes the high watermark",
         edits: &[(
-            "frontend/many.rs",
+            "server/src/frontend/many.rs",
             "reader.end_before(sequences.end);",
             "reader.end_before(u64::MAX);",
         )],
@@ -24,7 +24,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
     Mutation {
         what: "keys: a remote read turns its end into a count",
         edits: &[(
-            "frontend/read.rs",
+            "server/src/frontend/read.rs",
             ".with_to(sequences.end)",
             ".with_count(sequences.end - sequences.start)",
         )],
@@ -32,27 +32,31 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
     },
     Mutation {
         what: "keys: a remote read stops at an end that a pass has outdated",
-        edits: &[("frontend/read.rs", ".with_to(sequences.end)", ".with_to(end)")],
-        test: "unit::a_pass_moves_the_present_end",
+        edits: &[("server/src/frontend/read.rs", ".with_to(sequences.end)", ".with_to(end)")],
+        test: "server::a_pass_moves_the_present_end",
     },
     Mutation {
         what: "keys: a worker turns the end of its claim into a count",
-        edits: &[("client/claims.rs", ".with_to(claim.to)", ".with_count(claim.to - claim.first)")],
-        test: "unit::a_claim_that_gains_a_hole_is_released",
+        edits: &[(
+            "client/src/client/claims.rs",
+            ".with_to(claim.to)",
+            ".with_count(claim.to - claim.first)",
+        )],
+        test: "server::a_claim_that_gains_a_hole_is_released",
     },
     Mutation {
         what: "keys: a claim with a new hole stays with its worker",
         edits: &[(
-            "client/claims.rs",
+            "client/src/client/claims.rs",
             "self.keep_claim_in_this_log(claim, 0)",
             "self.keep_claim_in_this_log(claim, 3600)",
         )],
-        test: "unit::a_claim_that_gains_a_hole_is_released",
+        test: "server::a_claim_that_gains_a_hole_is_released",
     },
     Mutation {
         what: "keys: an older client reads across a hole",
         edits: &[(
-            "node/read/cursor.rs",
+            "server/src/node/read/cursor.rs",
             "skips_holes: at_hole != AtGap::Fail,",
             "skips_holes: at_hole != AtGap::Fail || true,",
         )],
@@ -61,7 +65,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
     Mutation {
         what: "keys: a claim contains a hole",
         edits: &[(
-            "node/work/mod.rs",
+            "server/src/node/work/mod.rs",
             "next.sequence > claim.to {",
             "false && next.sequence > claim.to {",
         )],
@@ -69,27 +73,31 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
     },
     Mutation {
         what: "keys: a claim begins in a hole",
-        edits: &[("node/work/mod.rs", "claim.first = next.sequence;", "")],
+        edits: &[("server/src/node/work/mod.rs", "claim.first = next.sequence;", "")],
         test: "all::claims_lie_between_holes",
     },
     Mutation {
         what: "keys: a worker calls a hole missing",
-        edits: &[("node/work/mod.rs", "claim.skipped = next.sequence - claim.first;", "")],
+        edits: &[(
+            "server/src/node/work/mod.rs",
+            "claim.skipped = next.sequence - claim.first;",
+            "",
+        )],
         test: "all::claims_lie_between_holes",
     },
     Mutation {
         what: "keys: another record continues a split one",
         edits: &[(
-            "frontend/chunks/builder.rs",
+            "server/src/frontend/chunks/builder.rs",
             "if self.plan.delivered_bytes > 0 &&",
             "if false &&",
         )],
-        test: "unit::no_other_record_continues_a_split_one",
+        test: "server::no_other_record_continues_a_split_one",
     },
     Mutation {
         what: "keys: the gate leaves out the witness",
         edits: &[(
-            "node/streams.rs",
+            "server/src/node/streams.rs",
             "self.require_version(version, None, feature)?;",
             "self.require_version(version, self.context.config.witness, feature)?;",
         )],

@@ -8,7 +8,7 @@ pub(super) const LOSSES: &[Mutation] = &[
     Mutation {
         what: "losses: a writer takes its first lost append for kept",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "=> ProducerState::Known { next_sequence, last_lsns },",
             "=> ProducerState::Known { next_sequence: next_sequence + 1, last_lsns },",
         )],
@@ -17,7 +17,7 @@ pub(super) const LOSSES: &[Mutation] = &[
     Mutation {
         what: "losses: a writer takes its last kept append for lost",
         edits: &[(
-            "admission/admitter.rs",
+            "server/src/admission/admitter.rs",
             "=> ProducerState::Known { next_sequence, last_lsns },",
             "=> ProducerState::Known { next_sequence: next_sequence - 1, last_lsns },",
         )],
@@ -26,7 +26,7 @@ pub(super) const LOSSES: &[Mutation] = &[
     Mutation {
         what: "losses: a reader accepts records of an unexpected epoch",
         edits: &[(
-            "client/seen_epochs.rs",
+            "client/src/client/seen_epochs.rs",
             "if self.list.covers(record.lsn, record.epoch) {",
             "if true {",
         )],
@@ -34,13 +34,17 @@ pub(super) const LOSSES: &[Mutation] = &[
     },
     Mutation {
         what: "losses: a reader resumes after records that are not committed",
-        edits: &[("client/seen_epochs.rs", "!list.has_uncommitted_before(*lsn)", "true")],
+        edits: &[(
+            "client/src/client/seen_epochs.rs",
+            "!list.has_uncommitted_before(*lsn)",
+            "true",
+        )],
         test: CLUSTERS_WITH_LOSSES,
     },
     Mutation {
         what: "losses: a reader of committed records gets durable ones",
         edits: &[(
-            "node/read/visibility.rs",
+            "server/src/node/read/visibility.rs",
             "replica.commit_lsn().min(durable_lsn)",
             "durable_lsn",
         )],

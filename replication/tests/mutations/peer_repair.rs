@@ -6,25 +6,25 @@ pub(super) const PEER_REPAIR: &[Mutation] = &[
     Mutation {
         what: "repair: a part of a range is taken for all of it",
         edits: &[(
-            "protocol/anti_entropy/repair.rs",
+            "protocol/src/anti_entropy/repair.rs",
             "        if received_bytes < total {\n",
             "        if received_bytes < total && false {\n",
         )],
-        test: "unit::parts_of_one_range",
+        test: "protocol::parts_of_one_range",
     },
     Mutation {
         what: "repair: only one peer is asked",
         edits: &[(
-            "protocol/anti_entropy/repair.rs",
+            "protocol/src/anti_entropy/repair.rs",
             "if untried.is_empty() {",
             "if untried.is_empty() || !current.tried.is_empty() {",
         )],
-        test: "unit::peers_are_asked_in_turn",
+        test: "protocol::peers_are_asked_in_turn",
     },
     Mutation {
         what: "repair: no peer is asked for the damaged range",
         edits: &[(
-            "protocol/anti_entropy/repair.rs",
+            "protocol/src/anti_entropy/repair.rs",
             "self.tasks.push_back(RepairTask::FindDamage);",
             "",
         )],
@@ -32,25 +32,29 @@ pub(super) const PEER_REPAIR: &[Mutation] = &[
     },
     Mutation {
         what: "digests: a node is named without a majority",
-        edits: &[("protocol/anti_entropy.rs", "*votes > voters.set_size / 2)?;", "*votes > 0)?;")],
-        test: "unit::a_majority_identifies",
+        edits: &[(
+            "protocol/src/anti_entropy.rs",
+            "*votes > voters.set_size / 2)?;",
+            "*votes > 0)?;",
+        )],
+        test: "protocol::a_majority_identifies",
     },
     Mutation {
         what: "digests: uncommitted segments are compared",
         edits: &[(
-            "protocol/anti_entropy.rs",
+            "protocol/src/anti_entropy.rs",
             "OwnDigest::NotYet => {",
             "OwnDigest::NotYet if peer_digest.segment != 0 => {} OwnDigest::NotYet => {",
         )],
-        test: "unit::digests_are_compared_in_order",
+        test: "protocol::digests_are_compared_in_order",
     },
     Mutation {
         what: "repair: data of a peer with another log is accepted",
         edits: &[(
-            "protocol/anti_entropy.rs",
+            "protocol/src/anti_entropy.rs",
             "if !self.peers.contains_key(&from) {",
             "if false {",
         )],
-        test: "unit::only_peers_with",
+        test: "protocol::only_peers_with",
     },
 ];

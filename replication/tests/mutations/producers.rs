@@ -6,57 +6,61 @@ pub(super) const PRODUCERS: &[Mutation] = &[
     Mutation {
         what: "records behind a gap are accepted",
         edits: &[(
-            "producers/history.rs",
+            "datadir/src/producers/history.rs",
             "if first_sequence == self.next_sequence {",
             "if first_sequence >= self.next_sequence {",
         )],
-        test: "unit::it_equals_a_search_of_the_log",
+        test: "datadir::it_equals_a_search_of_the_log",
     },
     Mutation {
         what: "a duplicate gets a response with the LSNs of other records",
         edits: &[(
-            "producers/table.rs",
+            "datadir/src/producers/table.rs",
             "if history.stretches.is_empty() || history.end_lsn != lsns.start {",
             "if history.stretches.is_empty() {",
         )],
-        test: "unit::it_equals_a_search_of_the_log",
+        test: "datadir::it_equals_a_search_of_the_log",
     },
     Mutation {
         what: "records that were stored twice are found at their first place",
         edits: &[(
-            "producers/table.rs",
+            "datadir/src/producers/table.rs",
             "            self.stretches -= history.stretches.len();\n            history.stretches.clear();\n",
             "",
         )],
-        test: "unit::it_equals_a_search_of_the_log",
+        test: "datadir::it_equals_a_search_of_the_log",
     },
     Mutation {
         what: "an unknown producer may start at any number",
         edits: &[(
-            "producers/table.rs",
+            "datadir/src/producers/table.rs",
             "            None => Verdict::Unknown,\n",
             "            None => Verdict::New,\n",
         )],
-        test: "unit::it_equals_a_search_of_the_log",
+        test: "datadir::it_equals_a_search_of_the_log",
     },
     Mutation {
         what: "the producer that appended last is forgotten",
-        edits: &[("producers/table.rs", "self.by_age.pop_first()", "self.by_age.pop_last()")],
-        test: "unit::the_least_recently_used_producer",
+        edits: &[(
+            "datadir/src/producers/table.rs",
+            "self.by_age.pop_first()",
+            "self.by_age.pop_last()",
+        )],
+        test: "datadir::the_least_recently_used_producer",
     },
     Mutation {
         what: "the table remembers one append less than may be in flight",
         edits: &[(
-            "producers/table.rs",
+            "datadir/src/producers/table.rs",
             "if history.stretches.len() > self.limits.stretches_each {",
             "if history.stretches.len() >= self.limits.stretches_each {",
         )],
-        test: "unit::a_full_window_is_remembered",
+        test: "datadir::a_full_window_is_remembered",
     },
     Mutation {
         what: "runs in a checkpoint may overlap",
         edits: &[(
-            "producers/codec.rs",
+            "datadir/src/producers/codec.rs",
             "distance.records < distance.lsns",
             "distance.records > 0",
         )],
@@ -64,25 +68,29 @@ pub(super) const PRODUCERS: &[Mutation] = &[
     },
     Mutation {
         what: "refused records stay in the table",
-        edits: &[("producers/numbering.rs", "            if is_durable {\n", "            {\n")],
-        test: "unit::each_record_once",
+        edits: &[(
+            "datadir/src/producers/numbering.rs",
+            "            if is_durable {\n",
+            "            {\n",
+        )],
+        test: "datadir::each_record_once",
     },
     Mutation {
         what: "an append behind a pending one is taken for a gap",
         edits: &[(
-            "producers/numbering.rs",
+            "datadir/src/producers/numbering.rs",
             "        in_flight.next_sequence = run.first_sequence.saturating_add(count);\n",
             "        let _ = count;\n",
         )],
-        test: "unit::pending_appends_are_no_duplicates",
+        test: "datadir::pending_appends_are_no_duplicates",
     },
     Mutation {
         what: "records that are not durable yet are reported as missing",
         edits: &[(
-            "producers/numbering.rs",
+            "datadir/src/producers/numbering.rs",
             "            _ => None,\n",
             "            other => Some(other),\n",
         )],
-        test: "unit::pending_appends_are_no_duplicates",
+        test: "datadir::pending_appends_are_no_duplicates",
     },
 ];

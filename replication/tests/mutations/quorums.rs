@@ -6,7 +6,7 @@ pub(super) const QUORUMS: &[Mutation] = &[
     Mutation {
         what: "a commit quorum has one replica too few",
         edits: &[(
-            "protocol/quorum.rs",
+            "protocol/src/quorum.rs",
             "commit_quorum(durable.len()) - 1",
             "commit_quorum(durable.len()) - 2",
         )],
@@ -15,105 +15,105 @@ pub(super) const QUORUMS: &[Mutation] = &[
     Mutation {
         what: "a batch of an earlier epoch commits itself",
         edits: &[(
-            "protocol/quorum.rs",
+            "protocol/src/quorum.rs",
             "(quorum_position.epoch == own_epoch).then_some(quorum_position)",
             "{ let _ = own_epoch; Some(quorum_position) }",
         )],
-        test: "unit::a_commit_needs",
+        test: "protocol::a_commit_needs",
     },
     Mutation {
         what: "a replica with lost records campaigns",
-        edits: &[("protocol/election.rs", " && self.data_loss.is_none()\n", "\n")],
-        test: "unit::data_loss_",
+        edits: &[("protocol/src/election.rs", " && self.data_loss.is_none()\n", "\n")],
+        test: "protocol::data_loss_",
     },
     Mutation {
         what: "a replica with lost records counts",
         edits: &[(
-            "protocol/peer.rs",
+            "protocol/src/peer.rs",
             "self.suspicion.is_none() && summary.missing.is_none()",
             "self.suspicion.is_none()",
         )],
-        test: "unit::data_loss_",
+        test: "protocol::data_loss_",
     },
     Mutation {
         what: "a replica with lost records counts again before it has the leader's records",
         edits: &[(
-            "protocol/data_loss.rs",
+            "protocol/src/data_loss.rs",
             ">= SegmentOffset::of(&leader_summary.end).max(acked)",
             ">= acked",
         )],
-        test: "unit::data_loss_ends",
+        test: "protocol::data_loss_ends",
     },
     Mutation {
         what: "a replica with lost records counts again without the records that it acknowledged",
         edits: &[(
-            "protocol/data_loss.rs",
+            "protocol/src/data_loss.rs",
             ">= SegmentOffset::of(&leader_summary.end).max(acked)",
             ">= { let _ = acked; SegmentOffset::of(&leader_summary.end) }",
         )],
-        test: "unit::data_loss_ends",
+        test: "protocol::data_loss_ends",
     },
     Mutation {
         what: "the vote of an unknown directory counts",
         edits: &[
             (
-                "protocol/election.rs",
+                "protocol/src/election.rs",
                 "if !counts || !is_intact {",
                 "if { let _ = counts; !is_intact } {",
             ),
             (
-                "protocol/members.rs",
+                "protocol/src/members.rs",
                 "set.counts(*node, *incarnation)",
                 "{ let _ = incarnation; set.directories.contains_key(node) }",
             ),
         ],
-        test: "unit::only_votes_of_members_count",
+        test: "protocol::only_votes_of_members_count",
     },
     Mutation {
         what: "an unknown directory votes",
         edits: &[(
-            "protocol/node.rs",
+            "protocol/src/node.rs",
             "        if !self.is_member() {\n            // A",
             "        if false {\n            // A",
         )],
-        test: "unit::an_unknown_directory_does_not_vote",
+        test: "protocol::an_unknown_directory_does_not_vote",
     },
     Mutation {
         what: "the acknowledgement of an unknown directory counts",
-        edits: &[("protocol/leader.rs", "if !self.counts(node) { return None; }", "")],
-        test: "unit::only_acks_of_members",
+        edits: &[("protocol/src/leader.rs", "if !self.counts(node) { return None; }", "")],
+        test: "protocol::only_acks_of_members",
     },
     Mutation {
         what: "a directory restored from an older copy counts",
         edits: &[(
-            "protocol/rollback_detection.rs",
+            "protocol/src/rollback_detection.rs",
             "&& summary.promised.epoch == self.acked_epoch",
             "&& summary.promised.epoch < self.acked_epoch",
         )],
-        test: "unit::k6_",
+        test: "protocol::k6_",
     },
     Mutation {
         what: "a directory that may be an older copy counts",
         edits: &[(
-            "protocol/peer.rs",
+            "protocol/src/peer.rs",
             "self.suspicion.is_none() && summary.missing.is_none()",
             "summary.missing.is_none()",
         )],
-        test: "unit::k6_",
+        test: "protocol::k6_",
     },
     Mutation {
         what: "other nodes do not learn of a directory restored from an older copy",
         edits: &[(
-            "protocol/rollback_detection.rs",
+            "protocol/src/rollback_detection.rs",
             "            self.broadcast_summary(own_summary);",
             "            let _ = own_summary;",
         )],
-        test: "unit::k6_",
+        test: "protocol::k6_",
     },
     Mutation {
         what: "an outdated message is taken for a loss",
         edits: &[(
-            "protocol/rollback_detection.rs",
+            "protocol/src/rollback_detection.rs",
             "self.suspect_rollback(from, history);",
             "let _ = history; self.mark_lost(from);",
         )],
@@ -122,24 +122,24 @@ pub(super) const QUORUMS: &[Mutation] = &[
     Mutation {
         what: "an acknowledgement of a diverged log counts",
         edits: &[(
-            "protocol/outbound.rs",
+            "protocol/src/outbound.rs",
             "position(|piece| piece.end == durable)",
             "position(|piece| (piece.end.segment, piece.end.offset) == (durable.segment, durable.offset))",
         )],
-        test: "unit::only_sent_positions_are_acked",
+        test: "protocol::only_sent_positions_are_acked",
     },
     Mutation {
         what: "a stream counts before the follower is ready",
         edits: &[(
-            "protocol/outbound.rs",
+            "protocol/src/outbound.rs",
             "self.is_ready.then_some(self.acked)",
             "Some(self.acked)",
         )],
-        test: "unit::only_sent_positions_are_acked",
+        test: "protocol::only_sent_positions_are_acked",
     },
     Mutation {
         what: "a follower that refuses batches gets the whole window again",
-        edits: &[("protocol/flows.rs", "outbound.shrink_window();", "")],
-        test: "unit::a_refusing_follower_gets_a_small_window",
+        edits: &[("protocol/src/flows.rs", "outbound.shrink_window();", "")],
+        test: "protocol::a_refusing_follower_gets_a_small_window",
     },
 ];

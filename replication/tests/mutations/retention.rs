@@ -9,7 +9,7 @@ pub(super) const RETENTION: &[Mutation] = &[
     Mutation {
         what: "retention: a record in flight is trimmed with the old ones",
         edits: &[(
-            "../../engine/src/streams/shared/mod.rs",
+            "../engine/src/streams/shared/mod.rs",
             "live.table.streams_before(ids, committed_lsn)",
             "live.table.streams_before(ids, committed_lsn.max(Lsn::MAX))",
         )],
@@ -18,7 +18,7 @@ pub(super) const RETENTION: &[Mutation] = &[
     Mutation {
         what: "retention: a trim reaches the successor of its stream",
         edits: &[(
-            "../../engine/src/streams/table/mod.rs",
+            "../engine/src/streams/table/mod.rs",
             "self.slot_of(id).map(|slot| self.at(slot))",
             "self.find(&self.streams.iter().find(|stream| stream.id == id)?.name).ok()",
         )],

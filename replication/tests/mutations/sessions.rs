@@ -3,7 +3,7 @@
 
 use super::Mutation;
 
-const ORDERED: &str = "../../replication/src/frontend/ordered.rs";
+const ORDERED: &str = "../../replication/server/src/frontend/ordered.rs";
 const APPEND_SESSION: &str = "../http/src/s2/append/session.rs";
 const READ_SESSION: &str = "../http/src/s2/read/session.rs";
 
@@ -80,7 +80,11 @@ pub(super) const SESSIONS: &[Mutation] = &[
     },
     Mutation {
         what: "sessions: a follower forwards appends without a producer number",
-        edits: &[("../../replication/src/frontend/append.rs", "if is_single_node {", "if true {")],
+        edits: &[(
+            "../../replication/server/src/frontend/append.rs",
+            "if is_single_node {",
+            "if true {",
+        )],
         test: "all::a_session_on_a_follower_outlives_the_leader",
     },
     Mutation {

@@ -9,33 +9,33 @@ pub(super) const SPACE: &[Mutation] = &[
         what: "fixed disks: each node chooses its own length for the next segment",
         edits: &[
             (
-                "protocol/room.rs",
+                "protocol/src/room.rs",
                 "self.allocated_bytes.is_some_and(|held_bytes| held_bytes != bytes)",
                 "false",
             ),
             (
-                "driver/node_loop/capacity.rs",
+                "server/src/driver/node_loop/capacity.rs",
                 "bytes: announced.and_then(|announced| announced.bytes),",
                 "bytes: None,",
             ),
             (
-                "driver/node_loop/capacity.rs",
+                "server/src/driver/node_loop/capacity.rs",
                 "needs_this_replica: is_needed,",
                 "needs_this_replica: false,",
             ),
             (
-                "../../engine/src/log/segment_pool/following.rs",
+                "../engine/src/log/segment_pool/following.rs",
                 "unused.number == wanted.number && unused.bytes != wanted.bytes",
                 "false",
             ),
-            ("protocol/resignation.rs", "if !is_stuck {", "if true {"),
+            ("protocol/src/resignation.rs", "if !is_stuck {", "if true {"),
         ],
         test: SIMULATOR,
     },
     Mutation {
         what: "fixed disks: a leader ignores the capacity of its followers",
         edits: &[(
-            "driver/node_loop/capacity.rs",
+            "server/src/driver/node_loop/capacity.rs",
             "if self.capacity.may_degrade || may_continue_alone {",
             "if true {",
         )],
@@ -45,13 +45,13 @@ pub(super) const SPACE: &[Mutation] = &[
         what: "fixed disks: retention uses up the reserved end",
         edits: &[
             (
-                "../../engine/src/streams/retention/expiry/batching.rs",
+                "../engine/src/streams/retention/expiry/batching.rs",
                 "if batching.segment != segment {",
                 "if segment > 0 { return bundle(operations, SpaceUse::Compacts); }
                 if batching.segment != segment {",
             ),
             (
-                "../../engine/src/wal/writer/election.rs",
+                "../engine/src/wal/writer/election.rs",
                 "let may_roll = space_use >= SpaceUse::Frees",
                 "let may_roll = false",
             ),

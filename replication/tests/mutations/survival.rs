@@ -8,7 +8,7 @@ pub(super) const SURVIVAL: &[Mutation] = &[
     Mutation {
         what: "survival: the log is always healthy",
         edits: &[(
-            "status/survival.rs",
+            "server/src/status/survival.rs",
             "if failed.contains(&self.voters.leader) {",
             "if failed.len() == 1 { Some(400) } else if failed.contains(&self.voters.leader) {",
         )],
@@ -17,7 +17,7 @@ pub(super) const SURVIVAL: &[Mutation] = &[
     Mutation {
         what: "survival: a follower catches up at once",
         edits: &[(
-            "driver/status_source/voting.rs",
+            "server/src/driver/status_source/voting.rs",
             "Some(drain_ms) => VoterState::Counts { drain_ms },",
             "Some(_) => VoterState::Counts { drain_ms: 0 },",
         )],

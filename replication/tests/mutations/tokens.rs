@@ -2,13 +2,13 @@
 
 use super::Mutation;
 
-const ACCESS: &str = "../../replication/src/frontend/access.rs";
-const DESCRIBE: &str = "../../replication/src/frontend/describe.rs";
-const ISSUED: &str = "../../replication/src/frontend/issued/mod.rs";
-const CACHE: &str = "../../replication/src/frontend/tokens/cache.rs";
-const LIVE: &str = "../../replication/src/frontend/live.rs";
-const PERMISSIONS: &str = "../../replication/src/frontend/permissions.rs";
-const SCOPE: &str = "../../replication/src/frontend/scope.rs";
+const ACCESS: &str = "../../replication/server/src/frontend/access.rs";
+const DESCRIBE: &str = "../../replication/server/src/frontend/describe.rs";
+const ISSUED: &str = "../../replication/server/src/frontend/issued/mod.rs";
+const CACHE: &str = "../../replication/server/src/frontend/tokens/cache.rs";
+const LIVE: &str = "../../replication/server/src/frontend/live.rs";
+const PERMISSIONS: &str = "../../replication/server/src/frontend/permissions.rs";
+const SCOPE: &str = "../../replication/server/src/frontend/scope.rs";
 
 pub(super) const TOKENS: &[Mutation] = &[
     Mutation {
@@ -96,7 +96,7 @@ pub(super) const TOKENS: &[Mutation] = &[
     Mutation {
         what: "tokens: a node that was left behind trusts its own lineage",
         edits: &[(
-            "../../replication/src/frontend/log_handle.rs",
+            "../../replication/server/src/frontend/log_handle.rs",
             "replica.known_leader() == leader",
             "(replica.known_leader() == leader || true)",
         )],

@@ -7,7 +7,7 @@ const COMMITS: &str = "../kafka/src/groups/commits.rs";
 const COORDINATOR: &str = "../kafka/src/coordinator/mod.rs";
 const FETCH: &str = "../kafka/src/fetch/mod.rs";
 const GROUPS: &str = "../kafka/src/groups/mod.rs";
-const MANY: &str = "../../replication/src/frontend/many.rs";
+const MANY: &str = "../../replication/server/src/frontend/many.rs";
 const TRANSACTIONS: &str = "../kafka/src/transactions/mod.rs";
 
 const HOLE: &str = "all::a_hole_carries_no_reader_into_an_open_transaction";
@@ -30,7 +30,7 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
     Mutation {
         what: "transactions: a response does not wait for the quorum",
         edits: &[(
-            "../../replication/src/frontend/append.rs",
+            "../../replication/server/src/frontend/append.rs",
             "ack: Ack::Quorum.into(), sequence: None,",
             "ack: Ack::Local.into(), sequence: None,",
         )],
@@ -86,7 +86,7 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
     Mutation {
         what: "transactions: a new end meets the old holes of a replica",
         edits: &[(
-            "../../replication/src/frontend/route.rs",
+            "../../replication/server/src/frontend/route.rs",
             "info.last_lsn.max(info.id).max(info.revision)",
             "info.id",
         )],
@@ -95,7 +95,7 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
     Mutation {
         what: "transactions: a copy of a topic has a part of an append",
         edits: &[(
-            "../../replication/src/backup/history.rs",
+            "../../replication/backup/src/history.rs",
             "if header.lost.is_none() && self.end_lsn < header.end_lsn() {",
             "if false {",
         )],
@@ -122,7 +122,7 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
     Mutation {
         what: "transactions: a claim has open records",
         edits: &[(
-            "../../replication/src/node/work/mod.rs",
+            "../../replication/server/src/node/work/mod.rs",
             "streams.read_stable(stream, first)?",
             "streams.read(stream, first)?",
         )],

@@ -70,7 +70,7 @@ impl PackageCopy {
     ) -> BTreeMap<&'a str, PathBuf> {
         let mut originals = Vec::new();
         for (file, text) in files {
-            let name = format!("{}/src/{file}", self.subject.folder);
+            let name = format!("{}/{file}", self.subject.sources);
             originals.push((name.clone(), read(&self.folder.join(&name))));
             self.write(&name, text);
         }
@@ -90,14 +90,17 @@ impl PackageCopy {
 
     fn build_binary(&self, binary: &str) -> PathBuf {
         let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["test", "--no-run", "--offline", "-p", self.subject.package]);
-        cargo.arg("--no-default-features");
+        cargo.args(["test", "--no-run", "--offline", "--no-default-features"]);
+        let is_internal_crate = self.subject.crates.contains(&binary);
+        let package = self.subject.package;
         match self.subject.kind {
-            Kind::Library => cargo.args(["--features", "sim"]),
-            Kind::FrontEnd => &mut cargo,
-            Kind::Program => cargo.args(["--features", "kafka"]),
+            _ if is_internal_crate => cargo.arg(format!("--package=cairnlog-{binary}")),
+            Kind::Library => cargo.args(["-p", package, "--features", "sim"]),
+            Kind::FrontEnd => cargo.args(["-p", package]),
+            Kind::Program => cargo.args(["-p", package, "--features", "kafka"]),
         };
         match binary {
+            _ if is_internal_crate => cargo.args(["--lib", "--target-dir", "target"]),
             INTERLEAVINGS => cargo
                 .args(["--lib", "--target-dir", "target-shuttle"])
                 .env("RUSTFLAGS", "--cfg shuttle"),

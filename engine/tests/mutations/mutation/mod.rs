@@ -29,8 +29,8 @@ use copy::PackageCopy;
 use run::{Outcome, TestRun};
 use source::Sources;
 
-/// A file, a text in it, and its replacement. The path starts at the subject's `src`, and can lead
-/// to a package that the subject is made of, as `../../engine/src/lib.rs` does.
+/// A file, a text in it, and its replacement. The path starts at [`Subject::sources`], and can
+/// lead to a package that the subject is made of, as `../../engine/src/lib.rs` does.
 pub(super) type Edit = (&'static str, &'static str, &'static str);
 
 pub(super) struct Mutation {
@@ -59,6 +59,11 @@ pub(super) struct Subject {
     pub(super) kind: Kind,
     /// The folder of the package.
     pub(super) folder: &'static str,
+    /// The folder at which the paths of its mutations start.
+    pub(super) sources: &'static str,
+    /// The internal crates in its folder. Each name also stands for the binary of that crate's unit
+    /// tests.
+    pub(super) crates: &'static [&'static str],
     /// The folders of the packages in this workspace that it depends on.
     pub(super) made_of: &'static [&'static str],
     /// Lines to leave out of the copy so that it builds faster: a file, and the beginnings of these
@@ -127,7 +132,7 @@ impl Subject {
     }
 
     fn sources(&self) -> Sources {
-        Sources::new(self.workspace().join(self.folder).join("src"))
+        Sources::new(self.workspace().join(self.sources))
     }
 
     fn all(&self) -> impl Iterator<Item = &'static Mutation> {
@@ -153,6 +158,7 @@ impl Subject {
         for mutation in self.all() {
             let binary = mutation.binary();
             let exists = [UNIT, INTERLEAVINGS].contains(&binary)
+                || self.crates.contains(&binary)
                 || manifest.contains(&format!("name = {binary:?}"));
             assert!(exists, "{}: no test binary is called {binary}", mutation.what);
         }
@@ -172,7 +178,11 @@ impl Subject {
         let mut missing = Vec::new();
         // The tests for the model checker are only in a build of their own.
         for mutation in self.all().filter(|mutation| mutation.binary() != INTERLEAVINGS) {
-            let listing = copy::read(&lists.join(mutation.binary()));
+            let mut list = lists.join(mutation.binary());
+            if self.crates.contains(&mutation.binary()) {
+                list.push(UNIT);
+            }
+            let listing = copy::read(&list);
             let mut tests = listing.lines().filter_map(run::test_of_a_tier);
             if !tests.any(|name| name.contains(mutation.filter().unwrap_or_default())) {
                 missing.push(format!("{}: {}", mutation.what, mutation.test));

@@ -16,10 +16,10 @@ use super::copy::read;
 /// `CAIRNLOG_`, because tests do not pass such variables on to the program.
 pub(super) const NUMBER_VARIABLE: &str = "TEST_PLANTED_BUG";
 
-/// New contents of files, by their paths below `src`.
+/// New contents of files, by their paths from the folder of the sources.
 pub(super) type ChangedFiles = BTreeMap<&'static str, String>;
 
-/// The folder `src` of a package.
+/// The folder with the sources of a subject.
 pub(super) struct Sources {
     folder: PathBuf,
 }

@@ -7,13 +7,13 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::Observer;
 use super::history::LastRound;
-use crate::backup::fetch::read_checkpoint;
-use crate::backup::lacking::each_batch_of;
-use crate::backup::manifest::{Checkpoint, Object, Span};
-use crate::backup::outline::Outline;
-use crate::backup::parallel::readers_of;
-use crate::backup::store::Store;
-use crate::backup::{BackupError, Progress};
+use crate::fetch::read_checkpoint;
+use crate::lacking::each_batch_of;
+use crate::manifest::{Checkpoint, Object, Span};
+use crate::outline::Outline;
+use crate::parallel::readers_of;
+use crate::store::Store;
+use crate::{BackupError, Progress};
 
 /// Fails if the records of the backup lead to another table than that in `checkpoint`.
 pub(super) fn check_checkpoint(

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::manifest::{Checkpoint, Object};
-use crate::backup::store::{Store, StoreError};
+use crate::manifest::{Checkpoint, Object};
+use crate::store::{Store, StoreError};
 
 /// The name of the object that describes the last round.
 const LAST_ROUND: &str = "compacted.json";

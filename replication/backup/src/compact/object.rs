@@ -15,12 +15,12 @@ use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
 use parking_lot::Mutex;
 
-use crate::backup::BackupError;
-use crate::backup::copy::Compression;
-use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::read_intact;
-use crate::backup::manifest::Object;
-use crate::backup::store::Store;
+use crate::BackupError;
+use crate::copy::Compression;
+use crate::elements::ElementCursor;
+use crate::fetch::read_intact;
+use crate::manifest::Object;
+use crate::store::Store;
 
 /// How much an object has to shrink, to be rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,16 +42,16 @@ pub(super) struct Rewritten {
 
 /// Removes dead records from the objects of one log.
 #[derive(Clone, Copy)]
-pub(in crate::backup) struct Filter<'a> {
-    pub(in crate::backup) live: &'a LivingRecords,
-    pub(in crate::backup) block_bytes: u32,
+pub(crate) struct Filter<'a> {
+    pub(crate) live: &'a LivingRecords,
+    pub(crate) block_bytes: u32,
 }
 
 /// The content of an object without its dead records.
-pub(in crate::backup) struct Filtered {
-    pub(in crate::backup) content: Vec<u8>,
+pub(crate) struct Filtered {
+    pub(crate) content: Vec<u8>,
     horizon_lsn: Lsn,
-    pub(in crate::backup) removed_records: u64,
+    pub(crate) removed_records: u64,
 }
 
 /// Stores the compacted form of an object. `None` if that gains too little.
@@ -98,11 +98,7 @@ pub(super) fn rewrite(
 
 impl Filter<'_> {
     /// Removes the dead records from the content of an object that begins at `start`.
-    pub(in crate::backup) fn apply(
-        self,
-        content: &[u8],
-        start: LogPosition,
-    ) -> Result<Filtered, Fault> {
+    pub(crate) fn apply(self, content: &[u8], start: LogPosition) -> Result<Filtered, Fault> {
         let mut compactor = BatchCompactor::new(self.live, self.block_bytes);
         let mut filtered =
             Filtered { content: Vec::new(), horizon_lsn: Lsn::NONE, removed_records: 0 };
@@ -131,7 +127,7 @@ impl Filtered {
 }
 
 /// The hash of the live records in the content of an object, and the position of its end.
-pub(in crate::backup) fn summarize(
+pub(crate) fn summarize(
     content: &[u8],
     start: LogPosition,
     live: &LivingRecords,

@@ -11,16 +11,16 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 
 use super::object::Filter;
-use crate::backup::BackupError;
-use crate::backup::deletion::Deleter;
-use crate::backup::fetch::read_outline;
-use crate::backup::listing::visit_stretches;
-use crate::backup::manifest::{
+use crate::BackupError;
+use crate::deletion::Deleter;
+use crate::fetch::read_outline;
+use crate::listing::visit_stretches;
+use crate::manifest::{
     CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, Manifest, Object, SEGMENTS, number_in,
 };
-use crate::backup::outline::Outline;
-use crate::backup::pages::read_head;
-use crate::backup::store::{OBJECT_BYTES_MAX, Store};
+use crate::outline::Outline;
+use crate::pages::read_head;
+use crate::store::{OBJECT_BYTES_MAX, Store};
 
 /// The part of a backup to which no copier adds objects any more.
 #[derive(Clone, Copy)]
@@ -51,7 +51,7 @@ pub(super) fn delete_unlisted(
 
 /// Deletes those uploads of a failed copy or prune that can never be listed. An erasure may have
 /// looked for unlisted objects before they arrived.
-pub(in crate::backup) fn delete_late_uploads(
+pub(crate) fn delete_late_uploads(
     store: &dyn Store,
     names: Vec<String>,
 ) -> Result<(), BackupError> {

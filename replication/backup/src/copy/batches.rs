@@ -19,19 +19,19 @@ use std::sync::mpsc::channel;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::internals::set_thread_nice;
 use cairnlog_engine::replica::LogPosition;
 
 use super::{Compression, Copier, OBJECT_BYTES, Progress};
-use crate::backup::BackupError;
-use crate::backup::elements::{committed_prefix, disk_order};
-use crate::backup::free_space::has_space_for_uploads;
-use crate::backup::manifest::{Object, SEGMENTS};
-use crate::backup::source::{Source, SourceError, SourceState};
-use crate::backup::store::StoreError;
-use crate::wall_clock::now_ms;
+use crate::BackupError;
+use crate::elements::{committed_prefix, disk_order};
+use crate::free_space::has_space_for_uploads;
+use crate::manifest::{Object, SEGMENTS};
+use crate::source::{Source, SourceError, SourceState};
+use crate::store::StoreError;
 
 /// A long copy saves the manifest this often, so that little is lost if it is interrupted.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -289,7 +289,7 @@ fn estimate_progress(done_bytes: u64, start: Lsn, current: Lsn, end: Lsn) -> Pro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::manifest;
+    use crate::manifest::tests::manifest;
 
     /// The end of a slow log is copied again and again.
     #[test]

@@ -3,13 +3,13 @@
 use std::io::Read;
 use std::time::Duration;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 
 use super::{Copier, OBJECT_BYTES};
-use crate::backup::BackupError;
-use crate::backup::manifest::{Checkpoint, MANIFEST, digest};
-use crate::backup::source::{Source, SourceCheckpoint};
-use crate::wall_clock::now_ms;
+use crate::BackupError;
+use crate::manifest::{Checkpoint, MANIFEST, digest};
+use crate::source::{Source, SourceCheckpoint};
 
 /// A checkpoint is copied at the latest when the backup's newest checkpoint is this old.
 pub(super) const CHECKPOINT_INTERVAL_MAX: Duration = Duration::from_secs(3600);

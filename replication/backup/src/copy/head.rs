@@ -8,16 +8,15 @@
 
 use std::time::{Duration, Instant};
 
+use cairnlog_datadir::wall_clock::now_ms;
+
 use super::{CachedManifest, Copier, HeadInfo, is_within};
-use crate::backup::BackupError;
-use crate::backup::manifest::{
-    FORMAT_COMPACTED, Head, MANIFEST, MANIFEST_COPY, Manifest, SpanPages,
-};
-use crate::backup::pages::{PageCache, PageWriter, fold_removed};
-use crate::backup::scrub::ScrubState;
-use crate::backup::source::SourceState;
-use crate::backup::store::Store;
-use crate::wall_clock::now_ms;
+use crate::BackupError;
+use crate::manifest::{FORMAT_COMPACTED, Head, MANIFEST, MANIFEST_COPY, Manifest, SpanPages};
+use crate::pages::{PageCache, PageWriter, fold_removed};
+use crate::scrub::ScrubState;
+use crate::source::SourceState;
+use crate::store::Store;
 
 /// The pause between two copies is this many times as long as saving the manifest takes.
 const PAUSE_TO_SAVE_TIME_RATIO: u32 = 10;

@@ -14,12 +14,13 @@
 
 use std::time::{Duration, Instant};
 
+use cairnlog_datadir::wall_clock::now_ms;
+
 use super::Copier;
 use super::head::{HEARTBEAT_INTERVAL, PAUSE_EXTENSION_MAX};
-use crate::backup::BackupError;
-use crate::backup::manifest::Lease;
-use crate::backup::source::Source;
-use crate::wall_clock::now_ms;
+use crate::BackupError;
+use crate::manifest::Lease;
+use crate::source::Source;
 
 /// What a lease allows for the requests of one copy, besides the pauses between two saves.
 const COPY_TIME: Duration = Duration::from_secs(10);

@@ -7,10 +7,10 @@
 use cairnlog_engine::streams::{LogEntry, LogList};
 
 use super::LogBackup;
-use crate::backup::fetch::read_outline;
-use crate::backup::logs::{LogStore, logs_in};
-use crate::backup::store::{Store, StoreError};
-use crate::backup::{BackupError, RestoreError, Target};
+use crate::fetch::read_outline;
+use crate::logs::{LogStore, logs_in};
+use crate::store::{Store, StoreError};
+use crate::{BackupError, RestoreError, Target};
 
 impl LogBackup<'_> {
     /// The numbers of the logs that the backup of log 1 names, and that `store` lacks. Empty if

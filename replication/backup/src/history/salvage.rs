@@ -6,18 +6,15 @@ use std::ops::Range;
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::packed::unpack_intact_frames;
 
-use crate::backup::manifest::Object;
-use crate::backup::store::{OBJECT_BYTES_MAX, Store, StoreError};
+use crate::manifest::Object;
+use crate::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
 /// Every batch begins at a multiple of the smallest block size.
 const ALIGNMENT_BYTES: usize = 512;
 
 /// The uncompressed content of an object, with zeros for the frames that cannot be unpacked. It is
 /// empty if the object is missing.
-pub(in crate::backup) fn read_damaged(
-    store: &dyn Store,
-    object: &Object,
-) -> Result<Vec<u8>, StoreError> {
+pub(crate) fn read_damaged(store: &dyn Store, object: &Object) -> Result<Vec<u8>, StoreError> {
     let Some((stored, _)) = store.get(&object.name())? else { return Ok(Vec::new()) };
     if object.bytes > OBJECT_BYTES_MAX {
         return Ok(stored);
@@ -26,7 +23,7 @@ pub(in crate::backup) fn read_damaged(
 }
 
 /// The intact batches of this log and object, in order, each with its place in `content`.
-pub(in crate::backup) fn intact_batches(
+pub(crate) fn intact_batches(
     content: &[u8],
     object: &Object,
     log_id: u128,

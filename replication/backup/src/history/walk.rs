@@ -13,12 +13,12 @@ use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, LsnRange};
 
 use super::salvage::{intact_batches, read_damaged};
-use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::{Fetched, fetch_object, if_usable, read_ahead, read_outline};
-use crate::backup::manifest::Object;
-use crate::backup::outline::Outline;
-use crate::backup::store::Store;
-use crate::backup::{BackupError, Progress, RestoreError};
+use crate::elements::ElementCursor;
+use crate::fetch::{Fetched, fetch_object, if_usable, read_ahead, read_outline};
+use crate::manifest::Object;
+use crate::outline::Outline;
+use crate::store::Store;
+use crate::{BackupError, Progress, RestoreError};
 
 /// A part of the log.
 pub(super) enum Piece<'a> {

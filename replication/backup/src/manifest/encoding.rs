@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_datadir::dates_ahead::NotedDates;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::format::batch::EpochStart;
@@ -18,13 +19,12 @@ use super::{
     Lease, Manifest, ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon,
     hex, parse_hex,
 };
-use crate::dates_ahead::NotedDates;
 
-pub(in crate::backup) const CONTRADICTION: ManifestError =
+pub(crate) const CONTRADICTION: ManifestError =
     ManifestError::Damaged("its entries contradict each other");
 
 /// The content of pages.
-pub(in crate::backup) type PageTexts = BTreeMap<PageId, String>;
+pub(crate) type PageTexts = BTreeMap<PageId, String>;
 
 impl Manifest {
     /// Encodes the manifest of a backup in which only compacted objects are compressed.
@@ -35,7 +35,7 @@ impl Manifest {
         Head::new(self.clone(), format).encode()
     }
 
-    /// Decodes a manifest without pages. [`read_manifest`](crate::backup::read_manifest) reads any
+    /// Decodes a manifest without pages. [`read_manifest`](crate::read_manifest) reads any
     /// manifest.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ impl Manifest {
 }
 
 impl Head {
-    pub(in crate::backup) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let manifest = &self.recent;
         let spans = manifest.spans.iter().enumerate();
         let stored = StoredManifest {
@@ -73,7 +73,7 @@ impl Head {
         bytes
     }
 
-    pub(in crate::backup) fn decode(bytes: &[u8]) -> Result<Head, ManifestError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Head, ManifestError> {
         Head::from_json(verify_checksum(bytes)?)
     }
 
@@ -94,7 +94,7 @@ impl Head {
 
     /// The manifest with the entries of the pages, and then those of the head. `texts` has the
     /// pages of checkpoints and epochs.
-    pub(in crate::backup) fn join(
+    pub(crate) fn join(
         &self,
         texts: &PageTexts,
         objects_of: &mut ObjectsOf<'_>,
@@ -151,17 +151,17 @@ fn parse_lines<T: DeserializeOwned>(pages: &[PageId], texts: &PageTexts) -> Opti
 }
 
 /// The end of the object that a line of a page describes.
-pub(in crate::backup) fn object_end_in(line: &str) -> Option<LogPosition> {
+pub(crate) fn object_end_in(line: &str) -> Option<LogPosition> {
     first_object_in(line).map(|object| object.end)
 }
 
 /// The object that a line describes. Its start is unknown, and is set to the start of the log.
-pub(in crate::backup) fn first_object_in(line: &str) -> Option<Object> {
+pub(crate) fn first_object_in(line: &str) -> Option<Object> {
     serde_json::from_str::<StoredObject>(line).ok()?.decode(LogPosition::START)
 }
 
 /// The objects that these lines describe, if the first one begins at `start`.
-pub(in crate::backup) fn objects_in(lines: &str, mut start: LogPosition) -> Option<Vec<Object>> {
+pub(crate) fn objects_in(lines: &str, mut start: LogPosition) -> Option<Vec<Object>> {
     let mut objects = Vec::new();
     for line in lines.lines() {
         let stored: StoredObject = serde_json::from_str(line).ok()?;
@@ -173,21 +173,21 @@ pub(in crate::backup) fn objects_in(lines: &str, mut start: LogPosition) -> Opti
 }
 
 /// The checkpoint that a line of a page describes.
-pub(in crate::backup) fn checkpoint_in(line: &str) -> Option<Checkpoint> {
+pub(crate) fn checkpoint_in(line: &str) -> Option<Checkpoint> {
     let checkpoint: Checkpoint = serde_json::from_str(line).ok()?;
     let is_valid = checkpoint.parts.iter().all(|(_, digest)| is_digest(digest));
     is_valid.then_some(checkpoint)
 }
 
-pub(in crate::backup) fn object_lines(objects: &[Object]) -> String {
+pub(crate) fn object_lines(objects: &[Object]) -> String {
     objects.iter().map(StoredObject::of).map(to_line).collect()
 }
 
-pub(in crate::backup) fn checkpoint_lines(checkpoints: &[Checkpoint]) -> String {
+pub(crate) fn checkpoint_lines(checkpoints: &[Checkpoint]) -> String {
     checkpoints.iter().map(to_line).collect()
 }
 
-pub(in crate::backup) fn epoch_lines(epochs: &[EpochEntry]) -> String {
+pub(crate) fn epoch_lines(epochs: &[EpochEntry]) -> String {
     epochs.iter().map(StoredEpoch::of).map(to_line).collect()
 }
 
@@ -214,7 +214,7 @@ fn is_digest(text: &str) -> bool {
 }
 
 /// Whether `name` has the form of an object name, and so cannot refer to any other file.
-pub(in crate::backup) fn is_object_name(name: &str) -> bool {
+pub(crate) fn is_object_name(name: &str) -> bool {
     if PageId::of_page(name).is_some() || PageId::of_removal_list(name).is_some() {
         return true;
     }
@@ -365,15 +365,15 @@ impl StoredObject {
 /// The start of a trimmed log. Fields: position before the first batch, timestamp of the last
 /// trimmed batch, and the epoch at that position.
 #[derive(Serialize, Deserialize)]
-pub(in crate::backup) struct StoredStart(StoredPosition, u64, StoredEpoch);
+pub(crate) struct StoredStart(StoredPosition, u64, StoredEpoch);
 
 impl StoredStart {
-    pub(in crate::backup) fn of(start: &LogStart) -> StoredStart {
+    pub(crate) fn of(start: &LogStart) -> StoredStart {
         StoredStart(StoredPosition::of(&start.at), start.time_ms, StoredEpoch::of(&start.started))
     }
 
     /// `None` if an id is invalid.
-    pub(in crate::backup) fn decode(&self) -> Option<LogStart> {
+    pub(crate) fn decode(&self) -> Option<LogStart> {
         let StoredStart(at, time_ms, started) = self;
         Some(LogStart { at: at.decode(), time_ms: *time_ms, started: started.decode()? })
     }

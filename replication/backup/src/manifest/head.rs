@@ -10,11 +10,11 @@
 
 use std::fmt;
 
+use cairnlog_datadir::dates_ahead::NotedDates;
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::{FORMAT_PAGED, Manifest, PAGES, digest};
-use crate::dates_ahead::NotedDates;
 
 /// The end of the name of a page's spare copy.
 const COPY_SUFFIX: &str = "-copy";
@@ -24,56 +24,56 @@ const REMOVAL_LIST_SUFFIX: &str = "-removed";
 const PAGE_DIGEST_DIGITS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::backup) struct Head {
-    pub(in crate::backup) format: u32,
+pub(crate) struct Head {
+    pub(crate) format: u32,
     /// The number of edits since paging began. A copier does not change it.
-    pub(in crate::backup) generation: u64,
+    pub(crate) generation: u64,
     /// The manifest without the entries that are in pages.
-    pub(in crate::backup) recent: Manifest,
+    pub(crate) recent: Manifest,
     /// The pages of each span. A span that was added since the last save has no entry.
-    pub(in crate::backup) pages: Vec<SpanPages>,
+    pub(crate) pages: Vec<SpanPages>,
     /// `None` if no server has written the backup, or an older version has replaced the manifest.
-    pub(in crate::backup) lease: Option<Lease>,
+    pub(crate) lease: Option<Lease>,
     /// An older version ignores these notes, and drops them if it replaces the manifest.
-    pub(in crate::backup) dates_ahead: NotedDates,
+    pub(crate) dates_ahead: NotedDates,
 }
 
 /// Names the server that writes a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::backup) struct Lease {
+pub(crate) struct Lease {
     /// An id that a clone of the server does not share.
-    pub(in crate::backup) writer: String,
+    pub(crate) writer: String,
     /// When the writer last saved the manifest, in milliseconds since 1970.
-    pub(in crate::backup) renewed_ms: u64,
+    pub(crate) renewed_ms: u64,
     /// The writer saves the manifest again within this time. 0 if it has stopped.
-    pub(in crate::backup) duration_ms: u64,
+    pub(crate) duration_ms: u64,
 }
 
 /// The pages of one span, oldest first, and what a copier has to know of their content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::backup) struct SpanPages {
-    pub(in crate::backup) objects: Vec<PageId>,
-    pub(in crate::backup) checkpoints: Vec<PageId>,
-    pub(in crate::backup) epochs: Vec<PageId>,
+pub(crate) struct SpanPages {
+    pub(crate) objects: Vec<PageId>,
+    pub(crate) checkpoints: Vec<PageId>,
+    pub(crate) epochs: Vec<PageId>,
     /// The greatest horizon of the objects.
-    pub(in crate::backup) horizon_lsn: u64,
+    pub(crate) horizon_lsn: u64,
     /// A lower bound for the size of the objects after the newest checkpoint.
-    pub(in crate::backup) bytes_after_checkpoint: u64,
+    pub(crate) bytes_after_checkpoint: u64,
 }
 
 /// Identifies a page or a removal list, and describes its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(in crate::backup) struct PageId {
+pub(crate) struct PageId {
     /// The generation of the first head that listed the page.
-    pub(in crate::backup) generation: u64,
-    pub(in crate::backup) bytes: usize,
+    pub(crate) generation: u64,
+    pub(crate) bytes: usize,
     digest: u64,
 }
 
 impl Head {
     /// A head that has all entries of the manifest.
-    pub(in crate::backup) fn new(manifest: Manifest, format: u32) -> Head {
+    pub(crate) fn new(manifest: Manifest, format: u32) -> Head {
         Head {
             format,
             generation: 0,
@@ -84,30 +84,30 @@ impl Head {
         }
     }
 
-    pub(in crate::backup) fn is_paged(&self) -> bool {
+    pub(crate) fn is_paged(&self) -> bool {
         self.format >= FORMAT_PAGED
     }
 
-    pub(in crate::backup) fn page_ids(&self) -> impl Iterator<Item = PageId> {
+    pub(crate) fn page_ids(&self) -> impl Iterator<Item = PageId> {
         let lists =
             self.pages.iter().flat_map(|span| [&span.objects, &span.checkpoints, &span.epochs]);
         lists.flatten().copied()
     }
 
     /// Whether this is the name of one of the head's pages, or of the spare copy of one.
-    pub(in crate::backup) fn lists_page(&self, name: &str) -> bool {
+    pub(crate) fn lists_page(&self, name: &str) -> bool {
         let name = name.strip_suffix(COPY_SUFFIX).unwrap_or(name);
         let Some(id) = PageId::of_page(name) else { return false };
         // Parsing accepts other spellings of the numbers, which are the names of other files.
         id.name() == name && self.page_ids().any(|listed| listed == id)
     }
 
-    pub(in crate::backup) fn pages_of_last_span(&mut self) -> Option<&mut SpanPages> {
+    pub(crate) fn pages_of_last_span(&mut self) -> Option<&mut SpanPages> {
         self.pages.get_mut(self.recent.spans.len().checked_sub(1)?)
     }
 
     /// The greatest horizon of the objects of the last span; 0 if none is compacted.
-    pub(in crate::backup) fn last_horizon_lsn(&self) -> Lsn {
+    pub(crate) fn last_horizon_lsn(&self) -> Lsn {
         let Some(span) = self.recent.spans.last() else { return Lsn::NONE };
         let pages = self.pages.get(self.recent.spans.len() - 1);
         span.horizon_lsn().max(pages.map_or(Lsn::NONE, |pages| Lsn::new(pages.horizon_lsn)))
@@ -115,19 +115,19 @@ impl Head {
 }
 
 impl PageId {
-    pub(in crate::backup) fn of(generation: u64, content: &[u8]) -> PageId {
+    pub(crate) fn of(generation: u64, content: &[u8]) -> PageId {
         let digest = u64::from_str_radix(&digest(content)[..PAGE_DIGEST_DIGITS], 16)
             .expect("a digest is hexadecimal");
         PageId { generation, bytes: content.len(), digest }
     }
 
     /// The inverse of [`PageId::name`].
-    pub(in crate::backup) fn of_page(name: &str) -> Option<PageId> {
+    pub(crate) fn of_page(name: &str) -> Option<PageId> {
         PageId::parse(name.strip_prefix(PAGES)?.strip_prefix('/')?)
     }
 
     /// The inverse of [`PageId::removal_list_name`].
-    pub(in crate::backup) fn of_removal_list(name: &str) -> Option<PageId> {
+    pub(crate) fn of_removal_list(name: &str) -> Option<PageId> {
         PageId::of_page(name.strip_suffix(REMOVAL_LIST_SUFFIX)?)
     }
 
@@ -141,16 +141,16 @@ impl PageId {
         })
     }
 
-    pub(in crate::backup) fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         format!("{PAGES}/{self}")
     }
 
     /// The names of the page and of its spare copy.
-    pub(in crate::backup) fn names(self) -> [String; 2] {
+    pub(crate) fn names(self) -> [String; 2] {
         [self.name(), self.name() + COPY_SUFFIX]
     }
 
-    pub(in crate::backup) fn removal_list_name(self) -> String {
+    pub(crate) fn removal_list_name(self) -> String {
         self.name() + REMOVAL_LIST_SUFFIX
     }
 }

@@ -5,20 +5,20 @@ use std::ops::RangeInclusive;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
 
-use crate::backup::BackupError;
-use crate::backup::manifest::{CONTRADICTION, Object, PageId, first_object_in, objects_in};
-use crate::backup::pages::read_page;
-use crate::backup::store::Store;
+use crate::BackupError;
+use crate::manifest::{CONTRADICTION, Object, PageId, first_object_in, objects_in};
+use crate::pages::read_page;
+use crate::store::Store;
 
 #[derive(Clone, Debug)]
-pub(in crate::backup) struct Page {
-    pub(in crate::backup) id: PageId,
+pub(crate) struct Page {
+    pub(crate) id: PageId,
     /// The first and the last object, and each compacted one that may end or delay a restorable
     /// range: it raises the horizon, or starts after the horizon of the earlier ones.
-    pub(in crate::backup) landmarks: Vec<Object>,
+    pub(crate) landmarks: Vec<Object>,
     /// The number of all objects, and their size.
-    pub(in crate::backup) count: usize,
-    pub(in crate::backup) bytes: u64,
+    pub(crate) count: usize,
+    pub(crate) bytes: u64,
     /// The least and the greatest [`Object::last_ms`].
     times_ms: RangeInclusive<u64>,
 }
@@ -26,7 +26,7 @@ pub(in crate::backup) struct Page {
 impl Page {
     /// Checks and abridges the content of a page. An entry does not have the start of its object,
     /// so the result needs [`Page::starting_at`].
-    pub(in crate::backup) fn of(id: PageId, text: &str) -> Option<Page> {
+    pub(crate) fn of(id: PageId, text: &str) -> Option<Page> {
         let (first_line, rest) = text.split_once('\n').unwrap_or((text, ""));
         let first = first_object_in(first_line)?;
         let later = objects_in(rest, first.end)?;
@@ -56,17 +56,17 @@ impl Page {
     }
 
     /// `None` if the first object cannot begin at `start`.
-    pub(in crate::backup) fn starting_at(&self, start: LogPosition) -> Option<Page> {
+    pub(crate) fn starting_at(&self, start: LogPosition) -> Option<Page> {
         let mut page = self.clone();
         page.landmarks[0].start = start;
         page.landmarks[0].advances().then_some(page)
     }
 
-    pub(in crate::backup) fn start(&self) -> LogPosition {
+    pub(crate) fn start(&self) -> LogPosition {
         self.landmarks[0].start
     }
 
-    pub(in crate::backup) fn end(&self) -> LogPosition {
+    pub(crate) fn end(&self) -> LogPosition {
         self.landmarks[self.landmarks.len() - 1].end
     }
 
@@ -75,7 +75,7 @@ impl Page {
     }
 
     /// Reads all objects of the page. The manifest with this name lists it, or has listed it.
-    pub(in crate::backup) fn read(
+    pub(crate) fn read(
         &self,
         store: &dyn Store,
         head_name: &str,

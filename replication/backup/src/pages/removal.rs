@@ -8,16 +8,16 @@
 //!      replaces. So an unlisted page of an earlier generation is never listed again.
 //!      Test: `an_edit_deletes_only_pages_that_nobody_can_list` in pages/tests.rs.
 //!
-//! [`Manifest::removed`]: crate::backup::Manifest::removed
+//! [`Manifest::removed`]: crate::Manifest::removed
 
 use std::collections::BTreeSet;
 
 use super::{FetchedPage, PageCache, fetch_page};
-use crate::backup::copy::REMOVED_MS;
-use crate::backup::deletion::Deleter;
-use crate::backup::manifest::{CHECKPOINTS, Head, PAGES, PageId, is_object_name};
-use crate::backup::parallel::try_each;
-use crate::backup::store::{Store, StoreError, list_if_allowed};
+use crate::copy::REMOVED_MS;
+use crate::deletion::Deleter;
+use crate::manifest::{CHECKPOINTS, Head, PAGES, PageId, is_object_name};
+use crate::parallel::try_each;
+use crate::store::{Store, StoreError, list_if_allowed};
 
 /// The number of names in a removal list.
 const LIST_NAMES: usize = 16;
@@ -25,7 +25,7 @@ const LIST_NAMES: usize = 16;
 const EDIT_LIST_NAMES: usize = 100;
 
 /// Moves names that are not due yet into removal lists. After an error, `head` must not be saved.
-pub(in crate::backup) fn fold_removed(
+pub(crate) fn fold_removed(
     store: &dyn Store,
     head: &mut Head,
     now_ms: u64,
@@ -55,7 +55,7 @@ pub(in crate::backup) fn fold_removed(
 
 /// Stores the names that an edit unlists in removal lists. Returns the names of these lists, and
 /// the names that did not fill one.
-pub(in crate::backup) fn fold_unlisted(
+pub(crate) fn fold_unlisted(
     store: &dyn Store,
     cache: &mut PageCache,
     generation: u64,
@@ -68,7 +68,7 @@ pub(in crate::backup) fn fold_unlisted(
 }
 
 /// Stores all these names in removal lists, and returns the names of the lists.
-pub(in crate::backup) fn store_removal_lists(
+pub(crate) fn store_removal_lists(
     store: &dyn Store,
     cache: &mut PageCache,
     generation: u64,
@@ -93,11 +93,7 @@ pub(in crate::backup) fn store_removal_lists(
 
 /// Deletes all objects for which an entry of `removed` stands. Those of a damaged removal list
 /// stay, like the objects of an interrupted copy. Fails at an object that `head` lists.
-pub(in crate::backup) fn delete_removed(
-    store: &dyn Store,
-    head: &Head,
-    name: &str,
-) -> Result<(), StoreError> {
+pub(crate) fn delete_removed(store: &dyn Store, head: &Head, name: &str) -> Result<(), StoreError> {
     let deleter = Deleter::new(store, &head.recent).with_head(head);
     if let Some(id) = PageId::of_removal_list(name)
         && let FetchedPage::Intact(text) = fetch_page(store, name, id)?
@@ -117,7 +113,7 @@ fn delete_with_copy(deleter: Deleter<'_>, name: &str) -> Result<(), StoreError> 
 
 /// Deletes the pages of earlier generations that `head` does not list, after it has replaced both
 /// manifests. These pages may have the digests of erased objects.
-pub(in crate::backup) fn delete_unlisted_pages(
+pub(crate) fn delete_unlisted_pages(
     store: &dyn Store,
     deleter: Deleter<'_>,
     replaced: &Head,

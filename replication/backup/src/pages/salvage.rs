@@ -15,14 +15,12 @@ use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_engine::replica::LogPosition;
 
 use super::{PageCache, read_head};
-use crate::backup::BackupError;
-use crate::backup::elements::ElementCursor;
-use crate::backup::listing::list_segments;
-use crate::backup::manifest::{
-    ManifestError, Object, PageId, SEGMENTS, Span, object_end_in, object_lines,
-};
-use crate::backup::outline::Outline;
-use crate::backup::store::{OBJECT_BYTES_MAX, Store};
+use crate::BackupError;
+use crate::elements::ElementCursor;
+use crate::listing::list_segments;
+use crate::manifest::{ManifestError, Object, PageId, SEGMENTS, Span, object_end_in, object_lines};
+use crate::outline::Outline;
+use crate::store::{OBJECT_BYTES_MAX, Store};
 
 const NO_CHAIN: ManifestError = ManifestError::Damaged("the objects of a lost page are incomplete");
 
@@ -48,10 +46,7 @@ impl Place {
 }
 
 /// Reads the manifest with this name, even if some of its pages are lost.
-pub(in crate::backup) fn salvage_pages(
-    store: &dyn Store,
-    name: &'static str,
-) -> Result<Outline, BackupError> {
+pub(crate) fn salvage_pages(store: &dyn Store, name: &'static str) -> Result<Outline, BackupError> {
     let head = read_head(store, name)?;
     let mut cache = PageCache::default();
     cache.read_pages(store, name, &head, &mut |_, error| match error {
@@ -141,11 +136,7 @@ fn find_chain(
 }
 
 /// The entry of an object. `None` unless its content continues `start`, and matches its name.
-pub(in crate::backup) fn describe_object(
-    name: &str,
-    content: &[u8],
-    start: LogPosition,
-) -> Option<Object> {
+pub(crate) fn describe_object(name: &str, content: &[u8], start: LogPosition) -> Option<Object> {
     let mut object = Object { start, end: start, last_ms: 0, bytes: 0, digest: String::new() };
     let mut cursor = ElementCursor::new(content, start);
     while let Some(element) = cursor.next().ok()? {

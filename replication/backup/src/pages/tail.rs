@@ -7,13 +7,13 @@ use cairnlog_engine::replica::LogPosition;
 use serde::{Deserialize, Serialize};
 
 use super::{PageCache, read_head, read_page};
-use crate::backup::BackupError;
-use crate::backup::manifest::{
+use crate::BackupError;
+use crate::manifest::{
     Checkpoint, MANIFEST, ManifestError, Object, PageId, Span, checkpoint_in, object_end_in,
     objects_in,
 };
-use crate::backup::parallel::in_order;
-use crate::backup::store::Store;
+use crate::parallel::in_order;
+use crate::store::Store;
 
 const INVALID: ManifestError = ManifestError::Damaged("a page has an invalid entry");
 /// The cache of pages is emptied when it exceeds this size.
@@ -21,28 +21,28 @@ const CACHED_BYTES_MAX: usize = 4 << 20;
 
 /// A place in the objects of a backup, and one in its checkpoints. The default is before all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::backup) struct Cursor {
-    pub(in crate::backup) segment: u64,
-    pub(in crate::backup) offset: u64,
-    pub(in crate::backup) checkpoint_lsn: u64,
+pub(crate) struct Cursor {
+    pub(crate) segment: u64,
+    pub(crate) offset: u64,
+    pub(crate) checkpoint_lsn: u64,
 }
 
 impl Cursor {
-    pub(in crate::backup) const END: Cursor =
+    pub(crate) const END: Cursor =
         Cursor { segment: u64::MAX, offset: u64::MAX, checkpoint_lsn: u64::MAX };
 
-    pub(in crate::backup) fn has_reached(self, position: LogPosition) -> bool {
+    pub(crate) fn has_reached(self, position: LogPosition) -> bool {
         (position.segment, position.offset) <= (self.segment, self.offset)
     }
 }
 
 /// The entries after a cursor, oldest first.
 #[derive(Debug, Default)]
-pub(in crate::backup) struct Tail {
-    pub(in crate::backup) objects: Vec<Object>,
-    pub(in crate::backup) checkpoints: Vec<Checkpoint>,
+pub(crate) struct Tail {
+    pub(crate) objects: Vec<Object>,
+    pub(crate) checkpoints: Vec<Checkpoint>,
     /// Set if `objects` end with this segment, because they would be too many otherwise.
-    pub(in crate::backup) last_segment: Option<u64>,
+    pub(crate) last_segment: Option<u64>,
 }
 
 /// The objects that a tail has.
@@ -76,7 +76,7 @@ impl Tail {
 impl PageCache {
     /// Reads the present manifest from `cursor` on. Objects that start after `end` are left out,
     /// and so are the segments after the first `objects_max` objects.
-    pub(in crate::backup) fn tail(
+    pub(crate) fn tail(
         &mut self,
         store: &dyn Store,
         cursor: Cursor,

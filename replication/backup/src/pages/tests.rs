@@ -7,20 +7,18 @@ use cairnlog_engine::{Config, Log, Lsn};
 use parking_lot::Mutex;
 
 use super::{PageCache, PageWriter, delete_removed, fold_removed, read_head};
-use crate::backup::copy::REMOVED_MS;
-use crate::backup::deletion::Deleter;
-use crate::backup::edit::{Change, edit_manifest};
-use crate::backup::fetch::if_usable;
-use crate::backup::listing::visit_stretches;
-use crate::backup::manifest::tests::{manifest, position};
-use crate::backup::manifest::{
+use crate::copy::REMOVED_MS;
+use crate::deletion::Deleter;
+use crate::edit::{Change, edit_manifest};
+use crate::fetch::if_usable;
+use crate::listing::visit_stretches;
+use crate::manifest::tests::{manifest, position};
+use crate::manifest::{
     Checkpoint, FORMAT_PAGED, Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PAGES, PageId, Span,
     digest,
 };
-use crate::backup::store::{MemoryStore, Replaced, Store, StoreError, Version};
-use crate::backup::{
-    BackupError, Copier, DirectorySource, Source, read_manifest, read_outline, verify,
-};
+use crate::store::{MemoryStore, Replaced, Store, StoreError, Version};
+use crate::{BackupError, Copier, DirectorySource, Source, read_manifest, read_outline, verify};
 
 const START_MS: u64 = 1_800_000_000_000;
 

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 
 use super::PageCache;
-use crate::backup::BackupError;
-use crate::backup::copy::OBJECT_BYTES;
-use crate::backup::manifest::{
+use crate::BackupError;
+use crate::copy::OBJECT_BYTES;
+use crate::manifest::{
     Head, MANIFEST, Object, PageId, Span, SpanPages, checkpoint_lines, epoch_lines, object_lines,
 };
-use crate::backup::outline::{Outline, Part};
-use crate::backup::parallel::try_each;
-use crate::backup::store::Store;
+use crate::outline::{Outline, Part};
+use crate::parallel::try_each;
+use crate::store::Store;
 
 /// The finished entries of a list leave the head when they have this size.
 const SMALL_PAGE_BYTES: usize = 1 << 10;
@@ -24,7 +24,7 @@ const MEDIUM_PAGE_BYTES: usize = 48 << 10;
 const FULL_PAGE_BYTES: usize = 192 << 10;
 
 /// Writes the pages for one new head.
-pub(in crate::backup) struct PageWriter<'a> {
+pub(crate) struct PageWriter<'a> {
     store: &'a dyn Store,
     cache: &'a mut PageCache,
     generation: u64,
@@ -37,7 +37,7 @@ pub(in crate::backup) struct PageWriter<'a> {
 }
 
 impl<'a> PageWriter<'a> {
-    pub(in crate::backup) fn new(store: &'a dyn Store, cache: &'a mut PageCache) -> PageWriter<'a> {
+    pub(crate) fn new(store: &'a dyn Store, cache: &'a mut PageCache) -> PageWriter<'a> {
         PageWriter {
             store,
             cache,
@@ -50,7 +50,7 @@ impl<'a> PageWriter<'a> {
 
     /// Stores the pages for the result of an edit, and reuses the unchanged ones of the head that
     /// it replaces. `head` has the sparse manifest of `outline`, and no pages yet.
-    pub(in crate::backup) fn write_edit(
+    pub(crate) fn write_edit(
         mut self,
         replaced: &Head,
         outline: &Outline,
@@ -84,11 +84,7 @@ impl<'a> PageWriter<'a> {
     }
 
     /// Moves finished entries into stored pages. After an error, `head` must not be saved.
-    pub(in crate::backup) fn shrink(
-        mut self,
-        head: &mut Head,
-        now_ms: u64,
-    ) -> Result<(), BackupError> {
+    pub(crate) fn shrink(mut self, head: &mut Head, now_ms: u64) -> Result<(), BackupError> {
         self.generation = head.generation;
         head.pages.resize_with(head.recent.spans.len(), SpanPages::default);
         for (span, pages) in head.recent.spans.iter_mut().zip(&mut head.pages) {

@@ -15,6 +15,7 @@ use std::panic::resume_unwind;
 use std::path::Path;
 use std::thread::{self, ScopedJoinHandle};
 
+use cairnlog_datadir::lineage::{next_lineage, next_lineage_id, random};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::{ChangeError, OpenError};
 use cairnlog_engine::format::batch_prefix::prefix;
@@ -28,12 +29,11 @@ use super::pieces::{Piece, read_pieces};
 use super::space::Layout;
 use super::survey::Survey;
 use super::{Meter, RestoreError, UNFINISHED, compacted_error, read_object, to_log_error};
-use crate::backup::BackupError;
-use crate::backup::elements::{ElementCursor, committed_prefix, disk_order};
-use crate::backup::fetch::read_ahead;
-use crate::backup::manifest::Checkpoint;
-use crate::backup::plan::Plan;
-use crate::lineage::{next_lineage, next_lineage_id, random};
+use crate::BackupError;
+use crate::elements::{ElementCursor, committed_prefix, disk_order};
+use crate::fetch::read_ahead;
+use crate::manifest::Checkpoint;
+use crate::plan::Plan;
 
 /// The maximum number of writes in flight.
 const WRITES_MAX: usize = 3;

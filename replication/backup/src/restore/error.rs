@@ -5,11 +5,11 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use cairnlog_datadir::wall_clock::utc;
 use cairnlog_engine::{Lsn, LsnRange};
 
-use crate::backup::BackupError;
-use crate::backup::manifest::{Checkpoint, Manifest, Object};
-use crate::wall_clock::utc;
+use crate::BackupError;
+use crate::manifest::{Checkpoint, Manifest, Object};
 
 /// Why a log was not restored.
 #[derive(Debug, thiserror::Error)]

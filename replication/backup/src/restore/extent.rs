@@ -7,8 +7,8 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::select::{SelectedLog, select_logs};
 use super::{RestoreError, RestoreOptions, Target, unavailable_error};
-use crate::backup::logs::LogStore;
-use crate::backup::store::Store;
+use crate::logs::LogStore;
+use crate::store::Store;
 
 /// The records that a restore gives one log.
 #[derive(Clone, Debug)]
@@ -28,9 +28,9 @@ pub struct BackupExtent {
     /// The store's error, if it refuses the listing that finds records behind `end_lsn`.
     pub refused_listing: Option<String>,
     /// The end of the last whole object.
-    pub(in crate::backup) end: LogPosition,
+    pub(crate) end: LogPosition,
     /// The lineages of its epochs.
-    pub(in crate::backup) lineages: BTreeSet<u128>,
+    pub(crate) lineages: BTreeSet<u128>,
 }
 
 /// The extent of each log that a restore to `target` would build. Omits empty logs besides log 1.

@@ -9,13 +9,13 @@ use cairnlog_engine::internals::SegmentLengths;
 use cairnlog_engine::{Config, Lsn};
 
 use super::{RestoreError, read_object, unavailable_error};
-use crate::backup::BackupError;
-use crate::backup::logs::LogStore;
-use crate::backup::manifest::{Checkpoint, Manifest};
-use crate::backup::omitted::is_still_listed;
-use crate::backup::outline::Outline;
-use crate::backup::plan::Plan;
-use crate::backup::store::Store;
+use crate::BackupError;
+use crate::logs::LogStore;
+use crate::manifest::{Checkpoint, Manifest};
+use crate::omitted::is_still_listed;
+use crate::outline::Outline;
+use crate::plan::Plan;
+use crate::store::Store;
 
 /// The restore of one log.
 pub(super) struct Job<'a> {

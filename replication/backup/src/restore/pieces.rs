@@ -5,10 +5,10 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::job::Job;
 use super::{RestoreError, read_object};
-use crate::backup::BackupError;
-use crate::backup::elements::{ElementCursor, disk_order, end_position};
-use crate::backup::history::salvage::{intact_batches, read_damaged};
-use crate::backup::manifest::Object;
+use crate::BackupError;
+use crate::elements::{ElementCursor, disk_order, end_position};
+use crate::history::salvage::{intact_batches, read_damaged};
+use crate::manifest::Object;
 
 /// A stretch of an object.
 pub(super) struct Piece {

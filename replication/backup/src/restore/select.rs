@@ -3,21 +3,21 @@
 //! A server's backup has one manifest for each of its logs. A manifest's `complete_ms` is the time
 //! up to which the backup has all records of that log.
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
 
 use super::{ATTEMPTS_MAX, RestoreError, RestoreOptions, Target, compacted_error, read_object};
-use crate::backup::BackupError;
-use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::{if_usable, read_outline};
-use crate::backup::history::salvage::{intact_batches, read_damaged};
-use crate::backup::logs::logs_in;
-use crate::backup::manifest::{MANIFEST, MANIFEST_COPY, Manifest, Object};
-use crate::backup::omitted::{Listing, Omitted, is_still_listed, load_listing};
-use crate::backup::outline::Outline;
-use crate::backup::pages::read_head;
-use crate::backup::store::{Store, StoreError};
-use crate::wall_clock::now_ms;
+use crate::BackupError;
+use crate::elements::ElementCursor;
+use crate::fetch::{if_usable, read_outline};
+use crate::history::salvage::{intact_batches, read_damaged};
+use crate::logs::logs_in;
+use crate::manifest::{MANIFEST, MANIFEST_COPY, Manifest, Object};
+use crate::omitted::{Listing, Omitted, is_still_listed, load_listing};
+use crate::outline::Outline;
+use crate::pages::read_head;
+use crate::store::{Store, StoreError};
 
 /// A log to restore.
 pub(super) struct SelectedLog {
@@ -167,7 +167,7 @@ fn first_usable_batch_since(
 
 /// Fails if records that are dated at or after this time may have arrived before it: by the notes
 /// of the copier, or by the present clock.
-pub(in crate::backup) fn check_time(
+pub(crate) fn check_time(
     store: &dyn Store,
     log: u32,
     outline: &Outline,
@@ -231,7 +231,7 @@ impl Outline {
 
 /// Finds the first non-empty batch in `object` that was appended at or after `time_ms`, or that
 /// covers such a batch.
-pub(in crate::backup) fn first_batch_since(
+pub(crate) fn first_batch_since(
     store: &dyn Store,
     object: &Object,
     time_ms: u64,

@@ -14,9 +14,9 @@ use super::job::Job;
 use super::select::select_logs;
 use super::space::{Layout, choose_layout};
 use super::{Meter, RestoreError, RestoreOptions, Restored, describe, to_log_error};
-use crate::backup::Progress;
-use crate::backup::fetch::read_outline;
-use crate::backup::store::Store;
+use crate::Progress;
+use crate::fetch::read_outline;
+use crate::store::Store;
 
 /// Builds the log of a backup up to `end_lsn`. The caller starts its lineage.
 pub(crate) fn restore_on(

@@ -14,8 +14,8 @@ use cairnlog_engine::internals::SegmentLengths;
 
 use super::job::Job;
 use super::{Meter, RestoreError, read_object};
-use crate::backup::fetch::read_ahead;
-use crate::backup::manifest::Object;
+use crate::fetch::read_ahead;
+use crate::manifest::Object;
 
 /// The size of the sample that chooses a layout.
 const FEW_PROBES: u64 = 8;

@@ -20,9 +20,9 @@ use cairnlog_engine::{Lsn, LsnRange, Verdict};
 use super::job::Job;
 use super::pieces::Piece;
 use super::{RestoreError, Restored, to_log_error};
-use crate::backup::BackupError;
-use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::{if_usable, read_checkpoint};
+use crate::BackupError;
+use crate::elements::ElementCursor;
+use crate::fetch::{if_usable, read_checkpoint};
 
 /// What is `None` has to be read from the finished log. The default knows nothing.
 #[derive(Default)]

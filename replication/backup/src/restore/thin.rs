@@ -13,6 +13,7 @@
 //!
 //! Bounds: the tables of streams and producers, their checkpoint, and the live records.
 
+use cairnlog_datadir::producers::{self, Limits, ProducerTable};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::version::Fault;
@@ -21,12 +22,11 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::job::{Compaction, Job, Thinning};
 use super::{Meter, RestoreError, read_object};
-use crate::backup::BackupError;
-use crate::backup::compact::{Filter, summarize};
-use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::read_ahead;
-use crate::backup::manifest::{Checkpoint, Object};
-use crate::producers::{self, Limits, ProducerTable};
+use crate::BackupError;
+use crate::compact::{Filter, summarize};
+use crate::elements::ElementCursor;
+use crate::fetch::read_ahead;
+use crate::manifest::{Checkpoint, Object};
 
 /// An object is compacted only if it shrinks by at least 1/10, like a segment on a full disk.
 const GAIN_DIVISOR: u64 = 10;

@@ -3,9 +3,9 @@
 use std::io::{self, Read};
 
 use super::ScrubHost;
-use crate::backup::manifest::{Checkpoint, Object, ObjectRef, digest};
-use crate::backup::pages::{Cursor, Tail};
-use crate::backup::store::OBJECT_BYTES_MAX;
+use crate::manifest::{Checkpoint, Object, ObjectRef, digest};
+use crate::pages::{Cursor, Tail};
+use crate::store::OBJECT_BYTES_MAX;
 
 pub(super) struct Entry<'a> {
     pub(super) stored: ObjectRef<'a>,

@@ -15,13 +15,13 @@ use std::ops::Range;
 use cairnlog_engine::Lsn;
 
 use super::first_needed_segment;
-use crate::backup::manifest::{
+use crate::manifest::{
     Checkpoint, Head, MANIFEST, Object, PageId, PageTexts, Span, checkpoint_in, objects_in,
 };
-use crate::backup::pages::{read_head, read_page};
-use crate::backup::restore::first_batch_since;
-use crate::backup::store::Store;
-use crate::backup::{BackupError, Copied};
+use crate::pages::{read_head, read_page};
+use crate::restore::first_batch_since;
+use crate::store::Store;
+use crate::{BackupError, Copied};
 
 /// A point to which a log can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,18 +10,19 @@
 
 use std::collections::BTreeSet;
 
+use cairnlog_datadir::lineage::random;
+
 use super::Round;
 use super::entry::{Entry, entries_of};
 use super::state::Damage;
-use crate::backup::BackupError;
-use crate::backup::compact::delete_late_uploads;
-use crate::backup::copy::Compression;
-use crate::backup::fetch::{Fetched, fetch_object};
-use crate::backup::manifest::{FORMAT_COMPRESSED, MANIFEST, ObjectRef, PAGES, PageId, digest, hex};
-use crate::backup::pages::{FetchedPage, fetch_page, read_head};
-use crate::backup::parallel::screen;
-use crate::backup::store::{StoreError, Version};
-use crate::lineage::random;
+use crate::BackupError;
+use crate::compact::delete_late_uploads;
+use crate::copy::Compression;
+use crate::fetch::{Fetched, fetch_object};
+use crate::manifest::{FORMAT_COMPRESSED, MANIFEST, ObjectRef, PAGES, PageId, digest, hex};
+use crate::pages::{FetchedPage, fetch_page, read_head};
+use crate::parallel::screen;
+use crate::store::{StoreError, Version};
 
 const LOST_PAGE: &str = "lost in both copies, so only `restore --salvage` can read the manifest";
 
@@ -194,7 +195,7 @@ fn assert_restores_page(id: PageId, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::manifest;
+    use crate::manifest::tests::manifest;
 
     #[test]
     #[should_panic(expected = "BACKUPSCRUB-1")]

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::probe::Findings;
-use crate::backup::manifest::{CHECKPOINTS, SEGMENTS, number_in};
-use crate::backup::pages::Cursor;
-use crate::backup::store::{Store, StoreError, Version};
+use crate::manifest::{CHECKPOINTS, SEGMENTS, number_in};
+use crate::pages::Cursor;
+use crate::store::{Store, StoreError, Version};
 
 pub(super) const STATE: &str = "verification.json";
 const HOUR_MS: u64 = 3600 * 1000;
@@ -113,7 +113,7 @@ impl Damage {
 
 impl ScrubState {
     /// Marks a backup that has just been created.
-    pub(in crate::backup) fn create(store: &dyn Store) -> Result<(), StoreError> {
+    pub(crate) fn create(store: &dyn Store) -> Result<(), StoreError> {
         store.put(STATE, ScrubState { reads_by_default: true, ..ScrubState::default() }.encode())
     }
 

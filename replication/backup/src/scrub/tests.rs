@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{DAMAGED_MAX, Round, ScrubHost, ScrubSettings, ScrubState};
-use crate::backup::edit::{Change, edit_manifest};
-use crate::backup::manifest::tests::{manifest, position};
-use crate::backup::manifest::{
+use crate::edit::{Change, edit_manifest};
+use crate::manifest::tests::{manifest, position};
+use crate::manifest::{
     Checkpoint, FORMAT_PAGED, Head, MANIFEST, Manifest, Object, PAGES, SEGMENTS, digest,
 };
-use crate::backup::pages::{PageCache, PageWriter, read_head};
-use crate::backup::store::{COLD_STORAGE, LocalStore, Replaced, Store, StoreError, Version};
-use crate::backup::{BackupError, read_manifest, verify};
+use crate::pages::{PageCache, PageWriter, read_head};
+use crate::store::{COLD_STORAGE, LocalStore, Replaced, Store, StoreError, Version};
+use crate::{BackupError, read_manifest, verify};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const BATCHES: &[u8] = b"secret";

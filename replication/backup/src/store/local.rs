@@ -10,23 +10,23 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cairnlog_datadir::lineage::random;
 use cairnlog_engine::internals::{disk_space, sync_directory};
 
 use super::{LOCK, Replaced, Store, StoreError, Version, bytes_max_of, is_between};
-use crate::backup::manifest::digest;
-use crate::lineage::random;
+use crate::manifest::digest;
 
 /// A compare-and-swap waits this long for the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(in crate::backup) struct LocalStore {
+pub(crate) struct LocalStore {
     root: PathBuf,
 }
 
 impl LocalStore {
-    pub(in crate::backup) fn new(root: &Path) -> LocalStore {
+    pub(crate) fn new(root: &Path) -> LocalStore {
         LocalStore { root: root.to_owned() }
     }
 

@@ -28,7 +28,6 @@ impl Client {
         }
     }
 
-    #[cfg(feature = "server")]
     pub(crate) async fn administer_leader(&self, body: String) -> Result<String, ClientError> {
         let request = JsonRequest::Administer { body, needs_leader: true };
         let idempotence = Idempotence::of_json(&request);
@@ -36,7 +35,6 @@ impl Client {
         self.cluster.request_from_leader(&request, idempotence, decode_json_text).await
     }
 
-    #[cfg(feature = "server")]
     pub(crate) async fn administer_node(
         &self,
         server: &str,

@@ -25,8 +25,6 @@
 //! Bounds: those of `ClientConfig`. Every call ends by its deadline, except a reader that waits for
 //! new records and an appender whose appends are being acknowledged.
 
-#![cfg_attr(not(feature = "server"), allow(dead_code, reason = "a node uses more of it"))]
-
 mod address;
 mod administration;
 pub(crate) mod append;

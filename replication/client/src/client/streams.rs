@@ -42,7 +42,6 @@ const SEQUENCES_PER_APPEND: usize = 1;
 
 /// The result of an append to streams.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct AppendedToStreams {
     /// For each part, the position of its records in the stream.
     pub places: Vec<StreamPlace>,

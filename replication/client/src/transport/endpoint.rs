@@ -500,7 +500,7 @@ impl Endpoint {
 ///
 /// # Errors
 /// [`TransportError::Bind`] if the port is not available.
-#[cfg(feature = "server")]
+#[cfg(feature = "certificates")]
 pub fn bare_endpoint(port: u16, limits: &Limits) -> Result<quinn::Endpoint, TransportError> {
     let security = Security::throw_away()?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -272,7 +272,7 @@ async fn receive<T: Layout>(connection: &Connection) -> Result<T, TransportError
     Ok(login::decode(body)?)
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
 

@@ -12,13 +12,9 @@
 //! - [`Limits`] bounds memory and time.
 //!
 //! Early data (0-RTT) and resumed sessions are never used, because a third party could replay them.
-#![cfg_attr(
-    not(feature = "server"),
-    allow(dead_code, unused_imports, reason = "a client uses only a part of it")
-)]
 
 mod authorizer;
-#[cfg(feature = "server")]
+#[cfg(feature = "certificates")]
 mod certificates;
 mod client;
 mod congestion;
@@ -29,7 +25,6 @@ mod greeting;
 mod handshake;
 mod hosts;
 mod limits;
-#[cfg(feature = "server")]
 mod listeners;
 mod log_data;
 mod login;
@@ -49,13 +44,13 @@ mod udp;
 mod validity;
 mod writer;
 
-#[cfg(feature = "server")]
+#[cfg(feature = "certificates")]
 pub use certificates::{
     Authority, development_hosts, make_development_certificates, make_development_certificates_for,
 };
 pub use client::{ClientConnection, Lane, LaneReceiver, LaneSender};
 pub use congestion::CongestionControl;
-#[cfg(feature = "server")]
+#[cfg(feature = "certificates")]
 pub use endpoint::bare_endpoint;
 pub use endpoint::{Accepted, Endpoint};
 pub use error::TransportError;
@@ -64,14 +59,10 @@ pub(crate) use handshake::FailureHandler;
 pub use handshake::{HandshakeFailure, HandshakeFault};
 pub(crate) use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
-#[cfg(feature = "server")]
 pub use listeners::{ClientCertificate, ListenerTls, https_settings};
 pub(crate) use login::Gate;
-#[cfg(feature = "etcd")]
 pub(crate) use names::Names;
-#[cfg(feature = "server")]
 pub(crate) use peer::BATCHES_VERSION;
-#[cfg(feature = "server")]
 pub(crate) use peer::COMPACT_NOW_VERSION;
 pub(crate) use peer::{
     COMPACTION_VERSION, LINEAGES_VERSION, LOGS_VERSION, SKIPS_VERSION, STREAMS_VERSION,

@@ -54,12 +54,10 @@ const PAUSE_VERSION: u8 = 10;
 /// The first version that supports compaction and erasure, between nodes and for clients.
 pub(crate) const COMPACTION_VERSION: u8 = 12;
 /// The first version that supports the batches of producers, and metadata of positions.
-#[cfg(feature = "server")]
 pub(crate) const BATCHES_VERSION: u8 = 13;
 /// The first version that supports [`Message::Room`].
 const ROOM_VERSION: u8 = 14;
 /// The first version whose nodes compact on request.
-#[cfg(feature = "server")]
 pub(crate) const COMPACT_NOW_VERSION: u8 = 14;
 /// The first version that supports format level 8, between nodes and for backups.
 pub(crate) const SKIPS_VERSION: u8 = 15;
@@ -85,7 +83,6 @@ const NUMBER_TAKEN: VarInt = VarInt::from_u32(3);
 /// What a node has measured on its connection to another node. The counts begin with the
 /// connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PeerLink {
     /// The number of the other node.
     pub node_id: u64,

@@ -172,7 +172,7 @@ impl Security {
     ///
     /// # Errors
     /// The system's random number generator fails.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "certificates")]
     pub fn throw_away() -> Result<Security, TransportError> {
         let generated = rcgen::generate_simple_self_signed(vec!["throw-away.cairnlog".to_owned()])
             .map_err(crypto_error)?;
@@ -335,7 +335,6 @@ impl Security {
 
     /// TLS settings for connecting to a server that is not a node, such as etcd. The server's
     /// certificate is verified against its host name.
-    #[cfg(feature = "etcd")]
     pub(crate) fn for_calling_by_name(&self) -> Result<ClientConfig, TransportError> {
         let roots = self.roots.clone().ok_or_else(|| {
             TransportError::Making(

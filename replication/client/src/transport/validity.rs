@@ -28,7 +28,6 @@ const LIFETIME_PARTS: u64 = 6;
 
 /// A certificate and its validity period.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CertificateStatus {
     /// `own` for `cert.pem`, `authority` for `ca.pem`, `public` for the certificate of HTTPS and
     /// Kafka if it is a separate one, or `node-N` for the certificate of a connected node.

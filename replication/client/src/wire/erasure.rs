@@ -24,7 +24,6 @@ pub enum Copies {
 /// Whether a node or a backup has erased the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum ErasureState {
     /// None of its files has them.
     Erased,
@@ -39,7 +38,6 @@ pub enum ErasureState {
 
 /// How far a node or a backup has come with an erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ErasureProgress {
     /// The summary.
     pub state: ErasureState,
@@ -97,7 +95,6 @@ impl From<Erasure> for ErasureProgress {
 
 /// How far a node has come with an erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NodeErasure {
     /// The number of the node.
     pub node_id: u64,
@@ -114,7 +111,6 @@ pub struct NodeErasure {
 
 /// How far the backup of a log has come with an erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BackupErasure {
     /// The address of the backup.
     pub url: String,
@@ -126,7 +122,6 @@ pub struct BackupErasure {
 
 /// How far the nodes and the backup of a log have come with an erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LogErasure {
     /// Every member, and every standby that the leader knows, but no witness.
     pub nodes: Vec<NodeErasure>,

@@ -176,7 +176,6 @@ impl JsonBody {
     }
 
     /// The request, if this version supports it.
-    #[cfg(feature = "server")]
     pub(crate) fn request(&self) -> Option<&JsonRequest> {
         (*self.request).as_ref().ok()
     }

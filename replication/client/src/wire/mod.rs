@@ -5,8 +5,6 @@
 //! frames from borrowed records. The other modules have the fields and responses of one feature
 //! each. Decoding never panics, and checks each declared length before it allocates.
 
-#![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a node encodes responses"))]
-
 pub(crate) mod claims;
 pub(crate) mod compaction;
 pub(crate) mod compressed;

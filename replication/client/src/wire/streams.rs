@@ -41,7 +41,6 @@ impl StreamPart {
     ///
     /// # Errors
     /// A message, if the description or the length of an envelope is invalid.
-    #[cfg(feature = "server")]
     pub(crate) fn parse(
         &self,
         inspect: impl FnOnce(&StreamAppend<'_>),
@@ -167,7 +166,6 @@ impl StreamSelector {
 /// Records of one stream that a worker has to process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Claim {
     /// The name of the stream.
     pub stream: String,

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::divergence::Summary;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::divergence::Summary;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::node_id::NodeId;
 
 /// Finds the lineage that a node with `serve --adopt` joins.
 #[derive(Debug)]

@@ -7,18 +7,18 @@ mod sweep;
 use std::ops::Range;
 use std::sync::Arc;
 
+use tempfile::TempDir;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::{Identity, LeaderId, Promise, Replica};
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Lsn};
-use tempfile::TempDir;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 
 use self::sweep::{Faults, sweep};
 use super::{LineageError, RollbackTarget, StoppedLog};
 use crate::cluster_state;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
 
 const ORDERS: u64 = 30;
 const MISTAKES: u64 = 10;

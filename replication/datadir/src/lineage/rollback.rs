@@ -22,10 +22,10 @@ use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::offline::{ForkError, ForkReader};
 use cairnlog_engine::replica::{NewLineage, Replica};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::{LineageError, RollbackTarget, StoppedLog, start_lineage};
 use crate::producers::{encode, table_at};
-use crate::protocol::node_id::NodeId;
 use crate::{cluster_state, lineage_file};
 
 /// Result of a rollback.
@@ -210,11 +210,11 @@ fn fork_of_interrupted_rollback(
 mod tests {
     use cairnlog_engine::answers::Epoch;
     use cairnlog_engine::replica::{Identity, LeaderId, Promise};
+    use cairnlog_protocol::members::Members;
+    use cairnlog_protocol::rollback_detection::ClusterState;
 
     use super::*;
     use crate::lineage::undo;
-    use crate::protocol::members::Members;
-    use crate::protocol::rollback_detection::ClusterState;
 
     /// A stopped log of node 2, with 9 records.
     fn filled(directory: &Path) -> u128 {

@@ -14,9 +14,9 @@ use cairnlog_engine::format::packed::{HEADER_BYTES, PackedHeader};
 use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::{Config, Log, LogReader};
+use cairnlog_protocol::members::{Members, is_same_directory};
 
 use crate::cluster_state;
-use crate::protocol::members::{Members, is_same_directory};
 
 /// A log in a directory, or on a simulated disk.
 #[derive(Debug)]

@@ -22,11 +22,11 @@
 //!      Test: `any_bytes`.
 
 use cairnlog_engine::Lsn;
+use cairnlog_protocol::layout::{Decoder, Layout, Malformed, UpTo, put, put_count};
 
 use super::forgotten::{FILTER_BYTES, Forgotten};
 use super::history::{History, Stretch};
 use super::table::{Limits, ProducerTable};
-use crate::layout::{Decoder, Layout, Malformed, UpTo, put, put_count};
 
 const MAGIC: [u8; 8] = *b"CLprod\0\x02";
 const MAGIC_V1: [u8; 8] = *b"CLprod\0\x01";

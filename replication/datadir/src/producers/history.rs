@@ -8,8 +8,7 @@
 use std::collections::VecDeque;
 
 use cairnlog_engine::{Lsn, LsnRange};
-
-use crate::layout::layout;
+use cairnlog_protocol::layout::layout;
 
 /// The result of checking the sequence numbers of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ mod history;
 mod numbering;
 mod table;
 
-pub use crate::layout::Malformed;
+pub use cairnlog_protocol::layout::Malformed;
 pub use codec::{decode, encode};
 pub(crate) use follow::{
     apply_batch, follow, initial_table, read_table_bytes, replayed_table, require_checkpoint,

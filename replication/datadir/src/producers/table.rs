@@ -23,10 +23,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::message::APPENDS_IN_FLIGHT_MAX;
 
 use super::forgotten::Forgotten;
 use super::history::{History, Stretch, Truncated, Verdict};
-use crate::protocol::message::APPENDS_IN_FLIGHT_MAX;
 
 /// The maximum size of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,12 +5,12 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
 
 use super::{OtherReplica, STALL_FACTOR};
-use crate::protocol::common_tests::{LEADERS, actions, new_node, node_id, promise, takes_all};
-use crate::protocol::divergence::Summary;
-use crate::protocol::failover::{ElectionTask, Failover};
-use crate::protocol::members::{Members, Sets};
-use crate::protocol::message::Message;
-use crate::protocol::node::Node;
+use crate::common_tests::{LEADERS, actions, new_node, node_id, promise, takes_all};
+use crate::divergence::Summary;
+use crate::failover::{ElectionTask, Failover};
+use crate::members::{Members, Sets};
+use crate::message::Message;
+use crate::node::Node;
 
 const AFTER_MS: u64 = 600;
 const BEGAN_MS: u64 = 1000;

@@ -20,10 +20,10 @@ use cairnlog_engine::replica::WantedCheckpoint;
 use super::repair::{RESPONSE_TIMEOUT_MS, RETRY_MS};
 use super::{AntiEntropy, Job, RepairTask};
 use crate::layout::{CheckedRest, layout};
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
-use crate::protocol::snapshot_install::STATE_BYTES_MAX;
+use crate::message::Message;
+use crate::node_id::NodeId;
+use crate::partial_checkpoint::RESUME_WITHIN_MS;
+use crate::snapshot_install::STATE_BYTES_MAX;
 
 /// A transfer that has begun moves to another connected peer after this many timeouts.
 const TIMEOUTS_BESIDE_OTHERS_MAX: u64 = 3;

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairnlog_engine::replica::Wanted;
 
 use super::{AntiEntropy, Job, PART_BYTES_MAX, RANGE_BYTES_MAX, RepairTask};
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
+use crate::message::Message;
+use crate::node_id::NodeId;
 
 /// Time between two searches for damage.
 pub(super) const SEARCH_INTERVAL_MS: u64 = 1000;

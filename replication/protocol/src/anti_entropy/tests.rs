@@ -6,8 +6,8 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{Wanted, WantedCheckpoint};
 
 use super::*;
-use crate::protocol::anti_entropy::repair::RepairStep;
-use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
+use crate::anti_entropy::repair::RepairStep;
+use crate::partial_checkpoint::RESUME_WITHIN_MS;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

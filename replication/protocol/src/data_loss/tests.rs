@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::LeaderId;
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::*;
-use crate::protocol::action::Notice;
-use crate::protocol::message::Message;
-use crate::protocol::node::Settings;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::MemberHistory;
-use crate::protocol::view::RoleKind;
-use cairnlog_engine::replica::{LogPosition, Promise};
+use crate::action::Notice;
+use crate::message::Message;
+use crate::node::Settings;
+use crate::node_id::NodeId;
+use crate::rollback_detection::MemberHistory;
+use crate::view::RoleKind;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

@@ -6,9 +6,9 @@ use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{EpochBoundary, LeaderId, Promise};
 
 use super::*;
-use crate::protocol::action::Lookup;
-use crate::protocol::common_tests::{actions, node_id as node};
-use crate::protocol::members::Members;
+use crate::action::Lookup;
+use crate::common_tests::{actions, node_id as node};
+use crate::members::Members;
 
 const STANDING_MS_MAX: u64 = 1000;
 

@@ -9,9 +9,9 @@ use cairnlog_engine::answers::Epoch;
 use super::{
     ACTIVATION_RETRY_MS, CampaignMode, ElectionTask, Failover, MEMBER_CHANGE_PAUSE_MS, Step,
 };
-use crate::protocol::grant::ActivationResult;
-use crate::protocol::node::Node;
-use crate::protocol::node_id::NodeId;
+use crate::grant::ActivationResult;
+use crate::node::Node;
+use crate::node_id::NodeId;
 
 impl Failover {
     /// The leader's next deadline: to step down, activate its epoch, or change the membership.

@@ -5,13 +5,13 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LogPosition, Missing, Promise};
 
 use super::*;
-use crate::protocol::common_tests::{
+use crate::common_tests::{
     LEADERS, SET, actions, end, new_leader_of_three, new_node, node_id, promise, takes_all,
 };
-use crate::protocol::divergence::Summary;
-use crate::protocol::grant::ActivationResult;
-use crate::protocol::members::Members;
-use crate::protocol::priorities::Priorities;
+use crate::divergence::Summary;
+use crate::grant::ActivationResult;
+use crate::members::Members;
+use crate::priorities::Priorities;
 
 const INTERVAL_MS: u64 = 50;
 const LEASE_MS: u64 = 250;

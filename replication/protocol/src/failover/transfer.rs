@@ -8,11 +8,11 @@
 use cairnlog_engine::answers::Epoch;
 
 use super::{ElectionTask, Failover};
-use crate::protocol::drain::{Cause, DRAIN_MS_MAX, Intake, LogEnd};
-use crate::protocol::message::Message;
-use crate::protocol::node::Node;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
+use crate::drain::{Cause, DRAIN_MS_MAX, Intake, LogEnd};
+use crate::message::Message;
+use crate::node::Node;
+use crate::node_id::NodeId;
+use crate::view::RoleKind;
 
 /// A promoted follower repeats its request for this long, because the leader ignores it during
 /// another attempt. This is shorter than a drain, so that one promotion pauses the appends once.

@@ -1,11 +1,11 @@
 //! Tests of when a leader hands over, and to which replica.
 
 use super::*;
-use crate::protocol::common_tests::{
+use crate::common_tests::{
     LEADERS, end, new_leader_of, new_leader_of_three, node_id, promise, takes_all,
 };
-use crate::protocol::divergence::Summary;
-use crate::protocol::message::Message;
+use crate::divergence::Summary;
+use crate::message::Message;
 
 /// Node 1 leads three nodes. All have every record below `lsn`.
 fn leader_with_all(lsn: u64) -> Node {

@@ -3,11 +3,11 @@
 use cairnlog_engine::Lsn;
 
 use super::*;
-use crate::protocol::common_tests::{
+use crate::common_tests::{
     LEADERS, SET, actions, end, new_leader_of_three, new_node, node_id, promise, sent, takes_all,
 };
-use crate::protocol::divergence::Summary;
-use crate::protocol::failover::Failover;
+use crate::divergence::Summary;
+use crate::failover::Failover;
 
 const HEARTBEAT_MS: u64 = 50;
 const IDLE_HEARTBEAT_MS: u64 = 450;

@@ -6,11 +6,11 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::*;
-use crate::protocol::action::{Action, Lookup, Operation, SentPiece};
-use crate::protocol::common_tests::{actions, node_id as node};
-use crate::protocol::divergence::Summary;
-use crate::protocol::message::Message;
-use crate::protocol::node::Settings;
+use crate::action::{Action, Lookup, Operation, SentPiece};
+use crate::common_tests::{actions, node_id as node};
+use crate::divergence::Summary;
+use crate::message::Message;
+use crate::node::Settings;
 
 const LEASE_MS: u64 = 240;
 const GUARD_MS: u64 = 270;

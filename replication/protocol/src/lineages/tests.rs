@@ -6,10 +6,10 @@ use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::EpochBoundary;
 
 use super::*;
-use crate::protocol::common_tests::{
+use crate::common_tests::{
     LEADERS, actions, new_leader_of_three, node_id as node, promise, sent, start,
 };
-use crate::protocol::view::RoleKind;
+use crate::view::RoleKind;
 
 fn lineages(known: &[(u128, bool)]) -> Lineages {
     Lineages { log_id: 1, known: known.iter().copied().collect() }

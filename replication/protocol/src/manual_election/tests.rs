@@ -6,11 +6,11 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, Promise};
 
 use super::*;
-use crate::protocol::action::{Action, Operation, Reason};
-use crate::protocol::divergence::Summary;
-use crate::protocol::message::Message;
-use crate::protocol::node::Settings;
-use crate::protocol::node_id::NodeId;
+use crate::action::{Action, Operation, Reason};
+use crate::divergence::Summary;
+use crate::message::Message;
+use crate::node::Settings;
+use crate::node_id::NodeId;
 
 fn id(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

@@ -8,11 +8,11 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::{Node, Settings};
-use crate::protocol::action::{Action, Lookup, Notice, Operation, Outcome, SentPiece};
-use crate::protocol::common_tests::{actions, node_id as node};
-use crate::protocol::divergence::Summary;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
+use crate::action::{Action, Lookup, Notice, Operation, Outcome, SentPiece};
+use crate::common_tests::{actions, node_id as node};
+use crate::divergence::Summary;
+use crate::message::Message;
+use crate::node_id::NodeId;
 
 /// A directory that is not a member.
 const STRANGE: u128 = 99;

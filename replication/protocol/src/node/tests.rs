@@ -5,12 +5,12 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{EpochBoundary, LogPosition, Promise};
 
 use super::*;
-use crate::protocol::action::{Lookup, ReadRequest, SentPiece};
-use crate::protocol::common_tests::{
+use crate::action::{Lookup, ReadRequest, SentPiece};
+use crate::common_tests::{
     LEADERS, actions, new_leader, new_node, node_id, promise, sent, start, takes_all,
 };
-use crate::protocol::members::{MembershipChange, Sets};
-use crate::protocol::segment_offset::SegmentOffset;
+use crate::members::{MembershipChange, Sets};
+use crate::segment_offset::SegmentOffset;
 
 fn place(offset: u64) -> LogPosition {
     let lsn = Lsn::new(1 + offset / 512);

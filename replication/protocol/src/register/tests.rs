@@ -1,7 +1,7 @@
 //! Tests of the register when nodes request epochs in turn.
 
 use super::*;
-use crate::protocol::common_tests::node_id as node;
+use crate::common_tests::node_id as node;
 
 fn members(third: u128) -> Members {
     [(node(1), 11), (node(2), 12), (node(3), third)].into()

@@ -5,8 +5,8 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::*;
-use crate::protocol::common_tests::{actions, node_id as node};
-use crate::protocol::node::Settings;
+use crate::common_tests::{actions, node_id as node};
+use crate::node::Settings;
 
 fn promise(epoch: u64, number: u64) -> Promise {
     let leader = LeaderId { node: number, incarnation: number.into(), nonce: 7 };

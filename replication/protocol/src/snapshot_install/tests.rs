@@ -4,12 +4,12 @@ use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::replica::{EpochBoundary, LeaderId, LogPosition};
 
 use super::*;
-use crate::protocol::action::{ReadRequest, Reason, SentPiece};
-use crate::protocol::common_tests::{
+use crate::action::{ReadRequest, Reason, SentPiece};
+use crate::common_tests::{
     LEADERS, actions, leader, new_leader, new_node, node_id, promise, sent, start,
 };
-use crate::protocol::gaps::GapMessage;
-use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
+use crate::gaps::GapMessage;
+use crate::partial_checkpoint::RESUME_WITHIN_MS;
 
 const OWN_INCARNATION: u128 = 22;
 const MEMBERS: [(u64, u128); 2] = [(1, LEADERS), (2, OWN_INCARNATION)];

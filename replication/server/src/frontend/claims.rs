@@ -148,7 +148,7 @@ impl NodeStreams {
         let deadline = Instant::now() + wanted.wait;
         // Workers with equal options take turns to wait for records. Clear the wait time, so that
         // workers which differ only in that option count as equal.
-        let wanted = ClaimOptions { wait: Duration::ZERO, ..wanted.clone() };
+        let wanted = wanted.clone().with_wait(Duration::ZERO);
         let workers = &self.first_log().workers;
 
         // The first request returns immediately. Later requests wait for records at the leader, but

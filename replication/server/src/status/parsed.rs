@@ -9,7 +9,7 @@
 //!  PARSED-2. Parsing never fails. A field that is missing, or has another type, is `None` or
 //!      empty, and does not affect the other fields. Test: `other_versions_are_understood`.
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
@@ -327,7 +327,6 @@ impl ParsedStatus {
     }
 
     /// The length of the segment files in a replica that compresses only compacted segments.
-    #[cfg(feature = "server")]
     pub(crate) fn unpacked_file_bytes(&self) -> Option<u64> {
         let saved_bytes = self.archive.as_ref().and_then(|archive| archive.compacted_saved_bytes);
         Some(self.log_bytes?.saturating_sub(saved_bytes.unwrap_or(0)))

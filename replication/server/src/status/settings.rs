@@ -61,7 +61,6 @@ impl SharedSettings {
     pub const NAMES: &str = "names";
 
     /// `values` are those that the node reports.
-    #[cfg(feature = "server")]
     pub(crate) fn new(
         node_id: u64,
         mut values: BTreeMap<String, String>,

@@ -5,8 +5,8 @@ use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::LogStart;
 
 use super::*;
-use crate::backup::manifest::Span;
-use crate::backup::scrub::{Findings, Point, Probe};
+use crate::manifest::Span;
+use crate::scrub::{Findings, Point, Probe};
 
 fn probe(backup: &Backup) -> Findings {
     Probe::default().run(backup, 8).unwrap()

@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
+use cairnlog_client::text_file::decode_text;
 use configparser::ini::{Ini, IniDefault};
 use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::{CredentialProvider, Error};
-
-use crate::text_file::decode_text;
 
 /// Environment variables that select a credential source other than the file.
 const OTHER_CREDENTIAL_VARIABLES: [&str; 4] = [

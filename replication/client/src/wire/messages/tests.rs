@@ -49,7 +49,7 @@ fn level_bytes_stay() {
 /// CODEC-4. Each golden frame decodes to the variant after which its line is named.
 #[test]
 fn every_kind_has_golden_bytes() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden");
     let files = ["requests", "timed", "envelopes", "gaps", "levels"];
     let text = files.map(|file| fs::read_to_string(directory.join(file)).unwrap()).concat();
     let mut kinds = BTreeSet::new();
@@ -73,7 +73,7 @@ fn every_kind_has_golden_bytes() {
 
 #[test]
 fn every_kind_and_json_request_has_a_seed() {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/request_decode");
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/request_decode");
     let mut kinds = BTreeSet::new();
     let mut names = BTreeSet::new();
     for entry in fs::read_dir(corpus).unwrap() {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::producers::{Run, Verdict};
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// A random table with several producers.
 fn table(random: &mut Random, limits: Limits) -> ProducerTable {

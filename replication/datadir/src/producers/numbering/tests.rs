@@ -1,9 +1,10 @@
 //! Tests a leader whose producers repeat appends, and whose disk is sometimes full.
 
+use cairnlog_engine::{Lsn, LsnRange};
+
 use super::*;
 use crate::producers::table::Limits;
-use crate::sim::random::Random;
-use crate::{Lsn, LsnRange};
+use crate::random::Random;
 
 /// A log like that of the engine: if an append is refused, all pending ones after it are too, and
 /// no new one is accepted until all of them are settled.

@@ -1,7 +1,7 @@
 //! Compares the table with a simple one that stores every record, and tests each verdict.
 
 use super::*;
-use crate::sim::random::Random;
+use crate::random::Random;
 
 const SMALL: Limits = Limits { producers: 4, stretches_each: 3, stretches: 9 };
 

@@ -4,12 +4,12 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
 
 use super::*;
-use crate::protocol::action::SentPiece;
-use crate::protocol::common_tests::{
+use crate::action::SentPiece;
+use crate::common_tests::{
     LEADERS, SET, actions, end, new_leader_of_three, new_node, node_id, promise, takes_all,
 };
-use crate::protocol::divergence::Summary;
-use crate::protocol::manual_election::ManualElection;
+use crate::divergence::Summary;
+use crate::manual_election::ManualElection;
 
 /// With a heartbeat each 50 ms and a lease of 250 ms.
 const HANDOVER_MS: u64 = 550;

@@ -6,6 +6,7 @@
 use super::process::Process;
 use super::{Event, NodeEvent, Work, World};
 use crate::driver::disk_thread::gather;
+use crate::driver::lookup::{failure_of, run_lookup};
 use crate::driver::storage::{Done, StorageError, is_final};
 use crate::protocol::action::Outcome;
 use crate::protocol::action::{Lookup, Operation};

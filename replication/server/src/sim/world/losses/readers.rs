@@ -70,7 +70,9 @@ impl Reader {
     /// A new reader, for a program that has these records.
     fn after(records: Vec<Vec<u8>>, visibility: Visibility) -> Reader {
         let from = Some(Lsn::FIRST.plus(records.len() as u64));
-        let options = ReadOptions { from, visibility, follows: true, ..ReadOptions::default() };
+        let mut options = ReadOptions::default().with_visibility(visibility);
+        options.from = from;
+        options.follows = true;
         let epochs = (visibility == Visibility::Durable).then(SeenEpochs::default);
         let cursor = Cursor::new(options);
         Reader { visibility, cursor, epochs, lane: None, returns_to: None, records }

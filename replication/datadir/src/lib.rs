@@ -1,0 +1,31 @@
+//! The data directory of a node: what it stores beside the records, and the operations on the
+//! directory of a stopped node. The server and the backup both build on it.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | [`cluster_state`] | the members, in the superblock |
+//! | [`producers`] | the table that recognizes retried appends, in checkpoints |
+//! | [`lineage_file`], [`dates_ahead`] | small files, each a [`checked_file`] |
+//! | [`lineage`] | rollback, and recovery after the loss of most nodes |
+//! | [`storage_error`], [`wall_clock`] | how the log fails, and the time |
+//!
+//! **This crate is not an API.** It is a part of `cairnlog-replication`, and may change in any
+//! release.
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
+
+pub mod checked_file;
+pub mod cluster_state;
+pub mod dates_ahead;
+#[cfg(test)]
+#[path = "../../tests/common/golden.rs"]
+mod golden_tests;
+pub mod lineage;
+pub mod lineage_file;
+pub mod producers;
+#[cfg(test)]
+#[path = "../../server/src/sim/random.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the simulated cluster uses all of it")]
+mod random;
+pub mod storage_error;
+pub mod wall_clock;
