@@ -20,11 +20,15 @@ const EXTENT_PREFIX: &str = "extent:";
 
 /// What a node last knew of its backup. Times are in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KnownExtent {
-    pub(crate) end_lsn: u64,
-    pub(crate) last_ms: u64,
-    pub(crate) complete_ms: u64,
-    pub(crate) is_broken: bool,
+pub struct KnownExtent {
+    /// The LSN after the last record in the backup.
+    pub end_lsn: u64,
+    /// The time of that record.
+    pub last_ms: u64,
+    /// The backup has every record that was appended before this time.
+    pub complete_ms: u64,
+    /// Whether the backup was found not to be restorable.
+    pub is_broken: bool,
 }
 
 /// Identifies a backup by the log's lineage and the backup's URL.
@@ -54,7 +58,7 @@ impl BackupPlace {
 
     /// A fixed-length hash of the lineage and the URL, with which nodes announce the backup to each
     /// other.
-    pub(crate) fn fingerprint(&self) -> String {
+    pub fn fingerprint(&self) -> String {
         digest(self.0.as_bytes())
     }
 
@@ -78,7 +82,7 @@ impl BackupPlace {
     }
 
     /// The URLs to which a server has copied the log in this directory, in any lineage.
-    pub(crate) fn all_urls_in(directory: &Path) -> Result<BTreeSet<String>, StoreError> {
+    pub fn all_urls_in(directory: &Path) -> Result<BTreeSet<String>, StoreError> {
         let known = load_known_backups(directory)?;
         let places = known.iter().filter_map(|entry| entry.split_once(' '));
         // The backup from which the log was restored belongs to the original.
@@ -99,7 +103,7 @@ impl BackupPlace {
     }
 
     /// The extent that was last noted, if it is intact and is that of this backup.
-    pub(crate) fn extent_in(&self, directory: &Path) -> Option<KnownExtent> {
+    pub fn extent_in(&self, directory: &Path) -> Option<KnownExtent> {
         let known = load_known_backups(directory).ok()?;
         let entry = known.iter().find(|entry| entry.starts_with(EXTENT_PREFIX))?;
         let mut fields = entry.split(':').skip(1);
@@ -113,7 +117,7 @@ impl BackupPlace {
     }
 
     /// Replaces the noted extent. Returns `false` instead if this backup is not recorded.
-    pub(crate) fn note_extent_in(
+    pub fn note_extent_in(
         &self,
         directory: &Path,
         extent: KnownExtent,
@@ -143,7 +147,7 @@ fn save_known_backups(directory: &Path, known: &BTreeSet<String>) -> Result<(), 
 
 /// Replaces a corrupt file by one with the entries that can still be read. Returns a warning for
 /// the operator if it has done so.
-pub(crate) fn repair_known_backups(directory: &Path) -> Result<Option<String>, StoreError> {
+pub fn repair_known_backups(directory: &Path) -> Result<Option<String>, StoreError> {
     let store = LocalStore::new(directory);
     let Some((json, _)) = store.get(FILE_NAME)? else { return Ok(None) };
     let Err(fault) = serde_json::from_slice::<BTreeSet<String>>(&json) else { return Ok(None) };

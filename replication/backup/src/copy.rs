@@ -42,9 +42,9 @@ use cairnlog_engine::format::packed::pack_object;
 
 use self::head::SaveTimes;
 use self::lease::Leaseholder;
-pub(crate) use self::lease::PeerWriters;
+pub use self::lease::PeerWriters;
 use self::slots::UploadLimit;
-pub(crate) use self::slots::UploadSlots;
+pub use self::slots::UploadSlots;
 use cairnlog_datadir::dates_ahead::DatesAhead;
 use cairnlog_datadir::wall_clock::now_ms;
 
@@ -160,9 +160,11 @@ pub struct Copier {
 
 /// Describes `manifest.json` as a copier has last read or written it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct HeadInfo {
-    pub(crate) bytes: u64,
-    pub(crate) is_paged: bool,
+pub struct HeadInfo {
+    /// Its length.
+    pub bytes: u64,
+    /// Whether it lists pages.
+    pub is_paged: bool,
 }
 
 /// The manifest as it was last read or written, with the changes of the current copy.
@@ -251,24 +253,25 @@ impl Copier {
         self.begins_paging = true;
     }
 
-    pub(crate) fn head_info(&self) -> HeadInfo {
+    /// Describes the manifest as this copier last saw it.
+    pub fn head_info(&self) -> HeadInfo {
         self.head_info
     }
 
     /// Until when the backup of this log was complete when this copier first read it. Later values
     /// may come from a clone.
-    pub(crate) fn found_complete_ms(&self) -> Option<u64> {
+    pub fn found_complete_ms(&self) -> Option<u64> {
         self.found_complete_ms
     }
 
     /// The store that this copier writes to.
-    pub(crate) fn store(&self) -> Arc<dyn Store> {
+    pub fn store(&self) -> Arc<dyn Store> {
         Arc::clone(&self.store)
     }
 
     /// Whether the last copy, even if it has failed later, has found that the backup is this log's
     /// own, and that no other server writes it.
-    pub(crate) fn may_edit(&self) -> bool {
+    pub fn may_edit(&self) -> bool {
         self.may_edit
     }
 
@@ -285,12 +288,12 @@ impl Copier {
     }
 
     /// Shares the limit for concurrent uploads with the other copiers that have these slots.
-    pub(crate) fn with_upload_slots(self, slots: UploadSlots) -> Copier {
+    pub fn with_upload_slots(self, slots: UploadSlots) -> Copier {
         Copier { upload_limit: UploadLimit::new(slots), ..self }
     }
 
     /// Lowers the priority of the uploads while the backup lacks only one object.
-    pub(crate) fn with_unhurried_nice(self, nice: i32) -> Copier {
+    pub fn with_unhurried_nice(self, nice: i32) -> Copier {
         Copier { unhurried_nice: Some(nice), ..self }
     }
 

@@ -123,7 +123,7 @@ pub fn count_key(
 }
 
 /// Like [`erase`], with the checkpoints that the backup already has.
-pub(crate) fn erase_copied(
+pub fn erase_copied(
     store: &dyn Store,
     end_lsn: Lsn,
     observer: &mut Observer<'_>,

@@ -231,7 +231,7 @@ impl Folders {
 
 /// Where a server backs up whose log 1 has this lineage (FOLDERS-1), and the names of the backups
 /// before that one. `expects_backup` tells whether the lineage has had a backup at this URL.
-pub(crate) fn url_of_lineage(
+pub fn url_of_lineage(
     url: &BackupUrl,
     lineage_id: u128,
     expects_backup: bool,

@@ -54,29 +54,29 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::Fault;
 
 pub use addresses::BackupPlace;
-pub(crate) use addresses::{KnownExtent, repair_known_backups};
+pub use addresses::{KnownExtent, repair_known_backups};
 pub use copy::{Copied, Copier, Progress};
-pub(crate) use copy::{HeadInfo, PeerWriters, UploadSlots};
+pub use copy::{HeadInfo, PeerWriters, UploadSlots};
 #[doc(hidden)]
 pub use erase::count_key;
-pub(crate) use erase::erase_copied;
+pub use erase::erase_copied;
 pub use erase::{BackupErasure, erase};
 pub use fetch::read_manifest;
 #[doc(hidden)]
 pub use fetch::read_outline;
-pub(crate) use folders::url_of_lineage;
+pub use folders::url_of_lineage;
 #[doc(hidden)]
 pub use history::{LogBackup, Replayed};
 #[doc(hidden)]
 pub use lacking::lacking_records;
 pub use logs::{LogStore, directories, directory_of, logs_in};
-pub(crate) use logs::{PACKING_FILE_NAME, allow_default_packing, has_log};
-pub(crate) use manifest::fuzzing;
+pub use logs::{PACKING_FILE_NAME, allow_default_packing, has_log};
+pub use manifest::fuzzing;
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 #[doc(hidden)]
 pub use outline::Outline;
 pub use plan::Restorable;
-pub(crate) use prune::prune_before;
+pub use prune::prune_before;
 pub use prune::{Kept, Pruned, prune};
 #[doc(hidden)]
 pub use prune::{LogPrune, Unfinished, prune_logs};
@@ -87,12 +87,11 @@ pub use restore::has_unfinished_restore;
 #[doc(hidden)]
 pub use restore::restore_first_log_on;
 #[cfg(feature = "sim")]
-pub(crate) use restore::restore_on;
+pub use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
-pub(crate) use scrub::{
-    Findings, Point, Probe, Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState,
-};
-pub(crate) use source::{CachedRawReader, server_source_state};
+pub use scrub::Round as ScrubRound;
+pub use scrub::{Findings, Point, Probe, Reading, ScrubHost, ScrubSettings, ScrubState};
+pub use source::{CachedRawReader, server_source_state};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
 };

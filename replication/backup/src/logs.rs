@@ -19,7 +19,7 @@ pub(super) const NONEXISTENT_OBJECT: &str = "none";
 /// How often [`has_log`] asks a disk that fails.
 const STAT_ATTEMPTS_MAX: usize = 3;
 /// A server packs a log by default if the log's directory has a file of this name.
-pub(crate) const PACKING_FILE_NAME: &str = "packing";
+pub const PACKING_FILE_NAME: &str = "packing";
 
 /// A view of a store that is restricted to the objects of one log.
 #[derive(Clone, Debug)]
@@ -153,7 +153,7 @@ pub fn directories(directory: &Path) -> Vec<(u32, PathBuf)> {
 
 /// Whether a directory contains a log, which may be damaged. Also true if the disk keeps failing,
 /// so that the caller meets that error instead of leaving a log out.
-pub(crate) fn has_log(directory: &Path) -> bool {
+pub fn has_log(directory: &Path) -> bool {
     use io::ErrorKind::{InvalidFilename, NotADirectory, NotFound, PermissionDenied};
 
     for _ in 0..STAT_ATTEMPTS_MAX {
@@ -168,7 +168,7 @@ pub(crate) fn has_log(directory: &Path) -> bool {
 }
 
 /// Lets servers pack the log in this directory by default.
-pub(crate) fn allow_default_packing(directory: &Path) -> io::Result<()> {
+pub fn allow_default_packing(directory: &Path) -> io::Result<()> {
     File::create(directory.join(PACKING_FILE_NAME))?.sync_all()?;
     sync_directory(directory)
 }

@@ -19,7 +19,7 @@
 //!              has its horizon and its digest.
 
 mod encoding;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod head;
 
 use cairnlog_engine::Lsn;
@@ -185,7 +185,8 @@ impl Object {
         horizon.map_or(Lsn::NONE, Lsn::new)
     }
 
-    pub(crate) fn is_compacted(&self) -> bool {
+    /// Whether compaction has rewritten the object.
+    pub fn is_compacted(&self) -> bool {
         self.horizon_lsn() > Lsn::NONE
     }
 

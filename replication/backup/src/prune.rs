@@ -193,7 +193,7 @@ pub fn prune_logs(
 }
 
 /// Prunes the backup of one log, so that it can still be restored to any time from `since_ms` on.
-pub(crate) fn prune_before(
+pub fn prune_before(
     store: &dyn Store,
     since_ms: u64,
     observer: &mut Observer<'_>,

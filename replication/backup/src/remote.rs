@@ -117,7 +117,7 @@ pub struct ServedLog<'a> {
 
 /// Serves a request for a part of this server's log. Returns `None` if the log does not contain
 /// that part. `now_ms` comes from the clock that timestamps records.
-pub(crate) fn serve_copy_request(
+pub fn serve_copy_request(
     log: ServedLog<'_>,
     part: CopyPart,
     now_ms: u64,

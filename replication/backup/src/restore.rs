@@ -74,7 +74,7 @@ use select::{SelectedLog, select_logs};
 #[cfg(feature = "sim")]
 pub use simulated::restore_first_log_on;
 #[cfg(feature = "sim")]
-pub(crate) use simulated::restore_on;
+pub use simulated::restore_on;
 use space::{Layout, choose_layout};
 use survey::Survey;
 

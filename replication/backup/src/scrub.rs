@@ -43,9 +43,9 @@ use super::pages::{Cursor, PageCache, Tail, read_head};
 use super::parallel::{readers_of, screen};
 use super::store::{Store, Version};
 use entry::{Entry, entries_of};
-pub(crate) use probe::{Findings, Point, Probe};
+pub use probe::{Findings, Point, Probe};
 use state::{Damage, Pass, STATE};
-pub(crate) use state::{ScrubSettings, ScrubState};
+pub use state::{ScrubSettings, ScrubState};
 
 /// The read-back and the pass each get this much of a round. Then a prune can take its turn.
 const READING_TIME_MAX: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ const READ_OBJECTS: usize = STRETCH_OBJECTS.div_ceil(25);
 const DAMAGED_MAX: usize = 100;
 
 /// The server for which a scrub runs.
-pub(crate) trait ScrubHost {
+pub trait ScrubHost {
     /// Asked before each object.
     fn may_continue(&self) -> bool;
     fn now_ms(&self) -> u64;
@@ -69,7 +69,7 @@ pub(crate) trait ScrubHost {
 }
 
 /// One round of the scrub on the backup of one log.
-pub(crate) struct Round<'a> {
+pub struct Round<'a> {
     store: &'a dyn Store,
     host: &'a dyn ScrubHost,
     settings: ScrubSettings,
@@ -82,8 +82,10 @@ pub(crate) struct Round<'a> {
 
 /// Whether all that was due has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub enum Reading {
+    /// Nothing is left to read.
     Finished,
+    /// The next round goes on.
     Unfinished,
 }
 
@@ -104,13 +106,14 @@ impl<'a> Round<'a> {
         Ok(Round { store, host, settings, pages: PageCache::default(), state, saved, version })
     }
 
-    pub(crate) fn state(&self) -> &ScrubState {
+    /// What the scrub knows so far.
+    pub fn state(&self) -> &ScrubState {
         &self.state
     }
 
     /// Does what is due, and saves the progress, also after an error. Fails with
     /// [`BackupError::Busy`] if the host has stopped it, or another process has overtaken it.
-    pub(crate) fn run(&mut self) -> Result<Reading, BackupError> {
+    pub fn run(&mut self) -> Result<Reading, BackupError> {
         let result = self.do_what_is_due();
         let saved = self.save();
         result.and_then(|reading| saved.map(|()| reading))
@@ -164,7 +167,7 @@ impl<'a> Round<'a> {
     }
 
     /// Makes this round check the listing, however recent the last one is.
-    pub(crate) fn forget_listing(&mut self) {
+    pub fn forget_listing(&mut self) {
         self.state.listed_ms = None;
     }
 

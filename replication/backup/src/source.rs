@@ -131,14 +131,14 @@ pub trait Source {
 
 /// Caches a reader between calls, because a read usually continues where the previous one ended.
 #[derive(Debug, Default)]
-pub(crate) struct CachedRawReader {
+pub struct CachedRawReader {
     reader: Option<RawReader>,
 }
 
 impl CachedRawReader {
     /// Implements [`Source::read`]. If the cached reader cannot continue at `from`, calls `open` to
     /// create a reader there.
-    pub(crate) fn read(
+    pub fn read(
         &mut self,
         from: LogPosition,
         bytes_max: usize,
@@ -181,7 +181,7 @@ fn has_other_members(reader: &DirectoryReader) -> bool {
 
 /// Returns the state of a log that this server has open. `now_ms` comes from the clock that
 /// timestamps records.
-pub(crate) fn server_source_state(served: ServedLog<'_>, now_ms: u64) -> SourceState {
+pub fn server_source_state(served: ServedLog<'_>, now_ms: u64) -> SourceState {
     let replica = served.replica;
     let log = replica.log();
     let Identity { log_id, lineage_id, .. } = served.identity;

@@ -126,7 +126,7 @@ impl StoreError {
     }
 
     /// Whether the store has no space for a write.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         let is_full_disk = matches!(
             self.os_error_kind(),
             Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

@@ -138,7 +138,7 @@ impl<R: Read> Read for TextStream<R> {
 }
 
 /// The number of the line of `text` that has a mistake, and a message.
-pub(crate) fn describe_toml_error(text: &str, error: &toml::de::Error) -> (usize, String) {
+pub fn describe_toml_error(text: &str, error: &toml::de::Error) -> (usize, String) {
     let text_before = error.span().map_or("", |span| &text[..span.start]);
     let line = text_before.split('\n').count();
     let lookalike = text.lines().nth(line - 1).and_then(describe_lookalike);

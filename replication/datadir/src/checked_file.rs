@@ -13,14 +13,16 @@ use cairnlog_engine::internals::sync_directory;
 use cairnlog_protocol::layout::{Decoder, Layout, put};
 
 /// One kind of file.
-pub(crate) struct CheckedFile {
-    pub(crate) name: &'static str,
-    pub(crate) magic: [u8; 4],
+pub struct CheckedFile {
+    /// Its name in the data directory.
+    pub name: &'static str,
+    /// Its first bytes.
+    pub magic: [u8; 4],
 }
 
 impl CheckedFile {
     /// Reads the file in a log's directory. `None` if it is missing, unreadable or damaged.
-    pub(crate) fn load<T: Layout>(&self, directory: &Path) -> Option<T> {
+    pub fn load<T: Layout>(&self, directory: &Path) -> Option<T> {
         self.try_load(directory).ok().flatten()
     }
 
@@ -45,7 +47,7 @@ impl CheckedFile {
     ///
     /// # Errors
     /// The file system has failed. The directory then contains either the old file or the new one.
-    pub(crate) fn save<T: Layout>(&self, directory: &Path, content: &T) -> io::Result<()> {
+    pub fn save<T: Layout>(&self, directory: &Path, content: &T) -> io::Result<()> {
         let mut bytes = self.magic.to_vec();
         put(content, &mut bytes);
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());

@@ -29,7 +29,7 @@ const MAGIC_OLD: u32 = u32::from_le_bytes(*b"CLnt");
 const MEMBER_BYTES_OLD: usize = size_of::<u64>() + size_of::<u128>() + MemberHistory::BYTES_MIN;
 
 /// Encodes the state for the superblock's cell.
-pub(crate) fn encode(state: &ClusterState) -> Vec<u8> {
+pub fn encode(state: &ClusterState) -> Vec<u8> {
     let mut cell = MAGIC.to_le_bytes().to_vec();
     put(&state.members, &mut cell);
     for node in state.members.directories.keys() {
@@ -40,7 +40,7 @@ pub(crate) fn encode(state: &ClusterState) -> Vec<u8> {
 
 /// Decodes a cell. An empty cell decodes to the default state. `None` if the cell is not a valid
 /// cluster state.
-pub(crate) fn decode(cell: &[u8]) -> Option<ClusterState> {
+pub fn decode(cell: &[u8]) -> Option<ClusterState> {
     if cell.is_empty() { Some(ClusterState::default()) } else { decode_cell(cell).ok() }
 }
 

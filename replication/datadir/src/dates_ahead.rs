@@ -16,15 +16,15 @@
 use std::path::Path;
 use std::{fmt, io};
 
-use serde::{Deserialize, Serialize};
 use cairnlog_engine::Lsn;
 use cairnlog_protocol::layout::{UpTo, layout};
+use serde::{Deserialize, Serialize};
 
 use crate::checked_file::CheckedFile;
 use crate::wall_clock::{now_ms, utc};
 
 /// Two clocks agree if they differ by no more than this.
-pub(crate) const SKEW_MS_MAX: u64 = 10_000;
+pub const SKEW_MS_MAX: u64 = 10_000;
 
 const FILE: CheckedFile = CheckedFile { name: "dates", magic: *b"CLda" };
 const PERIODS_MAX: usize = 100;
@@ -120,15 +120,18 @@ impl NotedDates {
         Ok(FILE.try_load(directory)?.unwrap_or_default())
     }
 
-    pub(crate) fn save(&self, directory: &Path) -> io::Result<()> {
+    /// Writes the periods to their file in a data directory.
+    pub fn save(&self, directory: &Path) -> io::Result<()> {
         FILE.save(directory, self)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether no period was noted.
+    pub fn is_empty(&self) -> bool {
         self.periods.is_empty()
     }
 
-    pub(crate) fn periods(&self) -> impl Iterator<Item = DatesAhead> {
+    /// The periods, oldest first.
+    pub fn periods(&self) -> impl Iterator<Item = DatesAhead> {
         self.periods.iter().copied()
     }
 
@@ -163,7 +166,7 @@ impl NotedDates {
     }
 
     /// Notes the date of the newest record, if it is ahead. Returns whether a new period begins.
-    pub(crate) fn note(&mut self, dated_ms: u64, now_ms: u64) -> bool {
+    pub fn note(&mut self, dated_ms: u64, now_ms: u64) -> bool {
         if !DatesAhead::of_clock(now_ms).covers(dated_ms) {
             return false;
         }
@@ -184,7 +187,7 @@ impl NotedDates {
 
 impl DoubtfulTime {
     /// The message for a command that also takes an LSN.
-    pub(crate) fn with_candidates(self) -> String {
+    pub fn with_candidates(self) -> String {
         let DoubtfulTime { first_lsn, end_lsn, .. } = self;
         format!(
             "{self}. Use --to-lsn with an LSN from {first_lsn} (keeps none of them) to {end_lsn} \

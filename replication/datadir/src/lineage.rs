@@ -10,7 +10,7 @@
 //! run the command again.
 
 mod adoption;
-pub(crate) mod directories;
+pub mod directories;
 #[cfg(test)]
 mod each_call_tests;
 mod rollback;
@@ -24,7 +24,9 @@ use std::path::Path;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
-use cairnlog_engine::internals::{ReplicaStreams, has_compaction_mark, sync_directory, with_compaction_mark};
+use cairnlog_engine::internals::{
+    ReplicaStreams, has_compaction_mark, sync_directory, with_compaction_mark,
+};
 use cairnlog_engine::offline::ForkError;
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::{Config, Lsn};
@@ -36,8 +38,8 @@ use cairnlog_protocol::rollback_detection::ClusterState;
 use crate::producers::{encode, stored_table};
 use crate::{cluster_state, lineage_file};
 
-pub(crate) use adoption::{Adoption, Choice};
-pub(crate) use directories::{move_logs_back, set_aside};
+pub use adoption::{Adoption, Choice};
+pub use directories::{move_logs_back, set_aside};
 #[doc(hidden)]
 pub use rollback::check_roll_back;
 pub use rollback::{RolledBack, roll_back};
@@ -348,32 +350,32 @@ const FOUNDING_MARK: u128 = 0xca17_0103;
 const EARLIER_FOUNDING_MARK: u128 = 0xc09b_ac7e_ca17_c103;
 
 /// The lineage for a log that this server creates.
-pub(crate) fn founding_id() -> io::Result<u128> {
+pub fn founding_id() -> io::Result<u128> {
     Ok((random()? << 32) | FOUNDING_MARK)
 }
 
 /// Whether a server has created a log with this lineage.
-pub(crate) fn is_founding_id(lineage_id: u128) -> bool {
+pub fn is_founding_id(lineage_id: u128) -> bool {
     lineage_id & u128::from(u32::MAX) == FOUNDING_MARK
         || lineage_id & u128::from(u64::MAX) == EARLIER_FOUNDING_MARK
 }
 
 /// The id of the lineage in which a log continues after a restore, a recovery or a rollback. The
 /// log has the same readers as before, so it compacts by default only if it did so before.
-pub(crate) fn next_lineage_id(previous_id: u128) -> io::Result<u128> {
+pub fn next_lineage_id(previous_id: u128) -> io::Result<u128> {
     let lineage_id = random()?;
     let compacts = has_compaction_mark(previous_id);
     Ok(if compacts { with_compaction_mark(lineage_id) } else { lineage_id })
 }
 
 /// The lineage that follows that of `replica`.
-pub(crate) fn next_lineage(replica: &Replica) -> io::Result<NewLineage> {
+pub fn next_lineage(replica: &Replica) -> io::Result<NewLineage> {
     let lineage_id = next_lineage_id(replica.identity().lineage_id)?;
     Ok(NewLineage { lineage_id, incarnation: random()? })
 }
 
 /// A random number, for use as a unique identifier.
-pub(crate) fn random() -> io::Result<u128> {
+pub fn random() -> io::Result<u128> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;
     Ok(u128::from_le_bytes(bytes))

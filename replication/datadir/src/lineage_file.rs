@@ -16,12 +16,12 @@ const FILE: CheckedFile = CheckedFile { name: "lineages", magic: *b"CLln" };
 
 /// Reads the lineage file in a log's directory. The result is empty if the file is missing,
 /// unreadable or damaged.
-pub(crate) fn load(directory: &Path) -> Lineages {
+pub fn load(directory: &Path) -> Lineages {
     FILE.load(directory).unwrap_or_default()
 }
 
 /// Like [`load`], but a failed read is an error. For those who have no peer to ask.
-pub(crate) fn try_load(directory: &Path) -> io::Result<Lineages> {
+pub fn try_load(directory: &Path) -> io::Result<Lineages> {
     Ok(FILE.try_load(directory)?.unwrap_or_default())
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn try_load(directory: &Path) -> io::Result<Lineages> {
 ///
 /// # Errors
 /// The file system has failed. The directory then contains either the old file or the new one.
-pub(crate) fn save(directory: &Path, lineages: &Lineages) -> io::Result<()> {
+pub fn save(directory: &Path, lineages: &Lineages) -> io::Result<()> {
     FILE.save(directory, lineages)
 }
 

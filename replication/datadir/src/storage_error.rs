@@ -19,12 +19,12 @@ pub enum StorageError {
 
 impl StorageError {
     /// Whether the disk was full, and nothing was changed.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         matches!(self, StorageError::Change(ChangeError::Full(_)))
     }
 }
 
 /// Whether the error is permanent: the log accepts no more appends until it is reopened.
-pub(crate) fn is_final(error: &AppendError) -> bool {
+pub fn is_final(error: &AppendError) -> bool {
     matches!(error, AppendError::Poisoned(_) | AppendError::Closed)
 }

@@ -36,7 +36,7 @@ pub struct OtherReplica {
 
 impl Node {
     /// Whether this node leads alone, without its partner.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub fn is_alone(&self) -> bool {
         self.settings.partner.is_some() && self.set().len() == 1 && self.leads()
     }
 

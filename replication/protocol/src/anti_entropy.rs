@@ -22,8 +22,8 @@
 //!
 //! Times are milliseconds of a monotonic clock.
 
-pub(crate) mod checkpoint;
-pub(crate) mod repair;
+pub mod checkpoint;
+pub mod repair;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,14 +37,14 @@ use super::node_id::NodeId;
 use super::view::Voters;
 
 /// Maximum number of digests in a message.
-pub(crate) const DIGESTS_MAX: usize = 128;
+pub const DIGESTS_MAX: usize = 128;
 /// Maximum size of a *part*, the portion of a byte range that one message carries. Larger messages
 /// would delay replication, and so increase the latency of appends.
-pub(crate) const PART_BYTES_MAX: usize = 32 << 10;
+pub const PART_BYTES_MAX: usize = 32 << 10;
 /// Maximum size of a byte range that spans several batches.
-pub(crate) const RANGE_BYTES: usize = 256 << 10;
+pub const RANGE_BYTES: usize = 256 << 10;
 /// Maximum size of any range: the largest batch (32 MiB) plus [`RANGE_BYTES`].
-pub(crate) const RANGE_BYTES_MAX: u64 = (32 << 20) + RANGE_BYTES as u64;
+pub const RANGE_BYTES_MAX: u64 = (32 << 20) + RANGE_BYTES as u64;
 /// Maximum number of peers whose digests are compared.
 const PEERS_MAX: usize = 64;
 /// Pause before the next request to a peer, if there is nothing more to compare at the moment.
@@ -56,7 +56,8 @@ const DISPUTES_MAX: usize = 64;
 /// may finish in any order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly all of them are messages")]
-pub(crate) enum RepairTask {
+#[allow(missing_docs, reason = "the description of a variant explains its fields")]
+pub enum RepairTask {
     /// Sends a message.
     Send(NodeId, Message),
     /// Sends the digests of the segments from `first_segment` on, as [`Message::Digests`].
@@ -76,7 +77,8 @@ pub(crate) enum RepairTask {
 /// Work for the repair thread, which may wait for the disk. The result is
 /// [`AntiEntropy::handle_step`], unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Job {
+#[allow(missing_docs, reason = "the description of a variant explains its fields")]
+pub enum Job {
     /// Starts the repair of a segment.
     Open(u64),
     /// Passes fetched bytes to the repair.
@@ -106,20 +108,20 @@ pub(crate) enum Job {
 
 /// A range that a peer requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RangeRequest {
+pub struct RangeRequest {
     /// Number of the request.
-    pub(crate) number: u64,
+    pub number: u64,
     /// Where the range starts.
-    pub(crate) at: LogPosition,
+    pub at: LogPosition,
     /// Where the range ends: an offset in the same segment.
-    pub(crate) to: u64,
+    pub to: u64,
     /// The number of leading bytes of the range that the peer has already received.
-    pub(crate) skip: u64,
+    pub skip: u64,
 }
 
 /// This replica's version of a segment whose digest a peer has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OwnDigest {
+pub enum OwnDigest {
     /// This replica has sealed the segment, and all its records are committed.
     Known(SealedDigest),
     /// The segment is not sealed or not committed yet, or has no digest.
@@ -132,12 +134,12 @@ pub(crate) enum OwnDigest {
 
 /// A segment whose digest differs between replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mismatch {
+pub struct Mismatch {
     /// The number of the segment.
-    pub(crate) segment: u64,
+    pub segment: u64,
     /// The node that differs from the majority; `None` if there is no majority, as with two
     /// replicas.
-    pub(crate) node: Option<NodeId>,
+    pub node: Option<NodeId>,
 }
 
 /// The values by which replicas compare a segment.
@@ -173,7 +175,7 @@ struct PeerProgress {
 
 /// The state machine that compares and repairs the sealed segments of one replica.
 #[derive(Debug)]
-pub(crate) struct AntiEntropy {
+pub struct AntiEntropy {
     own: NodeId,
     /// Connected peers with the same log.
     peers: BTreeMap<NodeId, PeerProgress>,
@@ -191,7 +193,7 @@ pub(crate) struct AntiEntropy {
 
 impl AntiEntropy {
     /// Creates the state machine for the node `own`, without any peers.
-    pub(crate) fn new(own: NodeId, now_ms: u64) -> AntiEntropy {
+    pub fn new(own: NodeId, now_ms: u64) -> AntiEntropy {
         AntiEntropy {
             own,
             peers: BTreeMap::new(),
@@ -205,24 +207,24 @@ impl AntiEntropy {
     }
 
     /// The next task.
-    pub(crate) fn poll_task(&mut self) -> Option<RepairTask> {
+    pub fn poll_task(&mut self) -> Option<RepairTask> {
         self.tasks.pop_front()
     }
 
     /// Sets the members whose digests decide which replica is wrong.
-    pub(crate) fn set_voters(&mut self, voters: Voters) {
+    pub fn set_voters(&mut self, voters: Voters) {
         self.voters = voters;
     }
 
     /// Starts to compare digests with a peer whose summary shows the same log.
-    pub(crate) fn add_peer(&mut self, now_ms: u64, peer: NodeId) {
+    pub fn add_peer(&mut self, now_ms: u64, peer: NodeId) {
         if self.peers.len() < PEERS_MAX {
             self.peers.entry(peer).or_insert(PeerProgress { next: 0, due_ms: Some(now_ms) });
         }
     }
 
     /// Forgets a peer that has disconnected, or whose summary shows another log.
-    pub(crate) fn handle_disconnected(&mut self, now_ms: u64, peer: NodeId) {
+    pub fn handle_disconnected(&mut self, now_ms: u64, peer: NodeId) {
         if self.peers.remove(&peer).is_some() {
             self.range_reads.remove(&peer);
             self.redirect_request(now_ms, peer);
@@ -230,7 +232,7 @@ impl AntiEntropy {
     }
 
     /// Handles a message for which [`Message::is_for_anti_entropy`] is true.
-    pub(crate) fn handle_message(&mut self, now_ms: u64, from: NodeId, message: Message) {
+    pub fn handle_message(&mut self, now_ms: u64, from: NodeId, message: Message) {
         if !self.peers.contains_key(&from) {
             return;
         }
@@ -267,14 +269,14 @@ impl AntiEntropy {
     }
 
     /// Result of [`Job::ReadRange`] and [`Job::ReadCheckpoint`].
-    pub(crate) fn handle_range_read(&mut self, peer: NodeId) {
+    pub fn handle_range_read(&mut self, peer: NodeId) {
         if let Some(queued_request) = self.range_reads.remove(&peer).flatten() {
             self.read_for(peer, queued_request);
         }
     }
 
     /// Result of [`RepairTask::Compare`]: each digest of the peer, with this replica's version.
-    pub(crate) fn handle_compared(
+    pub fn handle_compared(
         &mut self,
         now_ms: u64,
         peer: NodeId,
@@ -348,7 +350,7 @@ impl AntiEntropy {
     }
 
     /// Requests the digests that are due, and continues the repair.
-    pub(crate) fn handle_timeout(&mut self, now_ms: u64) {
+    pub fn handle_timeout(&mut self, now_ms: u64) {
         for (peer, progress) in &mut self.peers {
             if progress.due_ms.is_some_and(|due_ms| due_ms <= now_ms) {
                 progress.due_ms = None;
@@ -363,18 +365,18 @@ impl AntiEntropy {
     }
 
     /// When [`AntiEntropy::handle_timeout`] is due.
-    pub(crate) fn poll_timeout(&self) -> u64 {
+    pub fn poll_timeout(&self) -> u64 {
         let due_ms = self.peers.values().filter_map(|progress| progress.due_ms).min();
         due_ms.unwrap_or(u64::MAX).min(self.fetch.due_ms().unwrap_or(self.repair.due_ms()))
     }
 
     /// The numbers of the segments in [`AntiEntropy::mismatches`].
-    pub(crate) fn disputed_segments(&self) -> Vec<u64> {
+    pub fn disputed_segments(&self) -> Vec<u64> {
         self.disputes.keys().copied().collect()
     }
 
     /// Segments whose digest differs between replicas.
-    pub(crate) fn mismatches(&self) -> Vec<Mismatch> {
+    pub fn mismatches(&self) -> Vec<Mismatch> {
         let mut mismatches = Vec::new();
         for (&segment, dispute) in &self.disputes {
             mismatches

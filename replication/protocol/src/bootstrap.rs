@@ -28,7 +28,7 @@ use super::node_id::NodeId;
 
 /// What a node without a log does next. To *found* a cluster is to create it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     /// Choose the id of the log, send [`Message::Found`] to the others, and create the log.
     Found,
     /// Create an empty log with these ids. Other nodes will fill it.
@@ -44,7 +44,7 @@ pub(crate) enum Step {
 
 /// The bootstrap of a node without a log.
 #[derive(Clone, Debug)]
-pub(crate) struct Bootstrap {
+pub struct Bootstrap {
     own: NodeId,
     configured: BTreeSet<NodeId>,
     /// Connected peers that are configured with the same nodes, and have no log either.
@@ -53,17 +53,17 @@ pub(crate) struct Bootstrap {
 
 impl Bootstrap {
     /// `configured` is the list of all nodes, this one included.
-    pub(crate) fn new(own: NodeId, configured: BTreeSet<NodeId>) -> Bootstrap {
+    pub fn new(own: NodeId, configured: BTreeSet<NodeId>) -> Bootstrap {
         Bootstrap { own, configured, empty: BTreeSet::new() }
     }
 
     /// The first message on every connection, after `Message::Here`.
-    pub(crate) fn greeting(&self) -> Message {
+    pub fn greeting(&self) -> Message {
         Message::Empty { configured: self.configured.clone() }
     }
 
     /// Handles a message from a peer. Returns what to do next; `None` to wait for more messages.
-    pub(crate) fn handle_message(&mut self, from: NodeId, message: &Message) -> Option<Step> {
+    pub fn handle_message(&mut self, from: NodeId, message: &Message) -> Option<Step> {
         match message {
             Message::Empty { configured } if *configured == self.configured => {
                 self.empty.insert(from);
@@ -88,7 +88,7 @@ impl Bootstrap {
     }
 
     /// Forgets a peer that has disconnected.
-    pub(crate) fn handle_disconnected(&mut self, peer: NodeId) {
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.empty.remove(&peer);
     }
 }
@@ -96,7 +96,7 @@ impl Bootstrap {
 /// The members of the cluster, as soon as they are known. Either a peer knows them, or every
 /// configured node has an empty log with the same id. If only this node has records, it is the only
 /// member at first.
-pub(crate) fn members(
+pub fn members(
     own: NodeId,
     own_summary: &Summary,
     configured: &BTreeSet<NodeId>,

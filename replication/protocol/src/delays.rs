@@ -33,7 +33,7 @@ struct Stall {
 
 /// The recent stalls of a node and its peers.
 #[derive(Debug, Default)]
-pub(crate) struct Delays {
+pub struct Delays {
     /// Oldest first.
     stalls: VecDeque<Stall>,
     estimate_ms: u64,
@@ -41,7 +41,7 @@ pub(crate) struct Delays {
 
 impl Delays {
     /// Records a late message, which the node has awaited since `since_ms`.
-    pub(crate) fn record_late_message(&mut self, since_ms: u64, now_ms: u64) {
+    pub fn record_late_message(&mut self, since_ms: u64, now_ms: u64) {
         let delay_ms = now_ms.saturating_sub(since_ms);
         match self.stalls.back_mut() {
             // The wait began before the last stall ended, so that same stall delayed this message.
@@ -57,7 +57,7 @@ impl Delays {
     }
 
     /// Forgets the stalls that are older than [`WINDOW_MS`].
-    pub(crate) fn expire(&mut self, now_ms: u64) {
+    pub fn expire(&mut self, now_ms: u64) {
         while self.stalls.front().is_some_and(|stall| now_ms >= stall.ended_ms + WINDOW_MS) {
             self.stalls.pop_front();
             self.update_estimate();
@@ -66,7 +66,7 @@ impl Delays {
 
     /// The delay to expect. It is the delay of the second longest stall, so that a single stall
     /// causes no backoff (DELAYS-1).
-    pub(crate) fn estimate_ms(&self) -> u64 {
+    pub fn estimate_ms(&self) -> u64 {
         self.estimate_ms
     }
 

@@ -36,7 +36,7 @@ const REST_MS: u64 = 400;
 
 /// Which appends a leader admits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Intake {
+pub enum Intake {
     /// All of them.
     #[default]
     Open,
@@ -61,11 +61,11 @@ pub(super) enum Cause {
 
 /// The end of the leader's log, read after [`Intake`] has taken effect.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LogEnd {
+pub struct LogEnd {
     /// The LSN of the next record.
-    pub(crate) end_lsn: Lsn,
+    pub end_lsn: Lsn,
     /// The end of the records that were admitted at `local` or `buffered`, if there are any.
-    pub(crate) weak_ack_end_lsn: Option<Lsn>,
+    pub weak_ack_end_lsn: Option<Lsn>,
 }
 
 /// One attempt to hand over.
@@ -108,7 +108,7 @@ struct Stop {
 /// Decides which appends a leader admits around a change of leader, and when the successor is
 /// asked to lead.
 #[derive(Debug, Default)]
-pub(crate) struct Drain {
+pub struct Drain {
     attempt: Option<Attempt>,
     stop: Option<Stop>,
     /// When the last attempt was still in progress.
@@ -163,7 +163,7 @@ impl Drain {
     }
 
     /// Whether the current attempt is caused by a fault of this node.
-    pub(crate) fn is_for_fault(&self) -> bool {
+    pub fn is_for_fault(&self) -> bool {
         self.attempt.is_some_and(|attempt| attempt.cause == Cause::Fault)
     }
 

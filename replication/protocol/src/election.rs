@@ -153,7 +153,7 @@ impl Node {
     /// Campaigns for `epoch` with `sets`, even if this node is the leader of an earlier epoch. Does
     /// nothing if the node is a candidate, lacks data, or does not count in the new set. The epoch
     /// must be later than every epoch that the node knows.
-    pub(crate) fn campaign_for(&mut self, now_ms: u64, epoch: Epoch, mut sets: Sets) {
+    pub fn campaign_for(&mut self, now_ms: u64, epoch: Epoch, mut sets: Sets) {
         let may_campaign = !matches!(self.role, Role::Candidate(_))
             && self.data_loss.is_none()
             && self.lineage_conflict().is_none();
@@ -181,7 +181,7 @@ impl Node {
     ///
     /// The old set votes. The new set takes effect only when the epoch starts, because only then is
     /// this log known to contain every record that a quorum of the old set had.
-    pub(crate) fn campaign_to_admit_directory(&mut self, now_ms: u64) -> bool {
+    pub fn campaign_to_admit_directory(&mut self, now_ms: u64) -> bool {
         let Some((node, directory)) = self.directory_to_admit(now_ms) else { return false };
 
         let epoch = self.next_epoch();

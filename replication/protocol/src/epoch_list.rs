@@ -17,7 +17,7 @@ const EPOCHS_MAX: usize = 256;
 /// The newest epochs of a replica, oldest first. The default is an unknown list, in which every
 /// position is valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EpochList(Vec<ListedEpoch>);
+pub struct EpochList(Vec<ListedEpoch>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ListedEpoch {
@@ -31,7 +31,8 @@ struct ListedEpoch {
 }
 
 impl EpochList {
-    pub(crate) fn of_epochs(epochs: &[EpochEntry]) -> EpochList {
+    /// The list of a log with these epochs.
+    pub fn of_epochs(epochs: &[EpochEntry]) -> EpochList {
         let newest = &epochs[epochs.len().saturating_sub(EPOCHS_MAX)..];
         let listed = |entry: &EpochEntry| ListedEpoch {
             epoch: entry.epoch.get(),
@@ -43,7 +44,7 @@ impl EpochList {
     }
 
     /// The list of a leader that has committed the records before `commit_lsn`.
-    pub(crate) fn with_commit_lsn(mut self, commit_lsn: Lsn) -> EpochList {
+    pub fn with_commit_lsn(mut self, commit_lsn: Lsn) -> EpochList {
         if let Some(newest) = self.0.last_mut() {
             newest.commit_lsn = Some(commit_lsn);
         }
@@ -51,19 +52,20 @@ impl EpochList {
     }
 
     /// Whether the leader with this list has yet to commit records before `lsn`.
-    pub(crate) fn has_uncommitted_before(&self, lsn: Lsn) -> bool {
+    pub fn has_uncommitted_before(&self, lsn: Lsn) -> bool {
         self.0
             .last()
             .and_then(|newest| newest.commit_lsn)
             .is_some_and(|commit_lsn| commit_lsn < lsn)
     }
 
-    pub(crate) fn is_unknown(&self) -> bool {
+    /// Whether the list is empty.
+    pub fn is_unknown(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Whether `other` has an epoch that is newer than all of this list.
-    pub(crate) fn is_older_than(&self, other: &EpochList) -> bool {
+    pub fn is_older_than(&self, other: &EpochList) -> bool {
         self.epoch_at(Lsn::MAX) < other.epoch_at(Lsn::MAX)
     }
 
@@ -77,12 +79,12 @@ impl EpochList {
     }
 
     /// Whether a record belongs to the log that had this list, or is older than the list.
-    pub(crate) fn covers(&self, lsn: Lsn, epoch: Epoch) -> bool {
+    pub fn covers(&self, lsn: Lsn, epoch: Epoch) -> bool {
         !self.is_unknown() && self.epoch_at(lsn).is_none_or(|listed| listed == epoch.get())
     }
 
     /// The first LSN before `next_lsn` at which this log differs from the log with the list `seen`.
-    pub(crate) fn divergence_from(&self, seen: &EpochList, next_lsn: Lsn) -> Option<Lsn> {
+    pub fn divergence_from(&self, seen: &EpochList, next_lsn: Lsn) -> Option<Lsn> {
         let differs = |lsn: &Lsn| match (self.entry_at(*lsn), seen.entry_at(*lsn)) {
             (Some(own), Some(seen)) => own.epoch != seen.epoch || own.leader != seen.leader,
             _ => false,
@@ -93,7 +95,7 @@ impl EpochList {
 
     /// `None` if this log has kept what the leader of `epoch` had before `next_lsn`. Otherwise the
     /// LSN from which on it may have other records.
-    pub(crate) fn divergence(&self, epoch: Epoch, next_lsn: Lsn) -> Option<Lsn> {
+    pub fn divergence(&self, epoch: Epoch, next_lsn: Lsn) -> Option<Lsn> {
         let index = self.0.iter().position(|listed| listed.epoch > epoch.get())?;
         let successor_lsn = self.0[index].first_lsn;
         match self.0[..index].last() {

@@ -81,7 +81,7 @@ const LEAD_TIME_DOUBLINGS_MAX: u32 = 4;
 /// A task for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "there are few of them at a time")]
-pub(crate) enum ElectionTask {
+pub enum ElectionTask {
     /// Sends a message.
     Send(NodeId, Message),
     /// Requests an epoch from the register. Result: [`Failover::handle_epoch_response`].
@@ -140,22 +140,25 @@ enum Step {
 
 /// The state machine that decides when a node campaigns or steps down.
 #[derive(Debug, Default)]
-pub(crate) struct Failover {
+pub struct Failover {
     /// Set if an operator chooses the leader. Then there is no register: the promises alone make an
     /// epoch exclusive.
-    pub(crate) manual: Option<ManualElection>,
-    pub(crate) handover: Handover,
-    pub(crate) resignation: Resignation,
-    pub(crate) drain: Drain,
+    pub manual: Option<ManualElection>,
+    /// Decides when the leader passes leadership to another node.
+    pub handover: Handover,
+    /// Decides when the leader gives up leadership.
+    pub resignation: Resignation,
+    /// Holds back appends before a planned change of leader.
+    pub drain: Drain,
     promotion: Option<Promotion>,
     /// This leader makes no offer of the leadership before this time.
     next_offer_ms: u64,
     /// Whether this node waits one heartbeat interval longer before it campaigns, so that another
     /// node probably wins. Set on the node that hosts the register: if that node also led the log,
     /// both would fail together. A preferred node does not wait, and gives the register away later.
-    pub(crate) yields: bool,
+    pub yields: bool,
     /// Whether the full disks of followers leave no quorum that can store the end of the log.
-    pub(crate) is_ahead_of_capacity: bool,
+    pub is_ahead_of_capacity: bool,
     /// The time between two heartbeats.
     interval_ms: u64,
     timeouts: Timeouts,
@@ -191,7 +194,7 @@ pub(crate) struct Failover {
 impl Failover {
     /// Starts without an attempt. If the node has promised an epoch before, the first call of
     /// `check_node` gives the promised leader time to lead.
-    pub(crate) fn new(heartbeat_interval_ms: u64, lease_ms: u64, now_ms: u64) -> Failover {
+    pub fn new(heartbeat_interval_ms: u64, lease_ms: u64, now_ms: u64) -> Failover {
         Failover {
             interval_ms: heartbeat_interval_ms,
             timeouts: Timeouts::new(heartbeat_interval_ms, lease_ms),
@@ -202,34 +205,34 @@ impl Failover {
     }
 
     /// Sets the round trip time of the network, with which the timeouts grow.
-    pub(crate) fn set_round_trip_ms(&mut self, round_trip_ms: u64) {
+    pub fn set_round_trip_ms(&mut self, round_trip_ms: u64) {
         self.timeouts.set_round_trip_ms(round_trip_ms);
     }
 
     /// The time limit of the next request to the register.
-    pub(crate) fn register_ms_max(&self) -> u64 {
+    pub fn register_ms_max(&self) -> u64 {
         self.timeouts.register_ms()
     }
 
     /// By how much the election timeout is extended because messages are late.
-    pub(crate) fn backoff_ms(&self) -> u64 {
+    pub fn backoff_ms(&self) -> u64 {
         self.timeouts.backoff_ms()
     }
 
     /// Measures whether a message from a peer is late. Call it for each message, before the node
     /// handles the message.
-    pub(crate) fn measure_lateness(&mut self, now_ms: u64, message: &Message) {
+    pub fn measure_lateness(&mut self, now_ms: u64, message: &Message) {
         self.timeouts.measure_lateness(message, now_ms);
     }
 
     /// The next task for the driver.
-    pub(crate) fn poll_task(&mut self) -> Option<ElectionTask> {
+    pub fn poll_task(&mut self) -> Option<ElectionTask> {
         self.tasks.pop_front()
     }
 
     /// When [`Failover::check_node`] is next due, unless the node's state changes earlier.
     /// [`u64::MAX`] if no timer is running.
-    pub(crate) fn poll_timeout(&self, node: &Node) -> u64 {
+    pub fn poll_timeout(&self, node: &Node) -> u64 {
         if self.manual.is_some() {
             return u64::MAX;
         }
@@ -264,13 +267,13 @@ impl Failover {
     }
 
     /// Whether the node waits for an epoch, or campaigns for one.
-    pub(crate) fn is_acquiring_epoch(&self) -> bool {
+    pub fn is_acquiring_epoch(&self) -> bool {
         matches!(self.step, Step::AcquiringEpoch { .. } | Step::Campaigning(_))
     }
 
     /// Advances the state machine, and queues the resulting tasks. Call it after the node has
     /// changed, and when [`Failover::poll_timeout`] is due. `random` returns a random number.
-    pub(crate) fn check_node(&mut self, now_ms: u64, random: impl FnOnce() -> u64, node: &Node) {
+    pub fn check_node(&mut self, now_ms: u64, random: impl FnOnce() -> u64, node: &Node) {
         self.drain.expire(now_ms, node);
         if !self.tasks.is_empty() {
             // The pending tasks will change the role of the node.
@@ -485,20 +488,14 @@ impl Failover {
     /// Requests an epoch and campaigns for it, even if another node leads. Called on behalf of an
     /// operator or the current leader. Does nothing if this node leads, is a candidate, does not
     /// count, or already waits for an epoch.
-    pub(crate) fn campaign(&mut self, now_ms: u64, node: &Node) {
+    pub fn campaign(&mut self, now_ms: u64, node: &Node) {
         if !self.is_acquiring_epoch() && node.role() == RoleKind::Follower {
             self.acquire_epoch(now_ms, node, CampaignMode::Forced, None);
         }
     }
 
     /// Handles a message for which [`Message::is_for_failover`] is true.
-    pub(crate) fn handle_message(
-        &mut self,
-        now_ms: u64,
-        from: NodeId,
-        message: &Message,
-        node: &Node,
-    ) {
+    pub fn handle_message(&mut self, now_ms: u64, from: NodeId, message: &Message, node: &Node) {
         match *message {
             Message::HandOver => self.handle_handover(now_ms, from, node),
             _ if self.manual.is_some() => {}
@@ -532,7 +529,7 @@ impl Failover {
 
     /// Result of [`ElectionTask::AcquireEpoch`]. If the epoch was granted to another node, this
     /// node postpones its own timeout to let that node become leader. `random` is a random number.
-    pub(crate) fn handle_epoch_response(
+    pub fn handle_epoch_response(
         &mut self,
         now_ms: u64,
         random: u64,

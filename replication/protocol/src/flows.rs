@@ -251,7 +251,7 @@ impl Node {
     }
 
     /// The first segment that a connected peer is still receiving from this node.
-    pub(crate) fn first_segment_in_flow(&self) -> Option<u64> {
+    pub fn first_segment_in_flow(&self) -> Option<u64> {
         // A flow to a candidate stays registered after the election, until the next promise.
         if matches!(self.role, Role::Follower { leader: Some(_) }) {
             return None;
@@ -261,7 +261,7 @@ impl Node {
     }
 
     /// The peers whose flows a commit or an election waits for.
-    pub(crate) fn awaited_peers(&self, now_ms: u64) -> Vec<NodeId> {
+    pub fn awaited_peers(&self, now_ms: u64) -> Vec<NodeId> {
         self.peers.keys().copied().filter(|peer| self.is_awaited(*peer, now_ms)).collect()
     }
 

@@ -202,7 +202,7 @@ impl Node {
 
     /// Adopts a `commit_lsn` that the leader of `epoch` has reported in its response to a client
     /// request, so that this node need not wait for the next heartbeat.
-    pub(crate) fn handle_committed(&mut self, leader: NodeId, epoch: Epoch, commit_lsn: Lsn) {
+    pub fn handle_committed(&mut self, leader: NodeId, epoch: Epoch, commit_lsn: Lsn) {
         if self.promised().epoch == epoch {
             self.adopt_commit_lsn(leader, commit_lsn);
         }

@@ -27,13 +27,13 @@ use super::quorum::commit_quorum;
 
 impl Node {
     /// Records which nodes the operator has configured.
-    pub(crate) fn set_configured(&mut self, nodes: &BTreeSet<NodeId>) {
+    pub fn set_configured(&mut self, nodes: &BTreeSet<NodeId>) {
         self.configured.clone_from(nodes);
     }
 
     /// The voters that the cluster should have: the members, or the configured nodes while there is
     /// only one member.
-    pub(crate) fn intended_voters(&self) -> BTreeSet<NodeId> {
+    pub fn intended_voters(&self) -> BTreeSet<NodeId> {
         let mut voters: BTreeSet<NodeId> = self.members().collect();
         if voters.len() == 1 {
             voters.extend(&self.configured);
@@ -42,7 +42,7 @@ impl Node {
     }
 
     /// The intended voters that have not joined yet.
-    pub(crate) fn awaited_members(&self) -> BTreeSet<NodeId> {
+    pub fn awaited_members(&self) -> BTreeSet<NodeId> {
         let mut awaited = self.intended_voters();
         awaited.retain(|node| !self.settings.members.has_joined(*node));
         awaited
@@ -50,7 +50,7 @@ impl Node {
 
     /// Whether this leader is the only member, and waits for other configured nodes. False in a
     /// cluster of two whose leader continues without its partner (see `alone`).
-    pub(crate) fn is_growing(&self) -> bool {
+    pub fn is_growing(&self) -> bool {
         self.leads()
             && self.set().len() == 1
             && self.settings.partner.is_none()

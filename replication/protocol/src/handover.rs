@@ -171,14 +171,15 @@ impl DiskLag {
 
 /// Watches a leader's disk, and chooses successors.
 #[derive(Debug, Default)]
-pub(crate) struct Handover {
+pub struct Handover {
     /// Whether the tables of streams and producers cannot be loaded or updated.
-    pub(crate) lacks_tables: bool,
+    pub lacks_tables: bool,
     /// Whether the disk has stopped responding to writes.
-    pub(crate) is_disk_stalled: bool,
+    pub is_disk_stalled: bool,
     /// Whether too many followers are full for a successor to commit records without this node.
-    pub(crate) are_followers_full: bool,
-    pub(crate) priorities: Priorities,
+    pub are_followers_full: bool,
+    /// Which nodes the operator prefers as leader.
+    pub priorities: Priorities,
     /// Whether the disk was full or slow, or the node impaired, at the last check.
     pub(super) has_fault: bool,
     refusing: Option<RefusalPeriod>,
@@ -203,7 +204,7 @@ struct ShutdownSchedule {
 
 impl Handover {
     /// Records that the log has refused records because the disk is full.
-    pub(crate) fn record_refusal(&mut self, now_ms: u64, node: &Node) {
+    pub fn record_refusal(&mut self, now_ms: u64, node: &Node) {
         let durable = node.durable;
         let since_ms = match self.refusing {
             Some(refusing) if refusing.continues(durable, now_ms) => refusing.since_ms,
@@ -214,12 +215,12 @@ impl Handover {
     }
 
     /// Sets whether appenders wait until the log accepts records again.
-    pub(crate) fn set_appends_blocked(&mut self, are_appends_blocked: bool) {
+    pub fn set_appends_blocked(&mut self, are_appends_blocked: bool) {
         self.lag.are_appends_blocked = are_appends_blocked;
     }
 
     /// Whether this node could not serve clients as their leader.
-    pub(crate) fn is_impaired(&self) -> bool {
+    pub fn is_impaired(&self) -> bool {
         self.lacks_tables || self.is_disk_stalled
     }
 
@@ -248,7 +249,7 @@ impl Handover {
     }
 
     /// Whether this node should wait for a successor before it stops.
-    pub(crate) fn awaits_successor(&self, now_ms: u64, node: &Node) -> bool {
+    pub fn awaits_successor(&self, now_ms: u64, node: &Node) -> bool {
         let Some(stop) = self.stop else { return false };
         let is_replaced = node.leader().is_some_and(|leader| leader != node.own());
         if now_ms >= stop.until_ms || is_replaced {

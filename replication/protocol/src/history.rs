@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::lineages::LINEAGES_MAX;
 
 /// The digest that stands for an unknown lineage.
-pub(crate) const UNKNOWN_LINEAGE: u32 = 0;
+pub const UNKNOWN_LINEAGE: u32 = 0;
 
 /// A digest of a lineage in at most eight digits, for use in the read positions that clients store.
 /// It is never [`UNKNOWN_LINEAGE`].
-pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
+pub fn lineage_digest(lineage_id: u128) -> u32 {
     1 + u32::try_from(lineage_id % 99_999_999).expect("an eight-digit number fits in u32")
 }
 
@@ -55,7 +55,7 @@ impl From<HistoryPosition> for (u32, Lsn) {
 /// The lineages that have written a log, oldest first. The default is an unknown history, in which
 /// every position is valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct History(Vec<LineageStart>);
+pub struct History(Vec<LineageStart>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct LineageStart {
@@ -65,7 +65,7 @@ struct LineageStart {
 
 impl History {
     /// The history of a log with these epochs.
-    pub(crate) fn of_epochs(epochs: &[EpochEntry]) -> History {
+    pub fn of_epochs(epochs: &[EpochEntry]) -> History {
         let mut history = History::default();
         for entry in epochs {
             history.continue_in(lineage_digest(entry.start.lineage_id), entry.lsn);
@@ -74,7 +74,7 @@ impl History {
     }
 
     /// Adds a lineage that begins at `first_lsn`, unless it is the newest one already.
-    pub(crate) fn continue_in(&mut self, lineage: u32, first_lsn: Lsn) {
+    pub fn continue_in(&mut self, lineage: u32, first_lsn: Lsn) {
         if lineage == self.newest_lineage() {
             return;
         }
@@ -84,22 +84,24 @@ impl History {
         self.0.push(LineageStart { lineage, first_lsn });
     }
 
-    pub(crate) fn is_unknown(&self) -> bool {
+    /// Whether the history has no lineage.
+    pub fn is_unknown(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn newest_lineage(&self) -> u32 {
+    /// The digest of the last lineage, or [`UNKNOWN_LINEAGE`].
+    pub fn newest_lineage(&self) -> u32 {
         self.0.last().map_or(UNKNOWN_LINEAGE, |start| start.lineage)
     }
 
     /// The LSN from which on the history is known.
-    pub(crate) fn first_lsn(&self) -> Lsn {
+    pub fn first_lsn(&self) -> Lsn {
         self.0.first().map_or(Lsn::NONE, |start| start.first_lsn)
     }
 
     /// The position before `next_lsn`. It names the oldest lineage that has the records before it,
     /// which the most other histories include (DIVERGENCE-2).
-    pub(crate) fn position(&self, next_lsn: Lsn) -> HistoryPosition {
+    pub fn position(&self, next_lsn: Lsn) -> HistoryPosition {
         let writer = self.0.iter().rfind(|start| start.first_lsn < next_lsn).or(self.0.first());
         HistoryPosition { lineage: writer.map_or(UNKNOWN_LINEAGE, |start| start.lineage), next_lsn }
     }
@@ -107,7 +109,7 @@ impl History {
     /// `None` if `position` is valid in this history. Otherwise the LSN from which on this history
     /// may have other records than the reader has seen. A lineage that this history lacks shares at
     /// most the records before [`History::first_lsn`].
-    pub(crate) fn divergence(&self, position: HistoryPosition) -> Option<Lsn> {
+    pub fn divergence(&self, position: HistoryPosition) -> Option<Lsn> {
         if position.lineage == UNKNOWN_LINEAGE {
             return None;
         }
@@ -118,7 +120,7 @@ impl History {
 
     /// Like [`History::divergence`], for a reader that has read up to `next_lsn` in the history
     /// `seen`. Its earlier lineages show what the two share, if this history lacks its last one.
-    pub(crate) fn divergence_from(&self, seen: &History, next_lsn: Lsn) -> Option<Lsn> {
+    pub fn divergence_from(&self, seen: &History, next_lsn: Lsn) -> Option<Lsn> {
         let mut shared_end = self.divergence(seen.position(next_lsn))?;
         for start in seen.0.iter().skip(1).filter(|start| start.first_lsn < next_lsn) {
             let earlier = seen.position(start.first_lsn);

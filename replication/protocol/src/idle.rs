@@ -95,7 +95,7 @@ impl Node {
 
     /// How much later than usual the next heartbeat may be sent or received. 0 unless a pause is
     /// offered or agreed.
-    pub(crate) fn heartbeat_pause_ms(&self) -> u64 {
+    pub fn heartbeat_pause_ms(&self) -> u64 {
         let may_pause = match &self.role {
             Role::Leader(leader) => {
                 leader.idleness.offer.is_some() || leader.idleness.paused_until_ms.is_some()

@@ -13,13 +13,13 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 pub use cairnlog_engine::format::layout::Malformed;
 use cairnlog_engine::format::layout::Same;
-pub(crate) use cairnlog_engine::format::layout::{Decoder, Layout, Sink, encode, put};
-pub(crate) use cairnlog_engine::layout;
+pub use cairnlog_engine::format::layout::{Decoder, Layout, Sink, encode, put};
+pub use cairnlog_engine::layout;
 
 /// A length-prefixed string. A string of more than `MAX` bytes is truncated at a character
 /// boundary.
 #[derive(Debug)]
-pub(crate) struct Text<const MAX: usize>;
+pub struct Text<const MAX: usize>;
 
 impl<const MAX: usize> Layout<String> for Text<MAX> {
     const BYTES_MIN: usize = 4;
@@ -44,17 +44,18 @@ impl<const MAX: usize> Layout<String> for Text<MAX> {
 
 /// A byte array, preceded by its length and its CRC-32 (4 bytes each).
 #[derive(Debug)]
-pub(crate) struct Checked;
+pub struct Checked;
 
 impl Checked {
-    pub(crate) fn put_slice(value: &[u8], out: &mut impl Sink) {
+    /// Writes a borrowed value.
+    pub fn put_slice(value: &[u8], out: &mut impl Sink) {
         put_count(value.len(), out);
         put(&crc32fast::hash(value), out);
         out.put_slice(value);
     }
 
     /// Writes `prefix` and `body` as one value, without joining them in memory first.
-    pub(crate) fn put_joined(prefix: &[u8], body: &[u8], out: &mut impl Sink) {
+    pub fn put_joined(prefix: &[u8], body: &[u8], out: &mut impl Sink) {
         let mut checksum = crc32fast::Hasher::new();
         checksum.update(prefix);
         checksum.update(body);
@@ -142,17 +143,17 @@ impl Layout<Vec<u8>> for CheckedRest {
 /// At most `MAX` items, each in the layout `C`. The keys of sets and maps must be strictly
 /// ascending. Encoding more items gives a frame that the receiver refuses.
 #[derive(Debug)]
-pub(crate) struct UpTo<const MAX: usize, C = Same>(PhantomData<C>);
+pub struct UpTo<const MAX: usize, C = Same>(PhantomData<C>);
 
 /// Encodes a count. A count above `u32::MAX` saturates. That value exceeds every limit, so the
 /// receiver rejects the frame.
-pub(crate) fn put_count(count: usize, out: &mut impl Sink) {
+pub fn put_count(count: usize, out: &mut impl Sink) {
     put(&u32::try_from(count).unwrap_or(u32::MAX), out);
 }
 
 /// Decodes a count of at most `max` items, and checks that the input can hold that many items of at
 /// least `bytes_each` bytes.
-pub(crate) fn take_count(
+pub fn take_count(
     from: &mut Decoder<'_>,
     max: usize,
     bytes_each: usize,

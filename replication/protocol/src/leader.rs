@@ -160,7 +160,7 @@ impl Node {
     /// The position from which a replica still needs this leader's log. This is the replica's last
     /// acknowledgement in this epoch, even if it arrived on an earlier connection. `None` if the
     /// replica has acknowledged nothing, or this node does not lead.
-    pub(crate) fn needed_by(&self, node: NodeId) -> Option<SegmentOffset> {
+    pub fn needed_by(&self, node: NodeId) -> Option<SegmentOffset> {
         let Role::Leader(leader) = &self.role else { return None };
         if let Some(acked) = self.peers.get(&node).and_then(Peer::acked) {
             return Some(SegmentOffset::of(&acked));
@@ -177,7 +177,7 @@ impl Node {
     /// The first segment that a member or another connected replica still needs. 0 if one of them
     /// has acknowledged nothing in this epoch. [`u64::MAX`] if this node does not lead, or there is
     /// no other replica.
-    pub(crate) fn needed_segment(&self) -> u64 {
+    pub fn needed_segment(&self) -> u64 {
         if !self.leads() {
             return u64::MAX;
         }

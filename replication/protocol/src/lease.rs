@@ -106,7 +106,7 @@ impl Node {
     /// The send time of the last heartbeat that a commit quorum acknowledged. No other node led at
     /// that time. Returns `now_ms` if this node is the only member. `None` if this node does
     /// not lead, no batch of its epoch is committed, or no quorum has responded yet.
-    pub(crate) fn confirmed_ms(&self, now_ms: u64) -> Option<u64> {
+    pub fn confirmed_ms(&self, now_ms: u64) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
         if !leader.has_committed() {
             return None;
@@ -134,7 +134,7 @@ impl Node {
     }
 
     /// Whether this node leads, and a batch of its epoch is committed.
-    pub(crate) fn has_committed(&self) -> bool {
+    pub fn has_committed(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.has_committed())
     }
 
@@ -151,14 +151,14 @@ impl Node {
 
     /// For how long a member has not responded to this leader's heartbeats. The pauses of an idle
     /// log, and those of this process, do not count.
-    pub(crate) fn silent_ms(&self, member: NodeId) -> u64 {
+    pub fn silent_ms(&self, member: NodeId) -> u64 {
         let Role::Leader(leader) = &self.role else { return 0 };
         let sent_then = leader.rounds.sent_at_response.get(&member).copied().unwrap_or(0);
         leader.rounds.sent.saturating_sub(sent_then) * self.settings.heartbeat_interval_ms
     }
 
     /// The round trip of a member's last response, rounded down to whole heartbeat intervals.
-    pub(crate) fn round_trip_ms(&self, member: NodeId) -> u64 {
+    pub fn round_trip_ms(&self, member: NodeId) -> u64 {
         let Role::Leader(leader) = &self.role else { return 0 };
         let sent_then = leader.rounds.sent_at_response.get(&member).copied().unwrap_or(0);
         let responded = leader.rounds.responses.get(&member).copied().unwrap_or(0);
@@ -166,7 +166,7 @@ impl Node {
     }
 
     /// How long the other nodes respect a lease.
-    pub(crate) fn lease_with_drift_ms(&self) -> u64 {
+    pub fn lease_with_drift_ms(&self) -> u64 {
         self.settings.lease_ms + self.settings.lease_ms.div_ceil(DRIFT)
     }
 

@@ -2,7 +2,7 @@
 //! operator.
 //!
 //! After the loss of most nodes, or for a rollback, an operator continues a log in a new lineage
-//! (`cairnlog_datadir::lineage`), and gives up all other lineages that the surviving data directory knows. The
+//! (`lineage` of datadir), and gives up all other lineages that the surviving data directory knows. The
 //! nodes of a given-up lineage may return together and have a quorum. They stop as soon as one of
 //! them learns of the new lineage, from any node or client.
 //!
@@ -85,7 +85,7 @@ impl fmt::Display for Conflict {
 
 impl Lineages {
     /// The lineages that the epochs in a replica's summary reveal; see [`Lineages::of_log`].
-    pub(crate) fn of(summary: &Summary) -> Lineages {
+    pub fn of(summary: &Summary) -> Lineages {
         Lineages::of_log(summary.log_id, summary.lineage_id, &summary.epochs)
     }
 
@@ -93,7 +93,7 @@ impl Lineages {
     /// the lineages of all other epochs were given up. If no epoch belongs to `own_lineage`,
     /// nothing is given up, because a superblock repair, rather than an operator, may have assigned
     /// `own_lineage` (LINEAGE-3).
-    pub(crate) fn of_log(log_id: u128, own_lineage: u128, epochs: &[EpochBoundary]) -> Lineages {
+    pub fn of_log(log_id: u128, own_lineage: u128, epochs: &[EpochBoundary]) -> Lineages {
         let mut lineages = Lineages { log_id, known: [(own_lineage, false)].into() };
         if epochs.iter().any(|boundary| boundary.start.lineage_id == own_lineage) {
             lineages.give_up_epochs(epochs);
@@ -104,7 +104,7 @@ impl Lineages {
     }
 
     /// Marks the lineages of these epochs as given up.
-    pub(crate) fn give_up_epochs(&mut self, epochs: &[EpochBoundary]) {
+    pub fn give_up_epochs(&mut self, epochs: &[EpochBoundary]) {
         // Newest first, so that the oldest lineages are left out if there are too many.
         for boundary in epochs.iter().rev() {
             self.give_up(boundary.start.lineage_id);
@@ -138,7 +138,7 @@ impl Lineages {
 
     /// Adds the lineage `new`, in which an operator continues the log, and gives up all others,
     /// including those in `stored`, the content of the directory's lineage file.
-    pub(crate) fn continue_in(&mut self, new: u128, stored: &Lineages) {
+    pub fn continue_in(&mut self, new: u128, stored: &Lineages) {
         if stored.log_id == self.log_id {
             for lineage_id in stored.known.keys() {
                 self.add(*lineage_id);
@@ -151,12 +151,12 @@ impl Lineages {
     }
 
     /// Whether an operator has continued the log after a disaster (`promote --force`).
-    pub(crate) fn has_given_up(&self) -> bool {
+    pub fn has_given_up(&self) -> bool {
         self.known.values().any(|is_given_up| *is_given_up)
     }
 
     /// Whether an operator has given up this lineage.
-    pub(crate) fn is_given_up(&self, lineage_id: u128) -> bool {
+    pub fn is_given_up(&self, lineage_id: u128) -> bool {
         self.known.get(&lineage_id) == Some(&true)
     }
 
@@ -200,13 +200,13 @@ impl Lineages {
 
 impl Node {
     /// Why this node must not lead, vote or acknowledge: another lineage continues its log.
-    pub(crate) fn lineage_conflict(&self) -> Option<Conflict> {
+    pub fn lineage_conflict(&self) -> Option<Conflict> {
         self.lineages.conflict(self.lineage_id)
     }
 
     /// Merges what a peer, a client or this node's own file knows of the lineages. Stores changes,
     /// and sends them to all peers.
-    pub(crate) fn handle_lineages(&mut self, reported: &Lineages) {
+    pub fn handle_lineages(&mut self, reported: &Lineages) {
         let previous_conflict = self.lineage_conflict();
         if self.lineages.merge(self.lineage_id, reported) {
             self.act(Action::LookUp(Lookup::SaveLineages(self.lineages.clone())));

@@ -36,7 +36,7 @@ const DEPOSED_VOTER_WAIT_MS: u64 = 15_000;
 
 /// The state that decides when a node campaigns automatically.
 #[derive(Debug, Default)]
-pub(crate) struct ManualElection {
+pub struct ManualElection {
     /// The next attempt does not start before this time.
     next_attempt_ms: u64,
     /// The operator's last promotion of this node failed.
@@ -52,7 +52,7 @@ pub(crate) struct ManualElection {
 
 impl ManualElection {
     /// Handles an event of the node.
-    pub(crate) fn handle_notice(&mut self, notice: Notice, now_ms: u64) {
+    pub fn handle_notice(&mut self, notice: Notice, now_ms: u64) {
         match notice {
             Notice::Leads(_) => {
                 self.has_promotion_failed = false;
@@ -68,7 +68,7 @@ impl ManualElection {
     }
 
     /// Records that an operator's promotion of this node has failed (MANUAL-2).
-    pub(crate) fn handle_failed_promotion(&mut self) {
+    pub fn handle_failed_promotion(&mut self) {
         self.has_promotion_failed = true;
     }
 

@@ -27,7 +27,7 @@ pub use super::quorum::{commit_quorum, vote_quorum};
 pub const MEMBERS_MAX: usize = 12;
 /// The minimum number of members after a removal. With only two, the failure of either would leave
 /// no majority.
-pub(crate) const MEMBERS_MIN: usize = 3;
+pub const MEMBERS_MIN: usize = 3;
 
 /// Added to the name of a directory each time it is readmitted.
 const READMISSION_INCREMENT: u128 = 1 << 120;
@@ -97,12 +97,12 @@ impl Members {
     }
 
     /// Whether the node is in the set with a directory of its own, and not with a placeholder.
-    pub(crate) fn has_joined(&self, node: NodeId) -> bool {
+    pub fn has_joined(&self, node: NodeId) -> bool {
         self.directories.get(&node).is_some_and(|name| *name != PLACEHOLDER)
     }
 
     /// Whether the node counts for the size of quorums, but has not joined yet.
-    pub(crate) fn has_placeholder(&self, node: NodeId) -> bool {
+    pub fn has_placeholder(&self, node: NodeId) -> bool {
         self.directories.get(&node) == Some(&PLACEHOLDER)
     }
 
@@ -256,7 +256,7 @@ impl Sets {
     }
 
     /// All sets that must vote, the newest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Members> {
+    pub fn iter(&self) -> impl Iterator<Item = &Members> {
         std::iter::once(&self.members).chain(&self.earlier)
     }
 

@@ -28,7 +28,7 @@ pub const ADDRESS_BYTES_MAX: usize = 256;
 /// the LSNs of this many appends.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of facts in [`Message::About`].
-pub(crate) const FACTS_MAX: usize = 64;
+pub const FACTS_MAX: usize = 64;
 /// The encoding of a name and its value.
 type Fact = (Text<256>, Text<256>);
 
@@ -355,13 +355,13 @@ impl Message {
 
     /// Whether the message only shows that a node is alive. It is sent as a datagram, because it
     /// must not wait for other data, and the next one replaces it if it is lost.
-    pub(crate) fn is_datagram(&self) -> bool {
+    pub fn is_datagram(&self) -> bool {
         use Message::{Heard, Heartbeat, Pause, Paused};
         matches!(self, Heartbeat { .. } | Heard { .. } | Pause { .. } | Paused { .. })
     }
 
     /// The report in either message about the capacity of the sender.
-    pub(crate) fn room_report(&self) -> Option<RoomReport> {
+    pub fn room_report(&self) -> Option<RoomReport> {
         match self {
             Message::Room(room) => Some((*room).into()),
             Message::RoomReport(report) => Some(*report),
@@ -370,17 +370,17 @@ impl Message {
     }
 
     /// Whether [`Failover`](super::failover::Failover) handles this message.
-    pub(crate) fn is_for_failover(&self) -> bool {
+    pub fn is_for_failover(&self) -> bool {
         matches!(self, Message::PreVote { .. } | Message::PreVoteAnswer { .. } | Message::HandOver)
     }
 
     /// Whether `coordination::quorum` handles this message.
-    pub(crate) fn is_for_register(&self) -> bool {
+    pub fn is_for_register(&self) -> bool {
         matches!(self, Message::ControlRequest { .. } | Message::ControlResponse { .. })
     }
 
     /// Whether [`AntiEntropy`](super::anti_entropy::AntiEntropy) handles this message.
-    pub(crate) fn is_for_anti_entropy(&self) -> bool {
+    pub fn is_for_anti_entropy(&self) -> bool {
         use Message::{AskCheckpoint, AskDigests, AskRange, Checkpoint, Digests, Range};
         matches!(self, AskDigests { .. } | Digests { .. } | AskRange { .. } | Range { .. })
             || matches!(self, AskCheckpoint(_) | Checkpoint(_))

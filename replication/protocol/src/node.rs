@@ -98,7 +98,8 @@ struct PendingPromise {
 /// Many handlers take `own_summary`: the summary of this replica's log, as the driver last read it.
 #[derive(Debug)]
 pub struct Node {
-    pub(crate) settings: Settings,
+    /// The settings with which the node was created.
+    pub settings: Settings,
     /// The nodes of the operator's configuration.
     pub(super) configured: BTreeSet<NodeId>,
     pub(super) role: Role,
@@ -117,7 +118,7 @@ pub struct Node {
     pub(super) durable: LogPosition,
     pub(super) commit_lsn: Lsn,
     /// The greatest `commit_lsn` that a leader has sent since the process started.
-    pub(crate) leader_commit_lsn: Option<Lsn>,
+    pub leader_commit_lsn: Option<Lsn>,
     /// What each other member is known to have promised and acknowledged. Used to detect a
     /// directory that was restored from an older copy.
     pub(super) histories: BTreeMap<NodeId, MemberHistory>,
@@ -133,7 +134,7 @@ pub struct Node {
     /// The lineage of this log.
     pub(super) lineage_id: u128,
     /// What is known of all lineages of this log.
-    pub(crate) lineages: Lineages,
+    pub lineages: Lineages,
     actions: VecDeque<Action>,
 }
 
@@ -216,7 +217,7 @@ impl Node {
     }
 
     /// The number of this node.
-    pub(crate) fn own(&self) -> NodeId {
+    pub fn own(&self) -> NodeId {
         self.settings.node
     }
 
@@ -505,7 +506,7 @@ impl Node {
     }
 
     /// Steps down if this node leads. In any role, ends all flows that the node sends.
-    pub(crate) fn stop_leading(&mut self) {
+    pub fn stop_leading(&mut self) {
         if let Role::Leader(leader) = &self.role {
             let epoch = leader.promise.epoch;
             self.role = Role::Follower { leader: None };
@@ -533,7 +534,7 @@ impl Node {
     }
 
     /// Sends this replica's summary to every peer.
-    pub(crate) fn broadcast_summary(&mut self, own_summary: &Summary) {
+    pub fn broadcast_summary(&mut self, own_summary: &Summary) {
         for peer in self.peer_ids() {
             self.send_summary(peer, own_summary);
         }
@@ -541,7 +542,7 @@ impl Node {
 
     /// Asks all peers where their logs start. Only a leader announces that by itself. Unlike
     /// [`Node::exchange_summaries`], this restarts no flow.
-    pub(crate) fn ask_for_first_lsns(&mut self) {
+    pub fn ask_for_first_lsns(&mut self) {
         for peer in self.peer_ids() {
             let number = self.store_schedule.take_request_number();
             self.send(peer, Message::Question { number });

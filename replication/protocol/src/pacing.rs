@@ -24,7 +24,7 @@ const HOLD_MS_MAX: u64 = INTERVAL_MS + 2;
 /// A write of this size gains little from growing further.
 const HELD_BYTES_MAX: u64 = 512 << 10;
 /// How long a client that waits for a follower turns pacing off.
-pub(crate) const SUSPENSION_MS: u64 = 1000;
+pub const SUSPENSION_MS: u64 = 1000;
 
 /// When a leader serves its spare followers.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ impl Pacing {
 
 impl Node {
     /// Like [`Node::handle_log_growth`], but spare followers may get the new batches later.
-    pub(crate) fn handle_appended(&mut self, now_ms: u64, end: LogPosition) {
+    pub fn handle_appended(&mut self, now_ms: u64, end: LogPosition) {
         let has_peers = !self.peers.is_empty();
         if !has_peers || !self.pacing().is_some_and(|pacing| pacing.holds(now_ms, end)) {
             self.handle_log_growth();
@@ -93,13 +93,13 @@ impl Node {
     }
 
     /// Serves all followers at once for [`SUSPENSION_MS`], because a client waits for one of them.
-    pub(crate) fn suspend_pacing(&mut self, now_ms: u64) {
+    pub fn suspend_pacing(&mut self, now_ms: u64) {
         self.suspend_pacing_for(now_ms, SUSPENSION_MS);
     }
 
     /// Keeps all followers up to date until after the next request for a handover, so that it can
     /// go to a spare follower if this one is declined.
-    pub(crate) fn suspend_pacing_for_handover(&mut self, now_ms: u64) {
+    pub fn suspend_pacing_for_handover(&mut self, now_ms: u64) {
         self.suspend_pacing_for(now_ms, REQUEST_INTERVAL_MS + SUSPENSION_MS);
     }
 

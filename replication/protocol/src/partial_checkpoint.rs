@@ -19,7 +19,7 @@ use super::node::{Node, Role};
 use super::node_id::NodeId;
 
 /// Both sides give up a transfer that makes no progress for this long.
-pub(crate) const RESUME_WITHIN_MS: u64 = 300_000;
+pub const RESUME_WITHIN_MS: u64 = 300_000;
 
 /// A transfer starts over after this many requests to resume it on one connection that brought no
 /// chunk. A single one may merely have crossed a newer offer of a leader.
@@ -72,7 +72,7 @@ impl Node {
 
     /// Removes a partial checkpoint that has not grown for [`RESUME_WITHIN_MS`]. Call it
     /// periodically.
-    pub(crate) fn discard_abandoned_checkpoint(&mut self, now_ms: u64) {
+    pub fn discard_abandoned_checkpoint(&mut self, now_ms: u64) {
         let is_abandoned = |partial: &mut PartialCheckpoint| {
             now_ms.saturating_sub(*partial.idle_since_ms.get_or_insert(now_ms)) >= RESUME_WITHIN_MS
         };

@@ -9,25 +9,26 @@ use super::node_id::NodeId;
 
 /// The priority of this node, and the last one that each other node has reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Priorities(BTreeMap<NodeId, u8>);
+pub struct Priorities(BTreeMap<NodeId, u8>);
 
 impl Priorities {
-    pub(crate) fn set(&mut self, node: NodeId, priority: u8) {
+    /// Notes the priority of a node.
+    pub fn set(&mut self, node: NodeId, priority: u8) {
         self.0.insert(node, priority);
     }
 
     /// The priority of a node. A higher one is preferred. 0 if the node has reported none.
-    pub(crate) fn of(&self, node: NodeId) -> u8 {
+    pub fn of(&self, node: NodeId) -> u8 {
         self.0.get(&node).copied().unwrap_or(0)
     }
 
     /// False if the node has not been connected since this process started.
-    pub(crate) fn knows(&self, node: NodeId) -> bool {
+    pub fn knows(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
     }
 
     /// Whether `node` has a higher priority than `other`.
-    pub(crate) fn prefers(&self, node: NodeId, other: NodeId) -> bool {
+    pub fn prefers(&self, node: NodeId, other: NodeId) -> bool {
         self.of(node) > self.of(other)
     }
 
@@ -37,7 +38,7 @@ impl Priorities {
     }
 
     /// Whether any node is preferred to another one.
-    pub(crate) fn differ(&self) -> bool {
+    pub fn differ(&self) -> bool {
         self.0.values().min() != self.0.values().max()
     }
 }

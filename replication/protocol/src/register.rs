@@ -73,12 +73,7 @@ impl Register {
     }
 
     /// The new content if the next epoch is granted, without the checks of [`Register::claimed`].
-    pub(crate) fn taken(
-        &self,
-        lineage_id: u128,
-        leader: LeaderId,
-        request: &EpochRequest,
-    ) -> Register {
+    pub fn taken(&self, lineage_id: u128, leader: LeaderId, request: &EpochRequest) -> Register {
         let epoch = self.epoch.max(request.above).next();
         let mut sets = self.sets.clone();
         if sets.members.is_empty() {

@@ -28,9 +28,9 @@ const ABSTENTION_MS: u64 = 15_000;
 
 /// Watches a leader that is ahead of full followers.
 #[derive(Debug, Default)]
-pub(crate) struct Resignation {
+pub struct Resignation {
     /// The end of the records that this node may have acknowledged without a quorum.
-    pub(crate) weak_ack_end_lsn: Option<Lsn>,
+    pub weak_ack_end_lsn: Option<Lsn>,
     /// Since when the conditions for a resignation hold.
     stuck_since_ms: Option<u64>,
     /// Whether the leader steps down at the next check, if the conditions still hold.
@@ -73,7 +73,7 @@ impl Resignation {
     }
 
     /// Whether the node ignores requests for its vote.
-    pub(crate) fn abstains(&self, now_ms: u64) -> bool {
+    pub fn abstains(&self, now_ms: u64) -> bool {
         now_ms < self.abstains_until_ms
     }
 

@@ -106,21 +106,22 @@ impl Default for Room {
 
 /// What the capacity of its followers means for a leader.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct CapacityLimit {
+pub struct CapacityLimit {
     /// The last segment that enough followers have allocated.
-    pub(crate) allocated_segment: u64,
+    pub allocated_segment: u64,
     /// The last segment for which enough followers have capacity.
-    pub(crate) last_segment: u64,
+    pub last_segment: u64,
     /// The longest file that enough followers may hold for the next segment (CAPACITY-4).
-    pub(crate) next_bytes_max: u64,
+    pub next_bytes_max: u64,
     /// The nodes whose full disks keep the limit from rising. Empty if it rises by itself.
-    pub(crate) full_nodes: Vec<NodeId>,
+    pub full_nodes: Vec<NodeId>,
     /// Whether so many followers are full that the others are no quorum without the leader.
-    pub(crate) needs_leader: bool,
+    pub needs_leader: bool,
 }
 
 impl CapacityLimit {
-    pub(crate) const NONE: CapacityLimit = CapacityLimit {
+    /// No limit.
+    pub const NONE: CapacityLimit = CapacityLimit {
         allocated_segment: u64::MAX,
         last_segment: u64::MAX,
         next_bytes_max: u64::MAX,
@@ -131,7 +132,7 @@ impl CapacityLimit {
 
 /// The newest reports of the peers.
 #[derive(Debug, Default)]
-pub(crate) struct PeerCapacities {
+pub struct PeerCapacities {
     /// The reports on the current connections.
     current: BTreeMap<NodeId, RoomReport>,
     /// The nodes that were full when their connection ended.
@@ -139,11 +140,13 @@ pub(crate) struct PeerCapacities {
 }
 
 impl PeerCapacities {
-    pub(crate) fn handle_report(&mut self, peer: NodeId, report: RoomReport) {
+    /// Notes what a peer reports about its disk.
+    pub fn handle_report(&mut self, peer: NodeId, report: RoomReport) {
         self.current.insert(peer, report);
     }
 
-    pub(crate) fn handle_disconnected(&mut self, peer: NodeId) {
+    /// Notes that the connection to a peer has ended.
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.earlier.remove(&peer);
         if let Some(report) = self.current.remove(&peer).filter(|report| report.room.is_full) {
             self.earlier.insert(peer, report);
@@ -151,23 +154,23 @@ impl PeerCapacities {
     }
 
     /// Whether a connected peer has reported that its disk is full.
-    pub(crate) fn is_full(&self, peer: NodeId) -> bool {
+    pub fn is_full(&self, peer: NodeId) -> bool {
         self.current.get(&peer).is_some_and(|report| report.room.is_full)
     }
 
     /// Whether a connected peer has reported a limit.
-    pub(crate) fn has_limit(&self) -> bool {
+    pub fn has_limit(&self) -> bool {
         self.current.values().any(|report| report.room != Room::default())
     }
 
     /// What a connected leader has announced.
-    pub(crate) fn announcement_of(&self, leader: NodeId) -> Option<Announcement> {
+    pub fn announcement_of(&self, leader: NodeId) -> Option<Announcement> {
         self.current.get(&leader)?.announcement
     }
 
     /// The limit for a leader with this `next` segment, whose other members are `followers`. Those
     /// that are not among the `connected` voters count only if there is no quorum without them.
-    pub(crate) fn limit(
+    pub fn limit(
         &self,
         next: Announcement,
         followers: &[NodeId],

@@ -209,6 +209,6 @@ impl Timeouts {
 }
 
 /// How long to wait for the register without backoff, on a network with this round trip.
-pub(crate) fn register_ms_for(round_trip_ms: u64) -> u64 {
+pub fn register_ms_for(round_trip_ms: u64) -> u64 {
     REGISTER_MS_MIN.max(round_trip_ms.saturating_mul(REGISTER_ROUND_TRIPS))
 }

@@ -44,7 +44,7 @@ impl RoleKind {
 
 /// A connected peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PeerView {
+pub struct PeerView {
     /// The peer's node id.
     pub node: NodeId,
     /// The position up to which the peer has acknowledged this leader's log; `None` before its flow
@@ -65,11 +65,11 @@ impl PeerView {
 
 /// The members that count for quorums at the moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Voters {
+pub struct Voters {
     /// The number of members, connected or not.
     pub(crate) set_size: usize,
     /// The connected members that count, this node included if it counts.
-    pub(crate) connected: BTreeSet<NodeId>,
+    pub connected: BTreeSet<NodeId>,
 }
 
 impl Node {
@@ -88,7 +88,7 @@ impl Node {
 
     /// Whether [`Node::handle_durable`] needs an up-to-date summary of this log. Otherwise the
     /// caller may pass an older one.
-    pub(crate) fn needs_summary(&self) -> bool {
+    pub fn needs_summary(&self) -> bool {
         matches!(self.role, Role::Candidate(_))
             || self.peers.values().any(|peer| peer.is_flow_delayed)
     }
@@ -102,7 +102,7 @@ impl Node {
     /// The first LSN of the leader's log, as the leader reported it last. A follower uses it to
     /// retain the same records as its leader. [`Lsn::NONE`] if that LSN is unknown, and
     /// [`Lsn::MAX`] on a leader.
-    pub(crate) fn first_lsn_of_leader(&self) -> Lsn {
+    pub fn first_lsn_of_leader(&self) -> Lsn {
         if self.leads() {
             return Lsn::MAX;
         }
@@ -112,7 +112,7 @@ impl Node {
 
     /// The first LSN that any other member still has, by the answers to
     /// [`Node::ask_for_first_lsns`]. [`Lsn::NONE`] if an answer is missing, or there is no other.
-    pub(crate) fn first_lsn_of_others(&self) -> Lsn {
+    pub fn first_lsn_of_others(&self) -> Lsn {
         let others = self.set().directories.keys().filter(|node| **node != self.settings.node);
         let first_lsns = others.map(|&node| match self.peers.get(&node) {
             Some(peer) if self.counts(node) => peer.answered_first_lsn,
@@ -122,7 +122,7 @@ impl Node {
     }
 
     /// The leader that this node knows.
-    pub(crate) fn leader(&self) -> Option<NodeId> {
+    pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Leader(_) => Some(self.settings.node),
             Role::Candidate(_) => None,
@@ -132,14 +132,14 @@ impl Node {
 
     /// The current leader and its epoch. `None` if no leader is known, or this node has promised a
     /// later epoch to another node.
-    pub(crate) fn epoch_and_leader(&self) -> Option<(Epoch, NodeId)> {
+    pub fn epoch_and_leader(&self) -> Option<(Epoch, NodeId)> {
         let promised = self.promised();
         let leader = self.leader()?;
         (leader.get() == promised.leader.node).then_some((promised.epoch, leader))
     }
 
     /// The epoch in which this node leads.
-    pub(crate) fn led_epoch(&self) -> Option<Epoch> {
+    pub fn led_epoch(&self) -> Option<Epoch> {
         match &self.role {
             Role::Leader(leader) => Some(leader.promise.epoch),
             _ => None,
@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// Whether the members of the cluster are known.
-    pub(crate) fn is_formed(&self) -> bool {
+    pub fn is_formed(&self) -> bool {
         !self.settings.members.is_empty()
     }
 
@@ -186,13 +186,13 @@ impl Node {
     }
 
     /// Whether a peer has the same log and lineage.
-    pub(crate) fn has_same_log(&self, peer: NodeId, own_summary: &Summary) -> bool {
+    pub fn has_same_log(&self, peer: NodeId, own_summary: &Summary) -> bool {
         let Some(summary) = self.summary_of(peer) else { return false };
         summary.log_id == own_summary.log_id && summary.lineage_id == own_summary.lineage_id
     }
 
     /// The members that count for quorums at the moment.
-    pub(crate) fn voters(&self) -> Voters {
+    pub fn voters(&self) -> Voters {
         let mut connected: BTreeSet<NodeId> =
             self.peers.keys().copied().filter(|peer| self.counts(*peer)).collect();
         if self.is_member() && self.data_loss.is_none() {
@@ -207,7 +207,7 @@ impl Node {
     }
 
     /// The connected peers.
-    pub(crate) fn peers(&self) -> Vec<PeerView> {
+    pub fn peers(&self) -> Vec<PeerView> {
         let mut views = Vec::with_capacity(self.peers.len());
         for (&node, peer) in &self.peers {
             let counts = peer.summary.is_some().then(|| self.counts(node));

@@ -64,7 +64,7 @@ pub(super) const PRODUCERS: &[Mutation] = &[
             "distance.records < distance.lsns",
             "distance.records > 0",
         )],
-        test: "unit::any_bytes",
+        test: "datadir::any_bytes",
     },
     Mutation {
         what: "refused records stay in the table",

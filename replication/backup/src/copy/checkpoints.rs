@@ -19,7 +19,7 @@ const CHECKPOINT_BYTES: u64 = 1 << 30;
 
 impl Copier {
     /// Copies a checkpoint at this interval, if that is shorter than the usual one.
-    pub(crate) fn with_checkpoint_interval(self, interval: Duration) -> Copier {
+    pub fn with_checkpoint_interval(self, interval: Duration) -> Copier {
         Copier { checkpoint_interval: interval.min(CHECKPOINT_INTERVAL_MAX), ..self }
     }
 

@@ -32,11 +32,11 @@ const LATE_CHANGES_MAX: u32 = 2;
 
 /// What a server knows of the other nodes of its cluster.
 #[derive(Debug)]
-pub(crate) struct PeerWriters {
+pub struct PeerWriters {
     /// The writer ids of the nodes that have connected to this process.
-    pub(crate) ids: Vec<String>,
+    pub ids: Vec<String>,
     /// Whether all nodes are connected, so that no node has another id.
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
 }
 
 /// A server that holds the lease of a backup, or wants it.
@@ -145,19 +145,19 @@ impl Leaseholder {
 
 impl Copier {
     /// Makes this the copier of a server, which copies at this interval under the id `writer`.
-    pub(crate) fn with_lease(self, writer: String, interval: Duration) -> Copier {
+    pub fn with_lease(self, writer: String, interval: Duration) -> Copier {
         Copier { leaseholder: Some(Leaseholder::new(writer, interval)), ..self }
     }
 
     /// Sets the other nodes, whose backup this copier continues at once.
-    pub(crate) fn set_peers(&mut self, writers: PeerWriters) {
+    pub fn set_peers(&mut self, writers: PeerWriters) {
         if let Some(leaseholder) = &mut self.leaseholder {
             leaseholder.peers = writers;
         }
     }
 
     /// Makes the next copies give the lease up, and refresh the spare copy of the manifest.
-    pub(crate) fn prepare_stop(&mut self) {
+    pub fn prepare_stop(&mut self) {
         self.manifest_copy_saved_at = None;
         // The next leader may have replaced the manifest.
         self.cached = None;
@@ -167,12 +167,12 @@ impl Copier {
     }
 
     /// After [`BackupError::AnotherWriter`]: whether that writer may have ended.
-    pub(crate) fn awaits_expiry(&self) -> bool {
+    pub fn awaits_expiry(&self) -> bool {
         self.leaseholder.as_ref().is_some_and(Leaseholder::awaits_expiry)
     }
 
     /// The writer of the lease in the store, if there is a lease.
-    pub(crate) fn stored_writer(
+    pub fn stored_writer(
         &mut self,
         source: &mut dyn Source,
     ) -> Result<Option<String>, BackupError> {

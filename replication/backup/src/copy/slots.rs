@@ -19,7 +19,7 @@ const QUICK_UPLOAD_MAX: Duration = Duration::from_secs(10);
 
 /// The uploads that some copiers may run together.
 #[derive(Clone, Debug)]
-pub(crate) struct UploadSlots {
+pub struct UploadSlots {
     count: usize,
     usage: Arc<Mutex<Usage>>,
 }
@@ -42,7 +42,8 @@ pub(super) struct UploadLimit {
 }
 
 impl UploadSlots {
-    pub(crate) fn new(count: usize) -> UploadSlots {
+    /// Slots for this many uploads at a time.
+    pub fn new(count: usize) -> UploadSlots {
         UploadSlots { count: count.max(1), usage: Arc::default() }
     }
 }

@@ -19,11 +19,7 @@ use crate::fetch::read_outline;
 use crate::store::Store;
 
 /// Builds the log of a backup up to `end_lsn`. The caller starts its lineage.
-pub(crate) fn restore_on(
-    store: &dyn Store,
-    disk: &SimDisk,
-    end_lsn: Lsn,
-) -> Result<(), RestoreError> {
+pub fn restore_on(store: &dyn Store, disk: &SimDisk, end_lsn: Lsn) -> Result<(), RestoreError> {
     let job = Job::new(store, 1, &read_outline(store)?, end_lsn, false)?;
     build_on(disk, &job, Layout::Plain).map(drop)
 }

@@ -25,32 +25,35 @@ use crate::{BackupError, Copied};
 
 /// A point to which a log can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Point {
-    pub(crate) lsn: u64,
-    pub(crate) time_ms: Option<u64>,
+pub struct Point {
+    /// Its LSN.
+    pub lsn: u64,
+    /// Its time in milliseconds since 1970, if that is known.
+    pub time_ms: Option<u64>,
 }
 
 /// The result of a probe.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Findings {
-    pub(crate) copied: Copied,
+pub struct Findings {
+    /// How far the backup reaches.
+    pub copied: Copied,
     /// The LSNs between the spans.
-    pub(crate) gaps: Vec<Range<u64>>,
+    pub gaps: Vec<Range<u64>>,
     /// The oldest record of the last span.
-    pub(crate) start_lsn: u64,
+    pub start_lsn: u64,
     /// From here on, each point can be restored. `None` while the last span lacks a checkpoint.
-    pub(crate) first: Option<Point>,
+    pub first: Option<Point>,
     /// The newest checkpoint of the last span.
-    pub(crate) checkpoint: Option<Point>,
+    pub checkpoint: Option<Point>,
     /// A restore to the end needs no segment before this one. A listing may find a later one.
     pub(crate) needed_segment: u64,
     /// An object or a page that the manifest lists, and the store does not have.
-    pub(crate) missing: Option<String>,
+    pub missing: Option<String>,
 }
 
 /// Probes the backup of one log.
 #[derive(Debug, Default)]
-pub(crate) struct Probe {
+pub struct Probe {
     /// The pages that the last probe has used.
     pages: PageTexts,
     first_record: Option<FirstRecord>,
@@ -75,11 +78,7 @@ struct Pages<'a> {
 
 impl Probe {
     /// Fails with [`BackupError::Busy`] if another process has changed the backup meanwhile.
-    pub(crate) fn run(
-        &mut self,
-        store: &dyn Store,
-        lineage_id: u128,
-    ) -> Result<Findings, BackupError> {
+    pub fn run(&mut self, store: &dyn Store, lineage_id: u128) -> Result<Findings, BackupError> {
         let first = self.look(store, lineage_id)?;
         if first.missing.is_none() {
             return Ok(first);

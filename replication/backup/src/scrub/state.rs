@@ -16,32 +16,35 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// The settings of the server that matter to the scrub.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ScrubSettings {
+pub struct ScrubSettings {
     /// The pause between two passes, if the operator has set one. 0 allows only listings.
-    pub(crate) interval_ms: Option<u64>,
-    pub(crate) is_bucket: bool,
-    pub(crate) is_packed: bool,
+    pub interval_ms: Option<u64>,
+    /// Whether the backup is in a bucket.
+    pub is_bucket: bool,
+    /// Whether the server compresses the objects.
+    pub is_packed: bool,
 }
 
 impl ScrubSettings {
-    pub(crate) const DEFAULT_INTERVAL_MS: u64 = 30 * DAY_MS;
+    /// The pause between two passes, if the operator has set none.
+    pub const DEFAULT_INTERVAL_MS: u64 = 30 * DAY_MS;
 }
 
 /// The content of [`STATE`]. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ScrubState {
+pub struct ScrubState {
     /// Whether a version with the scrub has created the backup.
     pub(super) reads_by_default: bool,
     /// The objects up to here were read once, or the current pass reads them.
     pub(super) read_back: Cursor,
     pub(super) pass: Option<Pass>,
     /// When the last pass ended.
-    pub(crate) verified_ms: Option<u64>,
+    pub verified_ms: Option<u64>,
     /// When the last listing ended.
-    pub(crate) listed_ms: Option<u64>,
+    pub listed_ms: Option<u64>,
     /// The number of objects that the last pass could not read, as they are in cold storage.
-    pub(crate) cold_objects: u64,
+    pub cold_objects: u64,
     /// The number of pages that the last listing found in cold storage.
     pub(super) cold_pages: u64,
     /// The object at which the last round has failed.
@@ -118,7 +121,7 @@ impl ScrubState {
     }
 
     /// The stored state and its version. Without a readable one, the scrub starts over.
-    pub(crate) fn load(store: &dyn Store) -> Result<(ScrubState, Option<Version>), StoreError> {
+    pub fn load(store: &dyn Store) -> Result<(ScrubState, Option<Version>), StoreError> {
         Ok(match store.get(STATE)? {
             Some((json, version)) => {
                 (serde_json::from_slice(&json).unwrap_or_default(), Some(version))
@@ -132,18 +135,20 @@ impl ScrubState {
     }
 
     /// The pause between two passes. `None` if only the listing is checked.
-    pub(crate) fn interval_ms(&self, settings: ScrubSettings) -> Option<u64> {
+    pub fn interval_ms(&self, settings: ScrubSettings) -> Option<u64> {
         let default = (self.reads_by_default || !settings.is_bucket)
             .then_some(ScrubSettings::DEFAULT_INTERVAL_MS);
         settings.interval_ms.or(default).filter(|ms| *ms > 0)
     }
 
-    pub(crate) fn is_pass_due(&self, settings: ScrubSettings, now_ms: u64) -> bool {
+    /// Whether a pass is in progress, or the pause after the last one is over.
+    pub fn is_pass_due(&self, settings: ScrubSettings, now_ms: u64) -> bool {
         let Some(interval_ms) = self.interval_ms(settings) else { return false };
         self.pass.is_some() || has_passed(interval_ms, self.verified_ms, now_ms)
     }
 
-    pub(crate) fn is_listing_due(&self, now_ms: u64) -> bool {
+    /// Whether the objects are to be listed again.
+    pub fn is_listing_due(&self, now_ms: u64) -> bool {
         let is_whole = self.damaged.is_empty() && self.cold_pages == 0;
         let interval_ms = if is_whole { DAY_MS } else { HOUR_MS };
         has_passed(interval_ms, self.listed_ms, now_ms)
@@ -158,7 +163,7 @@ impl ScrubState {
     }
 
     /// Tells the operator why a part of the backup is not verified, if that is so.
-    pub(crate) fn omission(&self) -> Option<String> {
+    pub fn omission(&self) -> Option<String> {
         (self.cold_pages > 0).then(|| {
             format!(
                 "pages of the manifest are in cold storage ({}), so the objects that they list are \
@@ -170,7 +175,7 @@ impl ScrubState {
     }
 
     /// Whether another listing would add nothing about this damaged object.
-    pub(crate) fn knows(&self, name: &str) -> bool {
+    pub fn knows(&self, name: &str) -> bool {
         self.has_more_damage || self.damaged.contains_key(name)
     }
 
@@ -201,7 +206,7 @@ impl ScrubState {
 
     /// Whether the log can be restored to each point from [`Findings::first`] on. A restore passes
     /// over a damaged checkpoint, so only the one at that point matters.
-    pub(crate) fn spares_all_points(&self, findings: &Findings) -> bool {
+    pub fn spares_all_points(&self, findings: &Findings) -> bool {
         let is_passed_over = |name: &str| match (folder_and_number_in(name), findings.first) {
             (Some((CHECKPOINTS, lsn)), Some(first)) => lsn != first.lsn,
             _ => false,
@@ -213,7 +218,7 @@ impl ScrubState {
     }
 
     /// Describes damage to something that a restore to the end needs, or may need.
-    pub(crate) fn fatal_damage(&self, findings: &Findings) -> Option<String> {
+    pub fn fatal_damage(&self, findings: &Findings) -> Option<String> {
         if self.spares_all_points(findings) {
             return None;
         }
@@ -239,7 +244,7 @@ impl ScrubState {
     }
 
     /// Describes the damage for the operator, if there is any.
-    pub(crate) fn damage(&self) -> Option<String> {
+    pub fn damage(&self) -> Option<String> {
         let Some((name, Damage { fault, .. })) = self.damaged.first_key_value() else {
             let text = "the last verification found more damaged objects than it could name";
             return self.has_more_damage.then(|| text.to_owned());

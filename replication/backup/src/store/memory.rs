@@ -23,7 +23,7 @@ struct State {
 
 impl MemoryStore {
     /// Lets all writes and deletions after the next `count` ones fail. `None` ends the failure.
-    pub(crate) fn fail_after(&self, count: Option<u64>) {
+    pub fn fail_after(&self, count: Option<u64>) {
         let mut state = self.state.lock();
         state.changes_max = count.map(|count| state.changes + count);
     }

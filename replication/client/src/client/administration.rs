@@ -28,18 +28,16 @@ impl Client {
         }
     }
 
-    pub(crate) async fn administer_leader(&self, body: String) -> Result<String, ClientError> {
+    /// Like [`Client::administer`], with the handler of the leader.
+    pub async fn administer_leader(&self, body: String) -> Result<String, ClientError> {
         let request = JsonRequest::Administer { body, needs_leader: true };
         let idempotence = Idempotence::of_json(&request);
         let request = Request::json(request);
         self.cluster.request_from_leader(&request, idempotence, decode_json_text).await
     }
 
-    pub(crate) async fn administer_node(
-        &self,
-        server: &str,
-        body: String,
-    ) -> Result<String, ClientError> {
+    /// Like [`Client::administer`], with the handler of this server.
+    pub async fn administer_node(&self, server: &str, body: String) -> Result<String, ClientError> {
         let request = Request::json(JsonRequest::Administer { body, needs_leader: false });
         let response = self.cluster.request(server, &request, self.cluster.deadline()).await;
         response.and_then(decode_json_text)

@@ -56,12 +56,12 @@ pub struct Appended {
     /// [`Ack::in_cluster`] tells whether they are fewer than the whole cluster would give.
     pub replicas: Vec<NodeId>,
     /// `None` if the append is not idempotent.
-    pub(crate) origin: Option<Origin>,
+    pub origin: Option<Origin>,
 }
 
 /// Identifies an append in its log, whichever leader is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub struct Origin {
     pub(super) log: u32,
     pub(super) sequence: Sequence,
 }
@@ -96,7 +96,7 @@ impl Ack {
     /// [`Ack::All`] has left out a node.
     ///
     /// ```
-    /// # use cairnlog_replication::{Ack, NodeId};
+    /// # use cairnlog_client::{Ack, NodeId};
     /// assert_eq!(Ack::Quorum.in_cluster(&[NodeId::FIRST], 3), Ack::Local);
     /// assert_eq!(Ack::Quorum.in_cluster(&[NodeId::FIRST], 1), Ack::Quorum);
     /// ```
@@ -121,14 +121,17 @@ pub(super) struct Acknowledged<T> {
 }
 
 /// The result of a successful append, and what it means for the producer.
-pub(crate) struct Completed<T> {
-    pub(crate) appended: T,
-    pub(crate) sequence_use: SequenceUse,
+pub struct Completed<T> {
+    /// The response.
+    pub appended: T,
+    /// What has become of its sequence numbers.
+    pub sequence_use: SequenceUse,
 }
 
 /// Whether a successful append has used its sequence numbers up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SequenceUse {
+pub enum SequenceUse {
+    /// The next append gets the numbers after them.
     Used,
     /// The append has added no record, so the leader expects the same numbers again.
     Unused,
@@ -212,11 +215,11 @@ fn advance(sequence: Sequence, count: usize) -> Sequence {
 /// The state that determines whether an append can be retried, and whether a failure has an unknown
 /// outcome.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct AppendAttempt {
+pub struct AppendAttempt {
     /// `None` if the append is not idempotent.
-    pub(crate) sequence: Option<Sequence>,
+    pub sequence: Option<Sequence>,
     /// Whether an earlier attempt may have been stored.
-    pub(crate) is_in_doubt: bool,
+    pub is_in_doubt: bool,
 }
 
 /// An append that is within the limits, and ready to be sent.

@@ -29,7 +29,7 @@ const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A log from which a worker can claim records. A client sends the request to the leader; a node
 /// that leads serves it in its own process.
-pub(crate) trait ClaimSource: Sync {
+pub trait ClaimSource: Sync {
     /// The type of claim that this source grants.
     type Claim: Send;
 
@@ -73,8 +73,8 @@ impl Client {
     /// records are delivered again. Returns `None` if there is no work for [`ClaimOptions::wait`].
     ///
     /// ```no_run
-    /// # use cairnlog_replication::{AppendOptions, ClaimOptions, Client, ClientError};
-    /// # use cairnlog_replication::StreamAppend;
+    /// # use cairnlog_client::{AppendOptions, ClaimOptions, Client, ClientError};
+    /// # use cairnlog_client::StreamAppend;
     /// # async fn example(client: Client) -> Result<(), ClientError> {
     /// let wait = std::time::Duration::from_secs(20);
     /// let wanted = ClaimOptions::of_folder("mailer", "orders/").with_wait(wait);

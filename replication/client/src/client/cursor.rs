@@ -23,7 +23,7 @@ use crate::{Epoch, Lsn, LsnRange};
 
 /// Which records a reader has returned, and which it still has to return.
 #[derive(Debug)]
-pub(crate) struct Cursor {
+pub struct Cursor {
     /// What is left to read; `from` and `count` advance.
     remaining: ReadOptions,
     has_returned_records: bool,
@@ -45,7 +45,7 @@ struct RecordIdentity {
 
 /// Why a received record cannot be the next one.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum RecordMismatch {
+pub enum RecordMismatch {
     /// Records before it are missing.
     Gap,
     /// A different record was returned with this LSN.
@@ -55,7 +55,8 @@ pub(crate) enum RecordMismatch {
 }
 
 impl Cursor {
-    pub(crate) fn new(options: ReadOptions) -> Cursor {
+    /// A cursor at the start of this read.
+    pub fn new(options: ReadOptions) -> Cursor {
         Cursor {
             remaining: options,
             has_returned_records: false,
@@ -66,7 +67,7 @@ impl Cursor {
     }
 
     /// `None` if the reader starts at the oldest record and has returned none yet.
-    pub(crate) fn next_lsn(&self) -> Option<Lsn> {
+    pub fn next_lsn(&self) -> Option<Lsn> {
         self.remaining.from
     }
 
@@ -80,7 +81,7 @@ impl Cursor {
     }
 
     /// The request for the next server.
-    pub(crate) fn request(&self) -> LogRead {
+    pub fn request(&self) -> LogRead {
         let ReadOptions { mut from, to, mut count, mut min_lsn, visibility, follows, .. } =
             self.remaining;
         if self.has_returned_records {
@@ -97,10 +98,7 @@ impl Cursor {
 
     /// Handles a received record. Returns `None` if the caller already has it, or needs no more
     /// records.
-    pub(crate) fn handle_record(
-        &mut self,
-        record: Record,
-    ) -> Result<Option<Record>, RecordMismatch> {
+    pub fn handle_record(&mut self, record: Record) -> Result<Option<Record>, RecordMismatch> {
         let identity =
             RecordIdentity { lsn: record.lsn, epoch: record.epoch, time_ms: record.time_ms };
         if let Some(next) = self.remaining.from {
@@ -201,7 +199,7 @@ impl Cursor {
     /// Leaves the last returned record out of the next request, if that record may be the only
     /// cause of a refusal, because it has since been trimmed or corrupted. Returns whether the next
     /// request has changed.
-    pub(crate) fn try_omit_last_record(&mut self, reason: Option<&Reason>) -> bool {
+    pub fn try_omit_last_record(&mut self, reason: Option<&Reason>) -> bool {
         let may_be_cause = match (reason, self.remaining.from) {
             (Some(Reason::OutOfRange(retained)), Some(next)) => retained.start == next,
             (Some(Reason::Storage), _) => true,

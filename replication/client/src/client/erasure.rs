@@ -23,7 +23,7 @@ impl Client {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use cairnlog_replication::{Client, ClientError, Copies};
+    /// # use cairnlog_client::{Client, ClientError, Copies};
     /// # async fn example(client: &Client) -> Result<(), ClientError> {
     /// if let Some(end_lsn) = client.start_erasure(Duration::ZERO).await? {
     ///     for node in client.erasure(end_lsn, Copies::Keep).await?.nodes {

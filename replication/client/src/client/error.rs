@@ -203,22 +203,22 @@ impl ClientError {
     }
 
     /// A retryable error that the client detected itself.
-    pub(crate) fn retryable(text: impl Into<String>) -> ClientError {
+    pub fn retryable(text: impl Into<String>) -> ClientError {
         ClientError::Retryable(Why { reason: None, text: text.into() })
     }
 
     /// A final error that the client detected itself.
-    pub(crate) fn permanent(text: impl Into<String>) -> ClientError {
+    pub fn permanent(text: impl Into<String>) -> ClientError {
         ClientError::Final(Why { reason: None, text: text.into() })
     }
 
     /// The request is invalid, for example over a limit, and was not sent.
-    pub(crate) fn invalid(text: impl Into<String>) -> ClientError {
+    pub fn invalid(text: impl Into<String>) -> ClientError {
         ClientError::Final(Why { reason: Some(Reason::Invalid), text: text.into() })
     }
 
     /// The request was sent, and no valid response reports the outcome.
-    pub(crate) fn unknown(text: impl Into<String>) -> ClientError {
+    pub fn unknown(text: impl Into<String>) -> ClientError {
         ClientError::Unknown(Why { reason: None, text: text.into() })
     }
 

@@ -66,7 +66,7 @@ impl Client {
 
     /// A client that uses the endpoint of a server, and connects when it is first used. With
     /// [`LeaderSource::OwnNode`], the server must call [`Client::record_leader`] for each leader.
-    pub(crate) fn of_endpoint(
+    pub fn of_endpoint(
         config: ClientConfig,
         endpoint: Endpoint,
         leader_source: LeaderSource,
@@ -81,7 +81,7 @@ impl Client {
     }
 
     /// Records the new leader, and redirects requests that are waiting for an earlier leader.
-    pub(crate) fn record_leader(&self, leader: LeaderChange) {
+    pub fn record_leader(&self, leader: LeaderChange) {
         self.cluster.record_leader(&leader.address, leader.epoch);
         self.cluster.handle_leader_change(leader);
     }
@@ -222,7 +222,7 @@ impl Client {
     }
 
     /// Requests a membership change from the leader, and retries until it is done.
-    pub(crate) async fn request_membership_change(
+    pub async fn request_membership_change(
         &self,
         change: MembershipChange,
     ) -> Result<String, ClientError> {

@@ -85,29 +85,29 @@ impl Cluster {
 
 impl Client {
     /// The history of the log on the leader. It is unknown if the leader's version is too old.
-    pub(crate) async fn history(&self) -> Result<History, ClientError> {
+    pub async fn history(&self) -> Result<History, ClientError> {
         self.cluster.history_of_leader().await
     }
 
     /// The epochs of the log on the leader. They are unknown if the leader's version is too old.
-    pub(crate) async fn epochs(&self) -> Result<EpochList, ClientError> {
+    pub async fn epochs(&self) -> Result<EpochList, ClientError> {
         self.cluster.epochs_of_leader().await
     }
 
     /// Where the reader of a stream in this client's log resumes.
-    pub(crate) async fn resume_offset(&self, wanted: ResumeOffset) -> Result<u64, ClientError> {
+    pub async fn resume_offset(&self, wanted: ResumeOffset) -> Result<u64, ClientError> {
         self.cluster.resume_offset(wanted).await
     }
 
     /// Rises whenever the client learns of a new lineage, which it does before it sends a request
     /// to a server of that lineage.
-    pub(crate) fn lineage_changes(&self) -> u64 {
+    pub fn lineage_changes(&self) -> u64 {
         *self.cluster.subscribe_to_lineages().borrow()
     }
 }
 
 /// The error for a server whose history differs from the reader's, unless the leader's does too.
-pub(crate) fn server_lacks_history() -> ClientError {
+pub fn server_lacks_history() -> ClientError {
     ClientError::retryable(
         "the server does not have the records that were read before: it lags, or a failover, a \
          restore, a rollback or a forced promotion has left it behind",

@@ -26,7 +26,7 @@ use crate::wire::request::Reason;
 
 /// How a client embedded in a node learns of new leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaderSource {
+pub enum LeaderSource {
     /// The node reports each leader to its client.
     OwnNode,
     /// The client watches the other servers.
@@ -40,10 +40,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LeaderChange {
-    pub(crate) epoch: Epoch,
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
+pub struct LeaderChange {
+    /// The epoch in which the node leads.
+    pub epoch: Epoch,
+    /// The leader.
+    pub node: NodeId,
+    /// Its address for clients.
+    pub address: String,
 }
 
 impl LeaderChange {

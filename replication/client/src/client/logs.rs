@@ -74,7 +74,7 @@ impl Logs {
 
 /// The numbers of the logs that may have streams whose names begin with `prefix`, starting with
 /// log 1.
-pub(crate) fn log_numbers_for_prefix(list: &LogList, prefix: &str) -> Vec<u32> {
+pub fn log_numbers_for_prefix(list: &LogList, prefix: &str) -> Vec<u32> {
     let overlaps_prefix =
         |folder: &String| folder.starts_with(prefix) || prefix.starts_with(folder.as_str());
     let others =
@@ -272,22 +272,23 @@ impl Client {
 }
 
 /// Follows the redirects of a request to the log that has a stream, or would create it.
-pub(crate) struct LogSearch<'a> {
+pub struct LogSearch<'a> {
     stream: &'a str,
     /// The log to try next.
-    pub(crate) log: u32,
+    pub log: u32,
     tried_logs: BTreeSet<u32>,
     deadline: Instant,
 }
 
 impl LogSearch<'_> {
-    pub(crate) fn new(stream: &str, log: u32, deadline: Instant) -> LogSearch<'_> {
+    /// A search that begins at `log`.
+    pub fn new(stream: &str, log: u32, deadline: Instant) -> LogSearch<'_> {
         LogSearch { stream, log, tried_logs: BTreeSet::new(), deadline }
     }
 
     /// Handles the result from [`LogSearch::log`]. Returns `None` after a redirect: the caller then
     /// tries the new log. Otherwise returns the final result of the request.
-    pub(crate) async fn follow<T>(
+    pub async fn follow<T>(
         &mut self,
         result: Result<T, ClientError>,
     ) -> Option<Result<T, ClientError>> {

@@ -21,7 +21,7 @@ impl Client {
     /// load at [`Ack::Local`] or [`Ack::Buffered`], or after an error.
     ///
     /// ```no_run
-    /// # use cairnlog_replication::{Ack, AppendOptions, Client, ClientError};
+    /// # use cairnlog_client::{Ack, AppendOptions, Client, ClientError};
     /// # async fn example(client: Client) -> Result<(), ClientError> {
     /// let records = ["two apples", "a pear"];
     /// let mut appends = Vec::new();

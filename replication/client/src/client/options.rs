@@ -97,7 +97,7 @@ impl ClientConfig {
     /// connected, or until the deadline.
     ///
     /// ```
-    /// # use cairnlog_replication::ClientConfig;
+    /// # use cairnlog_client::ClientConfig;
     /// let config = ClientConfig::new(["127.0.0.1:7400"])
     ///     .on_slow_connect(|slow| eprintln!("{slow}"));
     /// // Prints: no response from 127.0.0.1:7400 yet; retrying for up to 30 s

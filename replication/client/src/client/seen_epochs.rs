@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The epochs of the records that a reader has returned.
 #[derive(Debug, Default)]
-pub(crate) struct SeenEpochs {
+pub struct SeenEpochs {
     list: EpochList,
     /// Whether the list may not describe the returned records, because it has replaced an unknown
     /// one. The comparison of the last record settles that.
@@ -36,7 +36,7 @@ pub(crate) struct SeenEpochs {
 
 impl SeenEpochs {
     /// Notes a received record. Returns false if the read must start again to check its history.
-    pub(crate) fn accepts(&mut self, record: &Record) -> bool {
+    pub fn accepts(&mut self, record: &Record) -> bool {
         if self.list.covers(record.lsn, record.epoch) {
             return true;
         }
@@ -50,21 +50,23 @@ impl SeenEpochs {
     }
 
     /// Notes that the read has failed. The next server may lack the record that was to be checked.
-    pub(crate) fn note_failure(&mut self) {
+    pub fn note_failure(&mut self) {
         self.checked_epoch = Epoch::NONE;
     }
 
-    pub(crate) fn note_returned(&mut self, lsn: Lsn) {
+    /// Notes that the program has got the record at this LSN.
+    pub fn note_returned(&mut self, lsn: Lsn) {
         self.returned = Some(self.first_returned_lsn().unwrap_or(lsn)..lsn.next());
         self.is_unverified = false;
     }
 
-    pub(crate) fn first_returned_lsn(&self) -> Option<Lsn> {
+    /// The LSN of the first record that the program has got.
+    pub fn first_returned_lsn(&self) -> Option<Lsn> {
         self.returned.as_ref().map(|returned| returned.start)
     }
 
     /// The LSN from which on a log with these epochs lacks the returned records.
-    pub(crate) fn divergence_in(&self, list: &EpochList) -> Option<Lsn> {
+    pub fn divergence_in(&self, list: &EpochList) -> Option<Lsn> {
         let returned = self.returned.as_ref()?;
         let lsn = list.divergence_from(&self.list, returned.end)?;
         Some(if self.is_unverified { lsn.min(returned.start) } else { lsn })
@@ -91,11 +93,7 @@ impl SeenEpochs {
     }
 
     /// Like [`SeenEpochs::divergence_in`], for the epochs of a node that claims to lead.
-    pub(crate) fn divergence_at_leader(
-        &self,
-        list: &EpochList,
-        lineage_lsn: Option<Lsn>,
-    ) -> Option<Lsn> {
+    pub fn divergence_at_leader(&self, list: &EpochList, lineage_lsn: Option<Lsn>) -> Option<Lsn> {
         // A leader that is cut off may not know yet that it was replaced. Only a new lineage can
         // have older epochs otherwise.
         if list.is_older_than(&self.list) && lineage_lsn.is_none() {
@@ -107,7 +105,7 @@ impl SeenEpochs {
     }
 
     /// Continues in a log with these epochs, which has the returned records.
-    pub(crate) fn continue_in(&mut self, list: EpochList) {
+    pub fn continue_in(&mut self, list: EpochList) {
         self.poll_at = (!list.is_unknown()).then(|| Instant::now() + POLL_INTERVAL);
         // An empty node has no epochs. The reader needs its own for the next node.
         if !list.is_unknown() {
@@ -122,7 +120,7 @@ impl SeenEpochs {
     }
 
     /// Notes the response to that request. Returns false if the read must start again.
-    pub(crate) fn accepts_polled(&mut self, list: &EpochList) -> bool {
+    pub fn accepts_polled(&mut self, list: &EpochList) -> bool {
         self.poll_at = Some(Instant::now() + POLL_INTERVAL);
         *list == self.list
     }

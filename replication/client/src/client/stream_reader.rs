@@ -121,7 +121,7 @@ impl Client {
     }
 
     /// Searches the stream of `info`, which is in the log of this client, up to the end in `info`.
-    pub(crate) async fn sequence_at_timestamp_in(
+    pub async fn sequence_at_timestamp_in(
         &self,
         info: &StreamInfo,
         timestamp: u64,
@@ -140,7 +140,7 @@ impl Client {
 
     /// The first record of the stream of `info` that was appended at or after a time, or else the
     /// end in `info`.
-    pub(crate) async fn sequence_at_time_in(
+    pub async fn sequence_at_time_in(
         &self,
         info: &StreamInfo,
         time_ms: u64,
@@ -207,7 +207,7 @@ impl StreamReadOptions {
     }
 
     /// Reads only the stream with this id, and not a later one of the same name.
-    pub(crate) fn identified(mut self, id: Lsn) -> StreamReadOptions {
+    pub fn identified(mut self, id: Lsn) -> StreamReadOptions {
         self.id = Some(id);
         self
     }

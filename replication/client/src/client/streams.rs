@@ -57,10 +57,10 @@ pub struct AppendedToStreams {
     #[doc(hidden)]
     pub log: u32,
     /// When the records were appended, in milliseconds since 1970, if the leader has reported it.
-    /// Programs cannot see this field, so `PartialEq` and `Debug` ignore it.
-    pub(crate) time_ms: Option<u64>,
+    /// `PartialEq` and `Debug` ignore it.
+    pub time_ms: Option<u64>,
     /// `None` if the append is not idempotent. `PartialEq` and `Debug` ignore it too.
-    pub(crate) origin: Option<Origin>,
+    pub origin: Option<Origin>,
 }
 
 impl Acknowledgement for AppendedToStreams {
@@ -135,7 +135,7 @@ impl Client {
     /// [`stream_appender`](Self::stream_appender).
     ///
     /// ```no_run
-    /// # use cairnlog_replication::{Client, ClientError};
+    /// # use cairnlog_client::{Client, ClientError};
     /// # async fn example(client: Client) -> Result<(), ClientError> {
     /// client.create_stream("orders/eu", Default::default()).await?;
     /// let sequences = client.append_to_stream("orders/eu", &["two apples", "a pear"]).await?;
@@ -195,7 +195,7 @@ impl Client {
     /// [`Appended::sequences`] has the sequence numbers of the records.
     ///
     /// ```no_run
-    /// # use cairnlog_replication::{AppendOptions, Client, ClientError};
+    /// # use cairnlog_client::{AppendOptions, Client, ClientError};
     /// # async fn example(client: Client) -> Result<(), ClientError> {
     /// let mut appender = client.stream_appender("orders/eu", AppendOptions::default()).await?;
     /// for order in ["two apples", "a pear"] {
@@ -548,7 +548,7 @@ fn decode_timed_appended(
 }
 
 /// The result of an append, from the response of a node.
-pub(crate) fn appended_from_response(response: Response) -> Result<AppendedToStreams, ClientError> {
+pub fn appended_from_response(response: Response) -> Result<AppendedToStreams, ClientError> {
     let response = check_response(response)?;
     Ok(decode_appended(response)?.appended)
 }

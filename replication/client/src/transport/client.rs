@@ -64,22 +64,22 @@ impl ClientConnection {
     }
 
     /// The number of the log that the connection is for. A server can host several logs.
-    pub(crate) fn log(&self) -> u32 {
+    pub fn log(&self) -> u32 {
         greeting::log_of(&self.connection)
     }
 
     /// As whom a node has admitted the other side.
-    pub(crate) fn caller(&self) -> Caller {
+    pub fn caller(&self) -> Caller {
         self.shared.permits.as_ref().map_or(Caller::Client, |permits| permits.slot.caller)
     }
 
     /// The name in the other side's certificate. `None` without certificates.
-    pub(crate) fn certificate_name(&self) -> Option<&str> {
+    pub fn certificate_name(&self) -> Option<&str> {
         Some(&self.shared.authorized.as_ref()?.holder.name)
     }
 
     /// False if the other side has a certificate, and it is not that of a node.
-    pub(crate) fn may_be_node(&self) -> bool {
+    pub fn may_be_node(&self) -> bool {
         self.shared.authorized.as_ref().is_none_or(|authorized| authorized.holder.node.is_some())
     }
 

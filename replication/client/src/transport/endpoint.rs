@@ -132,7 +132,7 @@ impl Endpoint {
 
     /// Like [`Endpoint::bind`], with this congestion control for all its connections. With a
     /// `gate`, callers must pass it.
-    pub(crate) fn bind_with(
+    pub fn bind_with(
         listen: SocketAddr,
         security: &Security,
         limits: &Limits,
@@ -217,7 +217,7 @@ impl Endpoint {
 
     /// A handle to this socket whose outgoing connections are for `log`. Also raises the connection
     /// limit, because each log has its own connections between nodes.
-    pub(crate) fn for_log(&self, log: u32) -> Endpoint {
+    pub fn for_log(&self, log: u32) -> Endpoint {
         self.inner.permits.add_permits(NODE_CONNECTIONS_MAX);
         Endpoint { log, ..self.clone() }
     }
@@ -233,19 +233,19 @@ impl Endpoint {
     }
 
     /// Stores the secret that this server demands, if any. Each login tries that again.
-    pub(crate) async fn store_secret(&self) {
+    pub async fn store_secret(&self) {
         if let Some(entrance) = &self.inner.entrance {
             let _ = entrance.gate.read_secret().await;
         }
     }
 
     /// Sets the handler for callers that get no slot, unless there is one.
-    pub(crate) fn on_refusal(&self, handler: RefusalHandler) {
+    pub fn on_refusal(&self, handler: RefusalHandler) {
         let _ = self.inner.slots.refusal_handler.set(handler);
     }
 
     /// Sets the handler for failed handshakes of callers, unless there is one.
-    pub(crate) fn on_failed_handshake(&self, handler: FailureHandler) {
+    pub fn on_failed_handshake(&self, handler: FailureHandler) {
         let _ = self.inner.failure_handler.set(handler);
     }
 
@@ -255,7 +255,7 @@ impl Endpoint {
     }
 
     /// The log that outgoing connections are for.
-    pub(crate) fn log(&self) -> u32 {
+    pub fn log(&self) -> u32 {
         self.log
     }
 
@@ -273,7 +273,7 @@ impl Endpoint {
     }
 
     /// Like [`Endpoint::renew`], but also tells of a change if another file is not used.
-    pub(crate) async fn reload(
+    pub async fn reload(
         &self,
         folder: PathBuf,
         needs: Option<ServerNeeds>,
@@ -321,7 +321,7 @@ impl Endpoint {
     }
 
     /// The certificates and names in use.
-    pub(crate) fn security(&self) -> Security {
+    pub fn security(&self) -> Security {
         self.inner.outgoing.lock().security.clone()
     }
 

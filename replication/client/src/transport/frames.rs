@@ -47,7 +47,7 @@ pub(super) enum Step {
 
 /// Polls a future once, and returns its result if it is ready. No waker is registered: a caller
 /// that wants to wait must poll again with a real waker.
-pub(crate) fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
+pub fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => Some(result),
         Poll::Pending => None,

@@ -95,9 +95,7 @@ impl HandshakeFault {
 
 /// Gets the failed handshakes of an endpoint, each with the address of the caller.
 #[derive(Clone)]
-pub(crate) struct FailureHandler(
-    pub(crate) Arc<dyn Fn(SocketAddr, HandshakeFailure) + Send + Sync>,
-);
+pub struct FailureHandler(pub(crate) Arc<dyn Fn(SocketAddr, HandshakeFailure) + Send + Sync>);
 
 impl fmt::Debug for FailureHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -108,8 +106,10 @@ impl fmt::Debug for FailureHandler {
 /// A failed handshake.
 #[derive(Clone, Debug)]
 pub struct HandshakeFailure {
-    pub(crate) fault: HandshakeFault,
-    pub(crate) detail: String,
+    /// The kind of the failure.
+    pub fault: HandshakeFault,
+    /// The message.
+    pub detail: String,
 }
 
 impl HandshakeFailure {

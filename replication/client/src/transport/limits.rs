@@ -27,7 +27,7 @@ pub(super) const DATA_STREAMS_MAX: u32 = 3;
 const WINDOW_BYTES_MIN: u64 = 4 << 20;
 /// The minimum window of a client's connection. It also applies to any caller that has not
 /// identified itself as a node.
-pub(crate) const CLIENT_WINDOW_BYTES_MIN: u64 = 16 << 10;
+pub const CLIENT_WINDOW_BYTES_MIN: u64 = 16 << 10;
 /// More than any network needs, and less than a QUIC integer can hold.
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
 /// The largest UDP payload, for jumbo frames and for loopback. MTU discovery finds out what the

@@ -125,7 +125,7 @@ impl ListenerTls {
     }
 
     /// Whether the listeners present the certificate of the node.
-    pub(crate) fn uses_node_certificate(&self) -> bool {
+    pub fn uses_node_certificate(&self) -> bool {
         self.public_folder.is_none()
     }
 
@@ -139,7 +139,7 @@ impl ListenerTls {
     }
 
     /// The hosts that a renewal must keep. `advertised` are the addresses for Kafka's clients.
-    pub(crate) fn needed_hosts(&self, advertised: &[String]) -> Vec<String> {
+    pub fn needed_hosts(&self, advertised: &[String]) -> Vec<String> {
         let hosts = advertised.iter().filter_map(|address| advertised_host(address));
         hosts.map(str::to_owned).chain(self.used_hosts.to_vec()).collect()
     }
@@ -160,7 +160,7 @@ impl ListenerTls {
 
     /// The first [warning](ListenerTls::warning_for_kafka) about the `advertised` addresses. The
     /// certificate of a node may serve only QUIC, so it counts only after a Kafka client with TLS.
-    pub(crate) fn missing_host(&self, advertised: &[String]) -> Option<String> {
+    pub fn missing_host(&self, advertised: &[String]) -> Option<String> {
         if self.uses_node_certificate() && !self.has_kafka_clients.load(Ordering::Relaxed) {
             return None;
         }
@@ -197,11 +197,7 @@ impl ListenerTls {
     /// Reads the files again, and blocks on the disk. `node` is what the node uses at present.
     /// Returns whether a file of the listeners has changed, and why one is not used.
     /// `hosts` come from [`ListenerTls::needed_hosts`].
-    pub(crate) fn reload(
-        &self,
-        node: &Security,
-        hosts: &[String],
-    ) -> (bool, Option<TransportError>) {
+    pub fn reload(&self, node: &Security, hosts: &[String]) -> (bool, Option<TransportError>) {
         let Some(current) = self.current.lock().clone() else { return (false, None) };
         let mut failure = None;
         let pair = match &self.public_folder {
@@ -246,7 +242,8 @@ pub struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    pub(crate) fn subject(&self) -> &Subject {
+    /// The names in the certificate.
+    pub fn subject(&self) -> &Subject {
         &self.grant.subject
     }
 

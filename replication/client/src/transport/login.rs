@@ -55,7 +55,7 @@ const NEEDS_SAME_USER: &str = "a node with a token file and without certificates
 
 /// Decides who gets into a server that demands a secret.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub struct Gate {
     file: PathBuf,
     /// The secret, or why it cannot be stored.
     secret: Mutex<Result<Secret, String>>,
@@ -74,7 +74,7 @@ pub(super) struct Entrance {
 
 impl Gate {
     /// A gate for the server in `directory`. Touches no file.
-    pub(crate) fn new(directory: &Path) -> io::Result<Gate> {
+    pub fn new(directory: &Path) -> io::Result<Gate> {
         Ok(Gate {
             file: std::path::absolute(directory)?.join(SECRET_FILE_NAME),
             secret: Mutex::new(Err("the disk does not respond".to_owned())),
@@ -84,7 +84,7 @@ impl Gate {
     }
 
     /// Whether this system tells a node the user of another node.
-    pub(crate) fn can_check_nodes() -> bool {
+    pub fn can_check_nodes() -> bool {
         SocketUsers::read().is_ok()
     }
 

@@ -54,26 +54,27 @@ pub use congestion::CongestionControl;
 pub use endpoint::bare_endpoint;
 pub use endpoint::{Accepted, Endpoint};
 pub use error::TransportError;
-pub(crate) use frames::{await_optional, poll_once};
-pub(crate) use handshake::FailureHandler;
+pub(crate) use frames::await_optional;
+pub use frames::poll_once;
+pub use handshake::FailureHandler;
 pub use handshake::{HandshakeFailure, HandshakeFault};
-pub(crate) use limits::CLIENT_WINDOW_BYTES_MIN;
+pub use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
 pub use listeners::{ClientCertificate, ListenerTls, https_settings};
-pub(crate) use login::Gate;
-pub(crate) use names::Names;
-pub(crate) use peer::BATCHES_VERSION;
-pub(crate) use peer::COMPACT_NOW_VERSION;
-pub(crate) use peer::{
-    COMPACTION_VERSION, LINEAGES_VERSION, LOGS_VERSION, SKIPS_VERSION, STREAMS_VERSION,
-    TRANSACTIONS_VERSION,
+pub use login::Gate;
+pub use names::Names;
+pub use peer::BATCHES_VERSION;
+pub use peer::COMPACT_NOW_VERSION;
+pub(crate) use peer::LINEAGES_VERSION;
+pub use peer::{
+    COMPACTION_VERSION, LOGS_VERSION, SKIPS_VERSION, STREAMS_VERSION, TRANSACTIONS_VERSION,
 };
 pub use peer::{PeerConnection, PeerLink};
-pub(crate) use reload::ServerNeeds;
+pub use reload::ServerNeeds;
 pub use reload::draft_of_names;
-pub(crate) use security::LOG_MAX;
+pub use security::LOG_MAX;
 pub use security::Security;
-pub(crate) use slots::{Caller, OPERATOR_SLOTS};
-pub(crate) use subject::{CertificateName, Subject};
-pub(crate) use trust::Grant;
+pub use slots::{Caller, OPERATOR_SLOTS};
+pub use subject::{CertificateName, Subject};
+pub use trust::Grant;
 pub use validity::{CertificateStatus, certificates_in};

@@ -31,7 +31,7 @@ const UNRESPONSIVE_PENALTY: Duration = Duration::from_secs(10);
 
 /// Why no address was found.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NameError {
+pub enum NameError {
     /// The resolver knows that the name does not exist, or has no address.
     #[error("the host name does not exist")]
     Unknown,
@@ -42,7 +42,7 @@ pub(crate) enum NameError {
 
 /// A cache of resolved names, which also remembers which addresses respond.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub struct Names {
     known: Mutex<HashMap<String, Arc<CacheEntry>>>,
 }
 
@@ -90,11 +90,7 @@ impl Names {
     ///
     /// # Errors
     /// The name has no address, or the lookup takes too long. The next call may succeed.
-    pub(crate) async fn find(
-        &self,
-        address: &str,
-        wait: Duration,
-    ) -> Result<Vec<SocketAddr>, NameError> {
+    pub async fn find(&self, address: &str, wait: Duration) -> Result<Vec<SocketAddr>, NameError> {
         if let Ok(address) = address.parse() {
             return Ok(vec![address]);
         }

@@ -46,23 +46,23 @@ const ABOUT_VERSION: u8 = 6;
 /// The first version that supports [`Message::Lineages`], and the client request `Lineages`.
 pub(crate) const LINEAGES_VERSION: u8 = 6;
 /// The first version that supports named streams of records.
-pub(crate) const STREAMS_VERSION: u8 = 7;
+pub const STREAMS_VERSION: u8 = 7;
 /// The first version that supports several logs.
-pub(crate) const LOGS_VERSION: u8 = 8;
+pub const LOGS_VERSION: u8 = 8;
 /// The first version that supports [`Message::Pause`].
 const PAUSE_VERSION: u8 = 10;
 /// The first version that supports compaction and erasure, between nodes and for clients.
-pub(crate) const COMPACTION_VERSION: u8 = 12;
+pub const COMPACTION_VERSION: u8 = 12;
 /// The first version that supports the batches of producers, and metadata of positions.
-pub(crate) const BATCHES_VERSION: u8 = 13;
+pub const BATCHES_VERSION: u8 = 13;
 /// The first version that supports [`Message::Room`].
 const ROOM_VERSION: u8 = 14;
 /// The first version whose nodes compact on request.
-pub(crate) const COMPACT_NOW_VERSION: u8 = 14;
+pub const COMPACT_NOW_VERSION: u8 = 14;
 /// The first version that supports format level 8, between nodes and for backups.
-pub(crate) const SKIPS_VERSION: u8 = 15;
+pub const SKIPS_VERSION: u8 = 15;
 /// The first version that supports transactions, and so format level 9.
-pub(crate) const TRANSACTIONS_VERSION: u8 = 16;
+pub const TRANSACTIONS_VERSION: u8 = 16;
 /// The first version that supports [`Message::RoomReport`].
 const ROOM_REPORT_VERSION: u8 = 17;
 /// The first version that supports compressed log data.
@@ -160,12 +160,12 @@ impl PeerConnection {
     }
 
     /// The number of the log that the connection is for.
-    pub(crate) fn log(&self) -> u32 {
+    pub fn log(&self) -> u32 {
         greeting::log_of(&self.inner.connection)
     }
 
     /// The protocol version of the other node.
-    pub(crate) fn version(&self) -> u8 {
+    pub fn version(&self) -> u8 {
         self.inner.version
     }
 
@@ -177,18 +177,18 @@ impl PeerConnection {
 
     /// The validity period of the other node's certificate. `None` if it has no certificate that
     /// names a node.
-    pub(crate) fn certificate(&self) -> Option<CertificateStatus> {
+    pub fn certificate(&self) -> Option<CertificateStatus> {
         let grant = self.grant()?;
         Some(grant.path.period.named(format!("node-{}", grant.holder.node?)))
     }
 
     /// The access of the other node's certificate. `None` without certificates.
-    pub(crate) fn grant(&self) -> Option<Arc<Grant>> {
+    pub fn grant(&self) -> Option<Arc<Grant>> {
         Some(Arc::clone(&self.inner.authorized.as_ref()?.grant))
     }
 
     /// What `Security::chain_digest` returned on the other node when this connection began.
-    pub(crate) fn chain_digest(&self) -> String {
+    pub fn chain_digest(&self) -> String {
         digest_of_chain(&chain_of(&self.inner.connection))
     }
 
@@ -217,7 +217,7 @@ impl PeerConnection {
 
     /// Queues a [`Message::Batches`] without bytes, as one that has those of `parts`. The parts are
     /// not copied, and are kept until the other node has received them.
-    pub(crate) fn send_batches(&self, head: Message, parts: Vec<Part>) {
+    pub fn send_batches(&self, head: Message, parts: Vec<Part>) {
         let Message::Batches { flow, .. } = head else {
             unreachable!("the caller passes only `Batches`")
         };
@@ -267,13 +267,13 @@ impl PeerConnection {
 
     /// Closes the connection, because another server with the same number is connected from this
     /// address.
-    pub(crate) fn refuse_number(&self, connected: SocketAddr) {
+    pub fn refuse_number(&self, connected: SocketAddr) {
         self.inner.connection.close(NUMBER_TAKEN, connected.to_string().as_bytes());
     }
 
     /// If the other side refused this node because its number is already in use, returns the
     /// address of the server that uses the number.
-    pub(crate) fn number_taken_by(&self) -> Option<String> {
+    pub fn number_taken_by(&self) -> Option<String> {
         match self.inner.connection.close_reason()? {
             ConnectionError::ApplicationClosed(close) if close.error_code == NUMBER_TAKEN => {
                 Some(String::from_utf8_lossy(&close.reason).into_owned())
@@ -283,7 +283,7 @@ impl PeerConnection {
     }
 
     /// How many packets the other side has sent on this connection.
-    pub(crate) fn packets_received(&self) -> u64 {
+    pub fn packets_received(&self) -> u64 {
         self.inner.connection.stats().udp_rx.datagrams
     }
 
@@ -318,7 +318,8 @@ impl PeerConnection {
         self.inner.connection.rtt()
     }
 
-    pub(crate) fn link(&self) -> PeerLink {
+    /// What has been measured on the path to the peer.
+    pub fn link(&self) -> PeerLink {
         let path = self.inner.connection.stats().path;
         PeerLink {
             node_id: self.inner.peer.get(),

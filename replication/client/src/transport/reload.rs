@@ -25,16 +25,16 @@ use crate::protocol::node_id::NodeId;
 
 /// What a server needs of its files.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ServerNeeds {
+pub struct ServerNeeds {
     /// Whether other nodes must accept its certificate. A single server may trust only the CA of
     /// its clients.
-    pub(crate) has_peers: bool,
+    pub has_peers: bool,
     /// Empty at the start, because the stored membership may be outdated.
-    pub(crate) voters: BTreeSet<NodeId>,
+    pub voters: BTreeSet<NodeId>,
     /// The present certificates of the connected nodes.
-    pub(crate) connected: Vec<Arc<Grant>>,
+    pub connected: Vec<Arc<Grant>>,
     /// The hosts at which HTTPS and Kafka clients get the certificate of the node.
-    pub(crate) hosts: Vec<String>,
+    pub hosts: Vec<String>,
 }
 
 /// The result of a reload.
@@ -59,7 +59,7 @@ pub fn draft_of_names(folder: &Path, own: NodeId, peers: &[NodeId]) -> Option<St
 
 impl Security {
     /// The checks that a server applies to the files of `folder`, at its start and at each reload.
-    pub(crate) fn check_for_server(
+    pub fn check_for_server(
         &self,
         folder: &Path,
         needs: &ServerNeeds,

@@ -61,7 +61,7 @@ const PROTOCOLS: [&[u8]; 4] =
 /// neither the separator nor a number.
 const LOG_SEPARATOR: &str = "/log-";
 /// The highest log number.
-pub(crate) const LOG_MAX: u32 = 24;
+pub const LOG_MAX: u32 = 24;
 
 /// The ALPN name that selects `protocol` and `log`.
 pub(super) fn protocol_of(protocol: &[u8], log: u32) -> Vec<u8> {
@@ -210,7 +210,7 @@ impl Security {
     }
 
     /// Identifies the own certificate, with its intermediate CAs.
-    pub(crate) fn chain_digest(&self) -> String {
+    pub fn chain_digest(&self) -> String {
         digest_of_chain(&self.pair.chain)
     }
 
@@ -219,22 +219,22 @@ impl Security {
     }
 
     /// The node whose certificate this is.
-    pub(crate) fn node(&self) -> Option<NodeId> {
+    pub fn node(&self) -> Option<NodeId> {
         self.names.holder_of(&self.subject()).ok()?.node
     }
 
     /// Why [`Security::node`] is `None`.
-    pub(crate) fn why_no_node(&self) -> String {
+    pub fn why_no_node(&self) -> String {
         self.names.why_no_node(&self.subject())
     }
 
     /// Whether some certificate can be that of `node`.
-    pub(crate) fn lists(&self, node: NodeId) -> bool {
+    pub fn lists(&self, node: NodeId) -> bool {
         self.names.lists(node)
     }
 
     /// Identifies the content of `names.toml`. `None` without that file.
-    pub(crate) fn names_digest(&self) -> Option<String> {
+    pub fn names_digest(&self) -> Option<String> {
         self.names.digest()
     }
 
@@ -245,7 +245,7 @@ impl Security {
     }
 
     /// The warnings about the names and CAs in `folder` that match no certificate.
-    pub(crate) fn warnings(&self, folder: &Path) -> Vec<String> {
+    pub fn warnings(&self, folder: &Path) -> Vec<String> {
         let mut warnings = Vec::new();
         for name in self.names.wildcards() {
             warnings.push(format!("the wildcard {name} in {NAMES_FILE} matches no certificate"));
@@ -278,7 +278,7 @@ impl Security {
 
     /// The validity periods of the certificate and its authority. Empty for a throw-away
     /// certificate.
-    pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
+    pub fn certificates(&self) -> Vec<CertificateStatus> {
         self.own.iter().chain(&self.authority).cloned().collect()
     }
 
@@ -335,7 +335,7 @@ impl Security {
 
     /// TLS settings for connecting to a server that is not a node, such as etcd. The server's
     /// certificate is verified against its host name.
-    pub(crate) fn for_calling_by_name(&self) -> Result<ClientConfig, TransportError> {
+    pub fn for_calling_by_name(&self) -> Result<ClientConfig, TransportError> {
         let roots = self.roots.clone().ok_or_else(|| {
             TransportError::Making(
                 "no CA certificate (ca.pem) is configured, so the server's certificate cannot be \

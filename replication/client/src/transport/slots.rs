@@ -19,13 +19,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::security::{CLIENT_PROTOCOL, LOGIN_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL};
 
 /// Enough for a command that connects to every log, and some others beside it.
-pub(crate) const OPERATOR_SLOTS: usize = 16;
+pub const OPERATOR_SLOTS: usize = 16;
 /// Each of 12 nodes has a connection for each of 12 logs. The others replace ended connections.
 pub(super) const NODE_SLOTS: usize = 256;
 
 /// Who speaks the client protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub enum Caller {
     /// A program that appends or reads.
     Client,
     /// An operator's command.
@@ -73,7 +73,7 @@ pub(super) struct ConnectionSlot {
 }
 
 /// Gets the address of a caller for which there was no slot.
-pub(crate) type RefusalHandler = Box<dyn Fn(SocketAddr) + Send + Sync>;
+pub type RefusalHandler = Box<dyn Fn(SocketAddr) + Send + Sync>;
 
 /// The free slots of an endpoint.
 pub(super) struct ConnectionSlots {

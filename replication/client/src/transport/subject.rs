@@ -22,7 +22,7 @@ const SHOWN_CHARACTERS_MAX: usize = 128;
 
 /// One name of the holder of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum CertificateName {
+pub enum CertificateName {
     /// A subject alternative name, in lower case.
     Dns(String),
     /// A subject alternative name.
@@ -33,7 +33,7 @@ pub(crate) enum CertificateName {
 
 impl CertificateName {
     /// Such a name is on every web server of a company, so it identifies nobody.
-    pub(crate) fn is_wildcard(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         match self {
             CertificateName::Dns(name) | CertificateName::Common(name) => name.starts_with('*'),
             CertificateName::Uri(name) => name.ends_with('*'),
@@ -82,7 +82,7 @@ impl fmt::Display for CertificateName {
 
 /// All names in a certificate: the DNS names, then the URIs, then the CommonName.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Subject {
+pub struct Subject {
     names: Vec<CertificateName>,
 }
 
@@ -102,7 +102,7 @@ impl Subject {
     }
 
     /// The names that can match (SUBJECT-1).
-    pub(crate) fn names(&self) -> impl Iterator<Item = &CertificateName> {
+    pub fn names(&self) -> impl Iterator<Item = &CertificateName> {
         self.names.iter().filter(|name| !name.is_wildcard())
     }
 

@@ -65,7 +65,7 @@ impl CertificatePath {
 
 /// The access that a certificate has got when its connection began.
 #[derive(Clone, Debug)]
-pub(crate) struct Grant {
+pub struct Grant {
     pub(super) subject: Subject,
     pub(super) holder: Holder,
     pub(super) path: CertificatePath,

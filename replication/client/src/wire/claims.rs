@@ -12,18 +12,20 @@ use serde::{Deserialize, Serialize};
 use super::streams::{Claim, ClaimOptions};
 
 /// The first protocol version that supports [`TakeClaim`], [`RenewClaim`] and [`PassClaims`].
-pub(crate) const CLAIMS_VERSION: u8 = 9;
+pub const CLAIMS_VERSION: u8 = 9;
 /// An error about an overlong name quotes this many of its characters.
 const QUOTED_CHARS: usize = 32;
 
 /// Which records a worker wants, and how long it waits for them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TakeClaim {
-    pub(crate) wanted: ClaimOptions,
-    pub(crate) wait_ms: u64,
+pub struct TakeClaim {
+    /// Which records the worker wants.
+    pub wanted: ClaimOptions,
+    /// How long the leader waits for such records.
+    pub wait_ms: u64,
     /// [`ClaimOptions::spans_holes`], which the JSON of the options leaves out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) spans_holes: bool,
+    pub spans_holes: bool,
     /// The count of [`ClaimOptions::of_partitions`]. A leader that ignores it selects by the
     /// prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,7 +39,7 @@ impl TakeClaim {
     }
 
     /// The options, with the fields that their own JSON leaves out.
-    pub(crate) fn options(&self) -> ClaimOptions {
+    pub fn options(&self) -> ClaimOptions {
         let TakeClaim { spans_holes, partitions, .. } = *self;
         ClaimOptions { spans_holes, partitions, ..self.wanted.clone() }
     }
@@ -45,21 +47,25 @@ impl TakeClaim {
 
 /// The claim to renew, and the new duration of its lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RenewClaim {
-    pub(crate) held: HeldClaim,
-    pub(crate) seconds: u64,
+pub struct RenewClaim {
+    /// The claim.
+    pub held: HeldClaim,
+    /// The new duration of its lease.
+    pub seconds: u64,
 }
 
 /// The epoch of a new leader, and how many claims it has already fetched.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PassClaims {
-    pub(crate) epoch: u64,
-    pub(crate) skip: usize,
+pub struct PassClaims {
+    /// The epoch of the new leader.
+    pub epoch: u64,
+    /// How many claims it has.
+    pub skip: usize,
 }
 
 /// A claim with the fields that its own JSON leaves out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HeldClaim {
+pub struct HeldClaim {
     claim: Claim,
     holder: Option<String>,
     has_failed_alone: bool,
@@ -95,28 +101,30 @@ impl From<HeldClaim> for Claim {
 
 /// One page of the claims that a former leader passes to its successor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClaimsPage {
-    pub(crate) claims: Vec<PassedClaim>,
+pub struct ClaimsPage {
+    /// The claims of this page.
+    pub claims: Vec<PassedClaim>,
     /// The claims reflect all consumer position commits before this LSN.
-    pub(crate) next_lsn: Lsn,
+    pub next_lsn: Lsn,
 }
 
 /// What a leader knows about the last claim of one consumer in one stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PassedClaim {
-    pub(crate) held: HeldClaim,
+pub struct PassedClaim {
+    /// The claim.
+    pub held: HeldClaim,
     /// The time until the claim expires. `None` if it has ended.
-    pub(crate) left_ms: Option<u64>,
+    pub left_ms: Option<u64>,
     /// The duration of the lease. Committing a part of the records renews it for this long.
-    pub(crate) length_ms: u64,
+    pub length_ms: u64,
     /// Records below this sequence number were in a claim that failed, and are handed out one at a
     /// time.
-    pub(crate) failed_to: u64,
+    pub failed_to: u64,
 }
 
 impl ClaimOptions {
     /// Refuses names over the limit, before they are copied, sent or kept.
-    pub(crate) fn check_lengths(&self) -> Result<(), StreamError> {
+    pub fn check_lengths(&self) -> Result<(), StreamError> {
         check_length(&self.consumer, StreamError::Client)?;
         check_length(&self.prefix, StreamError::Name)
     }
@@ -124,7 +132,7 @@ impl ClaimOptions {
 
 impl Claim {
     /// Refuses names over the limit, before they are copied, sent or kept.
-    pub(crate) fn check_lengths(&self) -> Result<(), StreamError> {
+    pub fn check_lengths(&self) -> Result<(), StreamError> {
         let too_long = |field: &str| StreamError::Setting {
             name: field.to_owned(),
             reason: format!("the value exceeds the limit of {NAME_BYTES_MAX} bytes"),

@@ -27,13 +27,17 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// Segment headers and whole batches, and how they may be compressed.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
-    pub(crate) bytes: Bytes,
-    pub(crate) compression: Compression,
+pub struct Part {
+    /// The headers and batches.
+    pub bytes: Bytes,
+    /// How they may be compressed.
+    pub compression: Compression,
 }
 
+/// How log data may be compressed on its way to a peer.
 #[derive(Clone, Debug)]
-pub(crate) enum Compression {
+pub enum Compression {
+    /// Not at all.
     None,
     /// With lz4, where that costs less than the packets that it saves.
     Fast(SharedLz4),
@@ -43,11 +47,11 @@ pub(crate) enum Compression {
 
 /// The lz4 form of a part, which its first sender makes. It is `None` if it saves too little.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedLz4(Arc<OnceLock<Option<Bytes>>>);
+pub struct SharedLz4(Arc<OnceLock<Option<Bytes>>>);
 
 impl SharedLz4 {
     /// Whether an attempt has shown that the part is not worth compressing.
-    pub(crate) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         matches!(self.0.get(), Some(None))
     }
 
@@ -62,7 +66,7 @@ impl SharedLz4 {
 }
 
 /// The blocks for these parts, in buffers that share their bytes.
-pub(crate) fn compress(parts: Vec<Part>) -> Vec<Bytes> {
+pub fn compress(parts: Vec<Part>) -> Vec<Bytes> {
     let mut blocks = Blocks::default();
     for Part { bytes, compression } in parts {
         match compression {

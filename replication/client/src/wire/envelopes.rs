@@ -13,13 +13,14 @@ use bytes::Bytes;
 use cairnlog_engine::streams::{Envelope, EnvelopeError};
 
 /// The first protocol version that supports envelopes, commands and the options of streams.
-pub(crate) const ENVELOPES_VERSION: u8 = 11;
+pub const ENVELOPES_VERSION: u8 = 11;
 /// Takes the place of the envelope of a plain record: a length of 0.
 const NO_ENVELOPE: &[u8] = &[0];
 
 /// What the bytes of a record on the wire contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RecordForm {
+pub enum RecordForm {
+    /// Only the body.
     Body,
     /// The envelope, which begins with its own length, and then the body.
     Whole,
@@ -33,7 +34,7 @@ impl RecordForm {
     }
 
     /// The bytes that precede the body of a record with this encoded envelope.
-    pub(crate) fn prefix(self, envelope: &[u8]) -> &[u8] {
+    pub fn prefix(self, envelope: &[u8]) -> &[u8] {
         match self {
             RecordForm::Body => &[],
             RecordForm::Whole if envelope.is_empty() => NO_ENVELOPE,
@@ -43,7 +44,7 @@ impl RecordForm {
 
     /// Splits a record into its encoded envelope, which may be empty, and its body. Validates only
     /// the length of the envelope.
-    pub(crate) fn split(self, record: &[u8]) -> Result<(&[u8], &[u8]), EnvelopeError> {
+    pub fn split(self, record: &[u8]) -> Result<(&[u8], &[u8]), EnvelopeError> {
         if self == RecordForm::Body {
             return Ok((&[], record));
         }

@@ -8,7 +8,7 @@ use cairnlog_engine::streams::{CompactionWait, Erasure};
 use serde::{Deserialize, Serialize};
 
 /// The maximum length of a list of names.
-pub(crate) const NAMES_MAX: usize = 100;
+pub const NAMES_MAX: usize = 100;
 
 /// What a node does with its [copies](ErasureProgress::copies) of erased records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,19 +24,22 @@ use super::streams::StreamRead;
 /// A read of a stream that gets whole records, and a marker for each hole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ReadWithHoles {
-    pub(crate) read: StreamRead,
+pub struct ReadWithHoles {
+    /// The stream, and where the read starts.
+    pub read: StreamRead,
     /// The offset to stop before.
-    pub(crate) to: Option<u64>,
+    pub to: Option<u64>,
     /// Whether the stable end counts as the end of the stream. Since protocol version 16.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) stable: bool,
+    pub stable: bool,
 }
 
 /// What a server does when a read reaches a gap of the log, or a hole of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AtGap {
+pub enum AtGap {
+    /// It ends the read with an error.
     Fail,
+    /// It sends a marker, and goes on.
     SendMarker,
 }
 
@@ -54,7 +57,7 @@ impl AtGap {
 }
 
 /// Adds the marker of skipped LSNs or offsets to a response.
-pub(crate) fn push_marker(frame: &mut RecordsFrame, skipped: Range<u64>) {
+pub fn push_marker(frame: &mut RecordsFrame, skipped: Range<u64>) {
     frame.push(Lsn::new(skipped.start), Epoch::NONE, skipped.end, &[]);
 }
 

@@ -17,24 +17,27 @@ const FAILED_OVER: &str = "a failover has removed records that were not committe
 /// The first response to a read of a stream. Released clients ignore all but `start`, and released
 /// nodes send only that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReadOpening {
+pub struct ReadOpening {
+    /// The stream's id, and the first sequence number.
     #[serde(flatten)]
-    pub(crate) start: StreamReadBegins,
+    pub start: StreamReadBegins,
     /// The history of the log on the node that serves the read.
     #[serde(default)]
-    pub(crate) history: History,
+    pub history: History,
     /// An LSN after the creation of the stream, and after its records before the start of the read.
     #[serde(default)]
-    pub(crate) next_lsn: Lsn,
+    pub next_lsn: Lsn,
 }
 
 /// Asks where the reader of a stream resumes, if its history ends at an LSN.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ResumeOffset {
-    pub(crate) stream: String,
+pub struct ResumeOffset {
+    /// The name of the stream.
+    pub stream: String,
     /// The id of the stream in the reader's history.
-    pub(crate) id: Lsn,
-    pub(crate) divergence_lsn: Lsn,
+    pub id: Lsn,
+    /// The LSN at which the reader's history ends.
+    pub divergence_lsn: Lsn,
 }
 
 /// The message for a reader of the whole log.
@@ -54,7 +57,7 @@ pub(crate) fn failed_over_message(resume_lsn: Lsn) -> String {
 }
 
 /// The message for a reader of a stream.
-pub(crate) fn stream_changed_message(stream: &str, resume_offset: u64) -> String {
+pub fn stream_changed_message(stream: &str, resume_offset: u64) -> String {
     format!(
         "{HISTORY_CHANGED}: the records of {stream:?} that were read from offset {resume_offset} \
          on may be gone, and new records may have their offsets. Resume at offset {resume_offset}"

@@ -26,7 +26,8 @@ pub(crate) const UNSUPPORTED_PREFIX: &str = "this version does not know the requ
 /// are idempotent. Each description includes the type of the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum JsonRequest {
+#[allow(missing_docs, reason = "the description of a variant explains its fields")]
+pub enum JsonRequest {
     /// Describe a stream: a `StreamInfo`.
     Info {
         /// Its name.
@@ -153,7 +154,7 @@ pub(crate) enum JsonRequest {
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct JsonBody {
+pub struct JsonBody {
     text: String,
     /// Boxed, so that an append does not have the size of the largest JSON request.
     request: Box<Result<JsonRequest, Failure>>,
@@ -165,18 +166,19 @@ impl JsonBody {
         JsonBody { text, request: Box::new(Ok(request)) }
     }
 
-    pub(crate) fn parse(text: String) -> JsonBody {
+    /// Parses the text of a frame.
+    pub fn parse(text: String) -> JsonBody {
         let request = serde_json::from_str(&text).map_err(|error| refusal_of(&error));
         JsonBody { text, request: Box::new(request) }
     }
 
     /// The request, or the response to it if this version does not support it.
-    pub(crate) fn into_request(self) -> Result<JsonRequest, Failure> {
+    pub fn into_request(self) -> Result<JsonRequest, Failure> {
         *self.request
     }
 
     /// The request, if this version supports it.
-    pub(crate) fn request(&self) -> Option<&JsonRequest> {
+    pub fn request(&self) -> Option<&JsonRequest> {
         (*self.request).as_ref().ok()
     }
 

@@ -12,10 +12,11 @@ pub(crate) const LIST_PAGES_VERSION: u8 = 11;
 
 /// The response to `JsonRequest::ListAtStandby`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct StandbyPage {
-    pub(crate) page: StreamPage,
+pub struct StandbyPage {
+    /// The streams.
+    pub page: StreamPage,
     /// The list of logs, as this log on the standby has it.
-    pub(crate) logs: LogList,
+    pub logs: LogList,
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ const SUBSEQUENT_KIND_MAX: u32 = 43;
 layout! {
     /// A request of a client.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    pub(crate) enum Request: u32 {
+    pub enum Request: u32 {
         /// Appends records atomically.
         33 => Append {
             /// When to respond.
@@ -119,37 +119,37 @@ layout! {
 
     /// Which records of the log to read.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub(crate) struct LogRead {
+    pub struct LogRead {
         /// The first LSN; `None` for the oldest record kept.
-        pub(crate) from: Option<Lsn>,
+        pub from: Option<Lsn>,
         /// The LSN to stop before.
-        pub(crate) to: Option<Lsn>,
+        pub to: Option<Lsn>,
         /// Maximum number of records to send.
-        pub(crate) count: Option<u64>,
+        pub count: Option<u64>,
         /// Wait until this node has all records before this LSN, to read one's own writes from
         /// another node.
-        pub(crate) min_lsn: Option<Lsn>,
+        pub min_lsn: Option<Lsn>,
         /// Which records to send.
-        pub(crate) visibility: Visibility,
+        pub visibility: Visibility,
         /// Wait for new records at the end.
-        pub(crate) follows: bool,
+        pub follows: bool,
     }
 
     /// An atomic append to streams.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    pub(crate) struct StreamsAppend {
+    pub struct StreamsAppend {
         /// When to respond.
-        pub(crate) ack: Ack,
+        pub ack: Ack,
         /// The producer, if the append may be retried. The append uses one sequence number,
         /// however many records it has.
-        pub(crate) sequence: Option<Sequence>,
+        pub sequence: Option<Sequence>,
         /// The records for each stream.
-        pub(crate) parts: Vec<StreamPart> as UpTo<RECORDS_MAX>,
+        pub parts: Vec<StreamPart> as UpTo<RECORDS_MAX>,
     }
 
     /// A response of a node.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    pub(crate) enum Response: u32 {
+    pub enum Response: u32 {
         /// The records are in the log.
         65 => Appended {
             /// Their LSNs.
@@ -211,7 +211,7 @@ impl Request {
     /// Encodes the request as a frame, including the length prefix.
     ///
     /// Never fails: a request over the limits becomes a frame that every node refuses.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         finish(begin(self, 0))
     }
 
@@ -220,7 +220,7 @@ impl Request {
     /// # Errors
     /// See [`Fault`]. Close the connection. Unsupported JSON is no fault, because it gets a
     /// response: see [`JsonBody`].
-    pub(crate) fn decode(frame: &[u8]) -> Result<Request, Fault> {
+    pub fn decode(frame: &[u8]) -> Result<Request, Fault> {
         let mut decoder = Decoder::new(frame);
         let request = decoder.take()?;
         if let Request::AppendToStreams(append) | Request::TimedAppend(append) = &request
@@ -233,13 +233,13 @@ impl Request {
     }
 
     /// Decodes a request that is not the first one on its lane.
-    pub(crate) fn decode_subsequent(frame: &[u8]) -> Result<Request, Fault> {
+    pub fn decode_subsequent(frame: &[u8]) -> Result<Request, Fault> {
         check_kind(&Decoder::new(frame), SUBSEQUENT_KIND_MAX)?;
         Request::decode(frame)
     }
 
     /// The form of the records in the responses to this request.
-    pub(crate) fn record_form(&self) -> RecordForm {
+    pub fn record_form(&self) -> RecordForm {
         match self {
             Request::WholeRead(_)
             | Request::WholeStreamRead(_)
@@ -255,7 +255,7 @@ impl Response {
     /// Encodes the response as a frame, including the length prefix. Long strings are truncated.
     ///
     /// Never fails: a response over the limits becomes a frame that every client refuses.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         finish(begin(self, 0))
     }
 
@@ -264,7 +264,7 @@ impl Response {
     ///
     /// # Errors
     /// See [`Fault`]. Close the lane.
-    pub(crate) fn decode(frame: &Bytes) -> Result<Response, Fault> {
+    pub fn decode(frame: &Bytes) -> Result<Response, Fault> {
         let mut decoder = Decoder::new(frame);
         decoder.owner = Some(frame);
         let response = decoder.take()?;

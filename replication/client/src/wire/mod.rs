@@ -5,22 +5,22 @@
 //! frames from borrowed records. The other modules have the fields and responses of one feature
 //! each. Decoding never panics, and checks each declared length before it allocates.
 
-pub(crate) mod claims;
-pub(crate) mod compaction;
-pub(crate) mod compressed;
-pub(crate) mod envelopes;
-pub(crate) mod erasure;
+pub mod claims;
+pub mod compaction;
+pub mod compressed;
+pub mod envelopes;
+pub mod erasure;
 pub mod frame;
-pub(crate) mod fuzzing;
-pub(crate) mod gaps;
-pub(crate) mod history;
-pub(crate) mod json;
-pub(crate) mod listing;
-pub(crate) mod login;
-pub(crate) mod messages;
-pub(crate) mod prefix;
+pub mod fuzzing;
+pub mod gaps;
+pub mod history;
+pub mod json;
+pub mod listing;
+pub mod login;
+pub mod messages;
+pub mod prefix;
 pub mod request;
 pub mod request_codec;
 pub mod streams;
-pub(crate) mod timed;
-pub(crate) mod usage;
+pub mod timed;
+pub mod usage;

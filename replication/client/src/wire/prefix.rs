@@ -8,43 +8,43 @@ use serde::{Deserialize, Serialize};
 /// The parameters of a prefix scan over one log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Scan {
+pub struct Scan {
     /// The prefix of the stream names.
-    pub(crate) prefix: String,
+    pub prefix: String,
     /// The LSN at which the scan starts. 0 means the oldest retained LSN.
-    pub(crate) from: Lsn,
+    pub from: Lsn,
     /// A short id of the log's history (lineage) at the time the reader got `from`, to detect a
     /// restore or rollback since then. 0 if unknown.
-    pub(crate) lineage: u32,
+    pub lineage: u32,
     /// Maximum number of records to return. 0 only checks whether the log still has the records at
     /// `from`.
-    pub(crate) records_max: usize,
+    pub records_max: usize,
     /// Maximum total size of the records. A single record may be longer.
-    pub(crate) bytes_max: usize,
+    pub bytes_max: usize,
 }
 
 /// The result of a [`Scan`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Scanned<R> {
+pub struct Scanned<R> {
     /// False if retention, a rollback or a restore has removed records at `from`.
-    pub(crate) is_kept: bool,
+    pub is_kept: bool,
     /// A short id of the log's current history.
-    pub(crate) lineage: u32,
+    pub lineage: u32,
     /// Committed records, in log order.
-    pub(crate) records: Vec<R>,
+    pub records: Vec<R>,
     /// Where the next scan begins.
-    pub(crate) next: Lsn,
+    pub next: Lsn,
     /// Whether the scan has passed all records that were committed when it began.
-    pub(crate) is_at_end: bool,
+    pub is_at_end: bool,
     /// The record at `next`, if a stable scan has stopped before it. The node that reads for a
     /// client finds it, so it is never sent.
     #[serde(skip)]
-    pub(crate) unstable: Option<Located>,
+    pub unstable: Option<Located>,
 }
 
 /// Which records a scan returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Isolation {
+pub enum Isolation {
     /// The scan stops before the first record at or after the stable end of its stream.
     Stable,
     /// The scan includes the records of open transactions.
@@ -53,13 +53,13 @@ pub(crate) enum Isolation {
 
 impl<R> Scanned<R> {
     /// A copy of this result that has `records` instead of its own.
-    pub(crate) fn with<T>(&self, records: Vec<T>) -> Scanned<T> {
+    pub fn with<T>(&self, records: Vec<T>) -> Scanned<T> {
         let Scanned { is_kept, lineage, next, is_at_end, .. } = *self;
         Scanned { is_kept, lineage, records, next, is_at_end, unstable: self.unstable.clone() }
     }
 
     /// Ends the scan before a record that has to wait for an open transaction.
-    pub(crate) fn stop_before(&mut self, record: Located) {
+    pub fn stop_before(&mut self, record: Located) {
         self.next = record.lsn;
         self.is_at_end = true;
         self.unstable = Some(record);
@@ -68,10 +68,13 @@ impl<R> Scanned<R> {
 
 /// A record without its content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Located {
-    pub(crate) stream: String,
-    pub(crate) sequence: u64,
-    pub(crate) lsn: Lsn,
+pub struct Located {
+    /// The name of its stream.
+    pub stream: String,
+    /// Its number in that stream.
+    pub sequence: u64,
+    /// Its number in the log.
+    pub lsn: Lsn,
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub const RECORDS_MAX: usize = 65_536;
 pub const TEXT_BYTES_MAX: usize = 4096;
 /// The longest JSON string: a frame, less 4 bytes each for the message kind and the string's
 /// length.
-pub(crate) const JSON_BYTES_MAX: usize = FRAME_BYTES_MAX - 8;
+pub const JSON_BYTES_MAX: usize = FRAME_BYTES_MAX - 8;
 
 layout! {
     /// How durable a record must be before its append is acknowledged. Each level includes the
@@ -154,4 +154,4 @@ layout! {
 /// Ends the text of each final error that lasts only until a node is upgraded. The text identifies
 /// these errors, because older nodes send them without a [`Reason`] of their own, and could not
 /// decode a new one. `ClientError::needs_upgrade` tests for it.
-pub(crate) const UPGRADE_ADVICE: &str = ": upgrade it";
+pub const UPGRADE_ADVICE: &str = ": upgrade it";

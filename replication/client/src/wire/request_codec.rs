@@ -198,7 +198,7 @@ impl RecordsFrame {
     }
 
     /// Adds a record whose bytes are `prefix` and then `body`.
-    pub(crate) fn push_prefixed(
+    pub fn push_prefixed(
         &mut self,
         lsn: Lsn,
         epoch: Epoch,

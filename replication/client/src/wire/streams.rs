@@ -14,7 +14,7 @@ use crate::layout::{Checked, Text, UpTo, layout};
 use crate::setters::setters;
 
 /// Maximum number of streams in one response.
-pub(crate) const LISTED_MAX: usize = 10_000;
+pub const LISTED_MAX: usize = 10_000;
 
 layout! {
     /// Records for one stream, as a part of an append.
@@ -41,7 +41,7 @@ impl StreamPart {
     ///
     /// # Errors
     /// A message, if the description or the length of an envelope is invalid.
-    pub(crate) fn parse(
+    pub fn parse(
         &self,
         inspect: impl FnOnce(&StreamAppend<'_>),
     ) -> Result<StreamAppend<'_>, String> {
@@ -70,10 +70,12 @@ fn form_of(append: &StreamAppend<'_>) -> RecordForm {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ClaimOptions {
-    pub(crate) consumer: String,
+    /// The consumer whose records the workers share.
+    pub consumer: String,
     /// The prefix of the stream names, or the full name of a stream if `is_stream` is set.
-    pub(crate) prefix: String,
-    pub(crate) is_stream: bool,
+    pub prefix: String,
+    /// Whether `prefix` is the name of one stream.
+    pub is_stream: bool,
     /// If set, `prefix` selects only the streams of a topic with this many partitions.
     #[serde(skip)]
     pub(crate) partitions: Option<u32>,
@@ -133,14 +135,23 @@ impl ClaimOptions {
 
 /// The streams from which a worker wants records.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) enum StreamSelector {
+pub enum StreamSelector {
+    /// All streams with this prefix.
     Prefix(String),
+    /// The stream with this name.
     Stream(String),
-    Partitions { first: String, count: u32 },
+    /// The streams of a topic.
+    Partitions {
+        /// The name of the first one.
+        first: String,
+        /// Their number.
+        count: u32,
+    },
 }
 
 impl StreamSelector {
-    pub(crate) fn of(wanted: &ClaimOptions) -> StreamSelector {
+    /// The streams that these options select.
+    pub fn of(wanted: &ClaimOptions) -> StreamSelector {
         let name = wanted.prefix.clone();
         match wanted.partitions {
             _ if wanted.is_stream => StreamSelector::Stream(name),
@@ -149,7 +160,8 @@ impl StreamSelector {
         }
     }
 
-    pub(crate) fn matches(&self, stream: &str) -> bool {
+    /// Whether the stream with this name is one of them.
+    pub fn matches(&self, stream: &str) -> bool {
         match self {
             StreamSelector::Prefix(prefix) => stream.starts_with(prefix.as_str()),
             StreamSelector::Stream(name) => stream == name,
@@ -182,10 +194,10 @@ pub struct Claim {
     pub first: u64,
     /// The length of the hole that ends at `first`.
     #[serde(skip)]
-    pub(crate) skipped: u64,
+    pub skipped: u64,
     /// How many sequence numbers in `first..to` belong to holes and markers.
     #[serde(skip)]
-    pub(crate) omitted: u64,
+    pub omitted: u64,
     /// How many times the first record has been delivered to a worker, including this time. After a
     /// crash of the leader, the count starts again at 1.
     pub attempt: u32,

@@ -21,14 +21,16 @@ pub(crate) const TIMED_VERSION: u8 = 9;
 
 /// Whether the responses to the appends of a lane include the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ResponseFormat {
+pub enum ResponseFormat {
+    /// They do not.
     Plain,
+    /// They do.
     Timed,
 }
 
 impl ResponseFormat {
     /// The format that the first request of a lane selects.
-    pub(crate) fn of(request: &Request) -> ResponseFormat {
+    pub fn of(request: &Request) -> ResponseFormat {
         match request {
             Request::TimedAppend(_) => ResponseFormat::Timed,
             _ => ResponseFormat::Plain,
@@ -38,7 +40,7 @@ impl ResponseFormat {
 
 /// The fields of `Response::AppendedToStreams`, and the time of the records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TimedAppended {
+pub struct TimedAppended {
     lsns: LsnRange,
     epoch: u64,
     #[serde(with = "AckName")]
@@ -46,7 +48,7 @@ pub(crate) struct TimedAppended {
     replicas: Vec<u64>,
     parts: Vec<TimedPart>,
     /// When the records were appended, in milliseconds since 1970.
-    pub(crate) time_ms: u64,
+    pub time_ms: u64,
 }
 
 /// The fields of a [`StreamPlace`].
@@ -77,7 +79,7 @@ enum AckName {
 impl TimedAppended {
     /// Adds the time to the response of a successful append to streams. Any other response is
     /// returned unchanged.
-    pub(crate) fn add_time(response: Response, time_ms: u64) -> Response {
+    pub fn add_time(response: Response, time_ms: u64) -> Response {
         let Response::AppendedToStreams { lsns, epoch, ack, replicas, places } = response else {
             return response;
         };

@@ -10,17 +10,17 @@ use cairnlog_protocol::node_id::NodeId;
 
 /// Finds the lineage that a node with `serve --adopt` joins.
 #[derive(Debug)]
-pub(crate) struct Adoption {
+pub struct Adoption {
     own_lineage: u128,
     /// All lineages that this node knows, and whether they are given up.
-    pub(crate) lineages: Lineages,
+    pub lineages: Lineages,
     /// The lineages of the connected nodes.
     nodes: BTreeMap<NodeId, u128>,
 }
 
 /// What the node does next, given what the other nodes have reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
+pub enum Choice {
     /// Join this lineage.
     Join(u128),
     /// This node's lineage and another lineage are both open, and this node yields. The value marks
@@ -34,7 +34,7 @@ pub(crate) enum Choice {
 
 impl Adoption {
     /// `stored` is the content of the node's lineage file.
-    pub(crate) fn new(own_log: &Summary, stored: &Lineages) -> Adoption {
+    pub fn new(own_log: &Summary, stored: &Lineages) -> Adoption {
         let own_lineage = own_log.lineage_id;
         let mut lineages = Lineages::of(own_log);
         lineages.merge(own_lineage, stored);
@@ -50,12 +50,13 @@ impl Adoption {
         Adoption { own_lineage, lineages, nodes: BTreeMap::new() }
     }
 
-    pub(crate) fn handle_disconnected(&mut self, node: NodeId) {
+    /// Notes that the connection to a node has ended.
+    pub fn handle_disconnected(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
 
     /// Handles a report from `node`: its own `lineage_id`, and all lineages that it knows.
-    pub(crate) fn handle_lineages(&mut self, node: NodeId, lineage_id: u128, reported: &Lineages) {
+    pub fn handle_lineages(&mut self, node: NodeId, lineage_id: u128, reported: &Lineages) {
         // Ignore a node that has given up its own lineage: it cannot be joined, and may itself be
         // looking for a lineage.
         if !reported.is_given_up(lineage_id) {
@@ -65,12 +66,12 @@ impl Adoption {
     }
 
     /// Whether `node` has reported a lineage that differs from this node's lineage.
-    pub(crate) fn is_foreign(&self, node: NodeId) -> bool {
+    pub fn is_foreign(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|lineage_id| *lineage_id != self.own_lineage)
     }
 
     /// Decides the node's next step. `others` are the other nodes in the configuration.
-    pub(crate) fn choose(&self, mut others: impl Iterator<Item = NodeId>) -> Choice {
+    pub fn choose(&self, mut others: impl Iterator<Item = NodeId>) -> Choice {
         // `known` maps each lineage to whether it is given up.
         let is_other_open_lineage = |lineage_id: &&u128| {
             **lineage_id != self.own_lineage && self.lineages.known.get(lineage_id) == Some(&false)

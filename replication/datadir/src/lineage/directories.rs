@@ -40,7 +40,7 @@ pub fn move_logs_back(directory: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// The error of the rename. Nothing is changed then.
-pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<PathBuf> {
+pub fn set_aside(directory: &Path, identity: &Identity) -> io::Result<PathBuf> {
     // `components` removes a trailing slash, which would make `is_symlink` follow the link.
     let mut directory = directory.components().as_path().to_owned();
     if directory.is_symlink() || directory.file_name().is_none() {

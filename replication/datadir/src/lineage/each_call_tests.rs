@@ -1,13 +1,12 @@
 //! Each I/O call of a rollback to a time, and of its undo, fails: in an embedded log, and in a
 //! server's. `sweep` has the rule.
 
-#[path = "../../../engine/tests/common/sweep.rs"]
+#[path = "../../../../engine/tests/common/sweep.rs"]
 mod sweep;
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use tempfile::TempDir;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::{Identity, LeaderId, Promise, Replica};
@@ -15,6 +14,7 @@ use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Lsn};
 use cairnlog_protocol::node_id::NodeId;
 use cairnlog_protocol::rollback_detection::ClusterState;
+use tempfile::TempDir;
 
 use self::sweep::{Faults, sweep};
 use super::{LineageError, RollbackTarget, StoppedLog};

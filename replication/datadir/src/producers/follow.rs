@@ -19,14 +19,14 @@ use crate::storage_error::{StorageError, is_final};
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
 /// The table with which a node starts: the table in its newest checkpoint, or an empty table.
-pub(crate) fn initial_table(replica: &Replica) -> Result<ProducerTable, ReadError> {
+pub fn initial_table(replica: &Replica) -> Result<ProducerTable, ReadError> {
     let stored = stored_table(replica)?;
     Ok(stored.unwrap_or_else(|| ProducerTable::new(Limits::default(), Lsn::FIRST)))
 }
 
 /// Fails if the log has dropped records, and has no checkpoint that covers them. Call it after
 /// [`initial_table`], which finds the damaged checkpoints.
-pub(crate) fn require_checkpoint(replica: &Replica) -> Result<(), ReadError> {
+pub fn require_checkpoint(replica: &Replica) -> Result<(), ReadError> {
     if !replica.has_lost_all_checkpoints() {
         return Ok(());
     }
@@ -39,11 +39,7 @@ pub(crate) fn require_checkpoint(replica: &Replica) -> Result<(), ReadError> {
 }
 
 /// Advances `table` to `end_lsn` by applying the records of the log.
-pub(crate) fn follow(
-    table: &mut ProducerTable,
-    replica: &Replica,
-    end_lsn: Lsn,
-) -> Result<(), ReadError> {
+pub fn follow(table: &mut ProducerTable, replica: &Replica, end_lsn: Lsn) -> Result<(), ReadError> {
     let first_lsn = first_replayable_lsn(replica);
     if table.end_lsn() < first_lsn.min(end_lsn) {
         // The log lacks the next records: a snapshot was installed, or they were trimmed or
@@ -87,7 +83,7 @@ fn unreadable_table(error: std::io::Error) -> ReadError {
 ///
 /// `None` if the committed table is ahead of the log. A leader has all committed records, so that
 /// table came from a node that reported wrong data, and idempotent appends must stay refused.
-pub(crate) fn table_for_leader(
+pub fn table_for_leader(
     committed: &ProducerTable,
     replica: &Replica,
 ) -> Result<Option<ProducerTable>, StorageError> {
@@ -101,7 +97,7 @@ pub(crate) fn table_for_leader(
 ///
 /// # Errors
 /// The log has failed or is closed. Refused records are not an error: they are not in the log.
-pub(crate) fn wait_for_pending_writes(replica: &Replica) -> Result<(), AppendError> {
+pub fn wait_for_pending_writes(replica: &Replica) -> Result<(), AppendError> {
     match replica.log().sync() {
         Err(error) if is_final(&error) => Err(error),
         _ => Ok(()),
@@ -128,7 +124,7 @@ pub(crate) fn table_at(replica: &Replica, lsn: Lsn) -> Result<Option<ProducerTab
 /// # Errors
 /// The checkpoint exists, but cannot be read. Without its table, a retried append could be stored
 /// twice.
-pub(crate) fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, ReadError> {
+pub fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, ReadError> {
     let Some(checkpoint) = replica.log().newest_checkpoint()? else { return Ok(None) };
     decode_checkpoint_table(replica, checkpoint)
 }
@@ -139,10 +135,7 @@ pub(crate) fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, R
 ///
 /// # Errors
 /// The checkpoint or a segment cannot be read.
-pub(crate) fn replayed_table(
-    replica: &Replica,
-    lsn: Lsn,
-) -> Result<Option<ProducerTable>, ReadError> {
+pub fn replayed_table(replica: &Replica, lsn: Lsn) -> Result<Option<ProducerTable>, ReadError> {
     let log = replica.log();
     let stored = match log.checkpoint_at_or_before(lsn) {
         Some(checkpoint) => decode_checkpoint_table(replica, checkpoint)?,
@@ -176,7 +169,7 @@ fn apply_records(
 }
 
 /// Applies the runs of a batch that the table does not have yet.
-pub(crate) fn apply_batch(table: &mut ProducerTable, header: &BatchHeader, bytes: &[u8]) {
+pub fn apply_batch(table: &mut ProducerTable, header: &BatchHeader, bytes: &[u8]) {
     for run in producer_runs(header, bytes) {
         let first_lsn = header.base_lsn.plus(run.first_record.into());
         // Skip empty and overlapping runs. No writer creates them, so they can only be corruption.
@@ -211,7 +204,7 @@ fn decode_checkpoint_table(
 }
 
 /// The encoded table in the content of a checkpoint.
-pub(crate) fn read_table_bytes(checkpoint: impl Read) -> std::io::Result<Vec<u8>> {
+pub fn read_table_bytes(checkpoint: impl Read) -> std::io::Result<Vec<u8>> {
     let mut checkpoint = BufReader::new(checkpoint);
     // The table of streams comes first, if there is one.
     skip_streams(&mut checkpoint)?;

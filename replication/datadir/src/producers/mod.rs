@@ -20,10 +20,11 @@ mod table;
 
 pub use cairnlog_protocol::layout::Malformed;
 pub use codec::{decode, encode};
-pub(crate) use follow::{
+pub(crate) use follow::table_at;
+pub use follow::{
     apply_batch, follow, initial_table, read_table_bytes, replayed_table, require_checkpoint,
-    stored_table, table_at, table_for_leader, wait_for_pending_writes,
+    stored_table, table_for_leader, wait_for_pending_writes,
 };
 pub use history::Verdict;
-pub(crate) use numbering::{Admitted, Deduplicator};
+pub use numbering::{Admitted, Deduplicator};
 pub use table::{Limits, ProducerTable, Run};

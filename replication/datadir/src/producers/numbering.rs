@@ -23,12 +23,12 @@ use super::table::{ProducerTable, Run};
 
 /// Identifies an admitted append in [`Deduplicator::settle`]. Appends are counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Admitted(u64);
+pub struct Admitted(u64);
 
 /// Decides whether an idempotent append is new or a retry, from the producer table and the appends
 /// in flight.
 #[derive(Debug)]
-pub(crate) struct Deduplicator {
+pub struct Deduplicator {
     table: ProducerTable,
     /// The appends in flight, in the order of their LSNs.
     in_flight: VecDeque<InFlightAppend>,
@@ -57,7 +57,7 @@ struct ProducerInFlight {
 
 impl Deduplicator {
     /// `table` must cover the entire log.
-    pub(crate) fn new(table: ProducerTable) -> Deduplicator {
+    pub fn new(table: ProducerTable) -> Deduplicator {
         Deduplicator {
             table,
             in_flight: VecDeque::new(),
@@ -67,28 +67,23 @@ impl Deduplicator {
     }
 
     /// The table of all settled appends that became durable.
-    pub(crate) fn table(&self) -> &ProducerTable {
+    pub fn table(&self) -> &ProducerTable {
         &self.table
     }
 
     /// Whether no append is in flight.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.in_flight.is_empty()
     }
 
     /// Whether no append of this producer is in flight.
-    pub(crate) fn is_settled_for(&self, producer_id: u128) -> bool {
+    pub fn is_settled_for(&self, producer_id: u128) -> bool {
         !self.in_flight_by_producer.contains_key(&producer_id)
     }
 
     /// Checks an append of `count` records, at least 1. `None` if the result depends on appends in
     /// flight.
-    pub(crate) fn check(
-        &self,
-        producer_id: u128,
-        first_sequence: u64,
-        count: u64,
-    ) -> Option<Verdict> {
+    pub fn check(&self, producer_id: u128, first_sequence: u64, count: u64) -> Option<Verdict> {
         let Some(in_flight) = self.in_flight_by_producer.get(&producer_id) else {
             return Some(self.table.check(producer_id, first_sequence, count));
         };
@@ -108,7 +103,7 @@ impl Deduplicator {
     }
 
     /// Starts to track an append that `check` reported as new, and that the log has assigned LSNs.
-    pub(crate) fn admit(&mut self, run: Run) -> Admitted {
+    pub fn admit(&mut self, run: Run) -> Admitted {
         let end_lsn = self.in_flight.back().map_or(self.table.end_lsn(), |last| last.run.lsns.end);
         assert!(end_lsn <= run.lsns.start && run.lsns.start < run.lsns.end, "NUMBERING-1: {run:?}");
 
@@ -127,7 +122,7 @@ impl Deduplicator {
     }
 
     /// Reports whether an append became durable or was refused. Call it once for each append.
-    pub(crate) fn settle(&mut self, admitted: Admitted, is_durable: bool) {
+    pub fn settle(&mut self, admitted: Admitted, is_durable: bool) {
         let index = admitted.0.checked_sub(self.settled_count).expect("an append is settled once");
         let append =
             &mut self.in_flight[usize::try_from(index).expect("a queue index fits in usize")];

@@ -119,7 +119,7 @@ impl ProducerTable {
     }
 
     /// Whether the log may contain records of a producer that the table has forgotten.
-    pub(crate) fn may_have_forgotten(&self, producer_id: u128) -> bool {
+    pub fn may_have_forgotten(&self, producer_id: u128) -> bool {
         !self.contains(producer_id) && self.forgotten.may_contain(producer_id)
     }
 

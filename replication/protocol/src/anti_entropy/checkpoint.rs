@@ -103,7 +103,7 @@ impl CheckpointFetch {
 
 impl AntiEntropy {
     /// A result of [`RepairTask::FindDamage`]: the log needs the checkpoint of a peer.
-    pub(crate) fn handle_wanted_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
+    pub fn handle_wanted_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
         let is_busy = self.fetch.is_running() || self.segment_in_repair().is_some();
         if !is_busy && now_ms >= self.fetch.retry_ms {
             self.fetch.is_to_free_space = false;
@@ -113,7 +113,7 @@ impl AntiEntropy {
     }
 
     /// The log is full, and wants a checkpoint that is ahead of it. The log paces these requests.
-    pub(crate) fn handle_wanted_later_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
+    pub fn handle_wanted_later_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
         if !self.fetch.is_running() && self.segment_in_repair().is_none() {
             self.fetch.is_to_free_space = true;
             let peers = self.peers.keys().copied().collect();
@@ -203,7 +203,7 @@ impl AntiEntropy {
     }
 
     /// Result of [`Job::WriteCheckpoint`] and [`Job::CollectLaterCheckpoint`].
-    pub(crate) fn handle_checkpoint_written(&mut self, now_ms: u64, has_succeeded: bool) {
+    pub fn handle_checkpoint_written(&mut self, now_ms: u64, has_succeeded: bool) {
         let Some(transfer) = self.fetch.current.take() else { return };
         if !has_succeeded {
             self.abandon_fetch(now_ms);

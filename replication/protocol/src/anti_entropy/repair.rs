@@ -33,7 +33,7 @@ const FAILED_REPAIRS_MAX: usize = 1024;
 
 /// The state of a repair, as the log reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RepairStep {
+pub enum RepairStep {
     /// This range is missing.
     Wants(Wanted),
     /// The supplied bytes failed verification. This range is still missing.
@@ -117,7 +117,7 @@ impl PeerRepair {
 
 impl AntiEntropy {
     /// The segment that is being repaired.
-    pub(crate) fn segment_in_repair(&self) -> Option<u64> {
+    pub fn segment_in_repair(&self) -> Option<u64> {
         self.repair.current.as_ref().map(|current| current.segment)
     }
 
@@ -142,7 +142,7 @@ impl AntiEntropy {
 
     /// Result of [`RepairTask::FindDamage`]: damaged segments that this node cannot repair from
     /// parity.
-    pub(crate) fn handle_damaged(&mut self, now_ms: u64, segments: &[u64]) {
+    pub fn handle_damaged(&mut self, now_ms: u64, segments: &[u64]) {
         let repair = &mut self.repair;
         repair.failed.retain(|_, retry_ms| *retry_ms > now_ms);
         if repair.current.is_some() || self.fetch.is_running() || self.peers.is_empty() {
@@ -162,7 +162,7 @@ impl AntiEntropy {
     }
 
     /// Handles the result of a repair job, and starts the next step.
-    pub(crate) fn handle_step(&mut self, now_ms: u64, step: RepairStep) {
+    pub fn handle_step(&mut self, now_ms: u64, step: RepairStep) {
         let Some(current) = &mut self.repair.current else { return };
         assert!(matches!(current.phase, Phase::Working), "FETCH-1: a step is the result of a job");
         match step {

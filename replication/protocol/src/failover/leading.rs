@@ -95,7 +95,7 @@ impl Failover {
     /// Result of [`ElectionTask::Activate`]. If a later epoch was granted, this leader first waits
     /// for that epoch's owner to take over. If the owner fails to do so, this leader requests a new
     /// epoch, because the members can change only in an active epoch.
-    pub(crate) fn handle_activated(
+    pub fn handle_activated(
         &mut self,
         now_ms: u64,
         epoch: Epoch,

@@ -38,7 +38,7 @@ pub(super) struct Promotion {
 
 impl Failover {
     /// Makes this node the leader at an operator's request. `older_nodes` do not drain.
-    pub(crate) fn promote(&mut self, now_ms: u64, older_nodes: &[NodeId], node: &Node) {
+    pub fn promote(&mut self, now_ms: u64, older_nodes: &[NodeId], node: &Node) {
         match node.epoch_and_leader() {
             Some((epoch, leader))
                 if node.role() == RoleKind::Follower && !older_nodes.contains(&leader) =>
@@ -52,7 +52,7 @@ impl Failover {
     }
 
     /// Whether an operator has promoted this node, and its leader has yet to hand over.
-    pub(crate) fn awaits_handover(&self) -> bool {
+    pub fn awaits_handover(&self) -> bool {
         self.promotion.is_some()
     }
 
@@ -98,7 +98,7 @@ impl Failover {
     }
 
     /// Hands over to `successor`, which may decline. Does nothing soon after an earlier offer.
-    pub(crate) fn offer_leadership(&mut self, now_ms: u64, successor: NodeId, node: &Node) {
+    pub fn offer_leadership(&mut self, now_ms: u64, successor: NodeId, node: &Node) {
         if node.leads()
             && self.manual.is_none()
             && now_ms >= self.next_offer_ms
@@ -130,7 +130,7 @@ impl Failover {
     }
 
     /// Prepares a shutdown. A leader drains and, unless coordination is manual, hands over.
-    pub(crate) fn prepare_stop(&mut self, now_ms: u64, node: &Node) {
+    pub fn prepare_stop(&mut self, now_ms: u64, node: &Node) {
         self.drain.prepare_stop(now_ms, node);
         if self.manual.is_none() {
             let lead_time_ms = self.timeouts.handover_ms();
@@ -139,13 +139,13 @@ impl Failover {
     }
 
     /// Whether a shutdown should wait for the followers or for a successor.
-    pub(crate) fn delays_stop(&self, now_ms: u64, node: &Node) -> bool {
+    pub fn delays_stop(&self, now_ms: u64, node: &Node) -> bool {
         self.drain.delays_stop(now_ms, node) || self.handover.awaits_successor(now_ms, node)
     }
 
     /// Which appends the node may admit. Unless that is all, the driver applies the result, and
     /// then calls [`Failover::handle_log_end`].
-    pub(crate) fn intake(&self, now_ms: u64, node: &Node) -> Intake {
+    pub fn intake(&self, now_ms: u64, node: &Node) -> Intake {
         if self.drain.is_stopping() && node.leads() {
             return if self.delays_stop(now_ms, node) { Intake::Paused } else { Intake::Closed };
         }
@@ -156,7 +156,7 @@ impl Failover {
     }
 
     /// Handles the end of the log while appends are restricted.
-    pub(crate) fn handle_log_end(&mut self, now_ms: u64, log: LogEnd, node: &Node) {
+    pub fn handle_log_end(&mut self, now_ms: u64, log: LogEnd, node: &Node) {
         self.resignation.weak_ack_end_lsn = log.weak_ack_end_lsn;
         if let Some(successor) = self.drain.advance(now_ms, log, &self.timeouts, node) {
             self.tasks.push_back(ElectionTask::Send(successor, Message::HandOver));
