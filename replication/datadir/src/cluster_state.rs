@@ -13,8 +13,8 @@
 //!
 //! Invariant CELL-1: encoding and decoding are inverse. Test: `an_encoded_state_decodes_to_itself`.
 //!
-//! The cell can hold more than [`MEMBERS_MAX`](cairnlog_protocol::members::MEMBERS_MAX) members. Test:
-//! `the_largest_cluster_fits`.
+//! The cell can hold more than [`MEMBERS_MAX`](cairnlog_protocol::members::MEMBERS_MAX) members.
+//! Test: `the_largest_cluster_fits`.
 
 use std::collections::BTreeMap;
 

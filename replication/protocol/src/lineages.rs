@@ -2,7 +2,7 @@
 //! operator.
 //!
 //! After the loss of most nodes, or for a rollback, an operator continues a log in a new lineage
-//! (`lineage` of datadir), and gives up all other lineages that the surviving data directory knows. The
+//! (see `datadir`), and gives up all other lineages that the surviving data directory knows. The
 //! nodes of a given-up lineage may return together and have a quorum. They stop as soon as one of
 //! them learns of the new lineage, from any node or client.
 //!

@@ -55,8 +55,7 @@ pub struct Settings {
     pub window_bytes: u64,
     /// Time between two heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// Time between two heartbeats while the log is idle. It has no effect unless it is longer than
-    /// `heartbeat_interval_ms`.
+    /// Time between two heartbeats while the log is idle. It counts only if it is the longer one.
     pub idle_heartbeat_interval_ms: u64,
     /// The duration of a leader's lease, measured from the send time of a heartbeat that a majority
     /// acknowledged.
