@@ -58,11 +58,13 @@ const DAMAGED_MAX: usize = 100;
 pub trait ScrubHost {
     /// Asked before each object.
     fn may_continue(&self) -> bool;
+    /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
     /// The batches of the log after `start`, if it can read them.
     fn batches(&self, start: LogPosition, bytes: usize) -> Option<Vec<u8>>;
     /// The content of the log's checkpoint at this LSN, if it has one.
     fn checkpoint(&self, lsn: u64) -> Option<Box<dyn Read>>;
+    /// Called for each object that was repaired.
     fn report_repair(&self, name: &str, fault: &str);
     /// Called once for each object that cannot be repaired.
     fn report_damage(&self, name: &str, fault: &str);
@@ -96,7 +98,8 @@ enum Checked {
 }
 
 impl<'a> Round<'a> {
-    pub(crate) fn load(
+    /// Reads the state of the scrub from the backup.
+    pub fn load(
         store: &'a dyn Store,
         host: &'a dyn ScrubHost,
         settings: ScrubSettings,

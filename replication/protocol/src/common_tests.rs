@@ -15,27 +15,6 @@ use super::node::{Node, Settings};
 use super::node_id::NodeId;
 use crate::action::SentPiece;
 
-impl Summary {
-    /// The summary of an empty log.
-    pub(crate) fn empty(incarnation: u128) -> Summary {
-        Summary {
-            log_id: 1,
-            lineage_id: 2,
-            incarnation,
-            start_counter: 1,
-            nonce: 7,
-            promised: Promise::default(),
-            epochs: Vec::new(),
-            end: LogPosition::START,
-            first_lsn: Lsn::FIRST,
-            commit_lsn: Lsn::NONE,
-            missing: None,
-            members: Members::default(),
-            histories: BTreeMap::new(),
-        }
-    }
-}
-
 /// The leader's directory.
 pub(super) const LEADERS: u128 = 11;
 /// Three nodes and their directories.

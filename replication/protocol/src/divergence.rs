@@ -76,6 +76,25 @@ pub struct Rank {
 }
 
 impl Summary {
+    /// The summary of an empty log with arbitrary ids, for the tests of this and other crates.
+    pub fn empty(incarnation: u128) -> Summary {
+        Summary {
+            log_id: 1,
+            lineage_id: 2,
+            incarnation,
+            start_counter: 1,
+            nonce: 7,
+            promised: Promise::default(),
+            epochs: Vec::new(),
+            end: LogPosition::START,
+            first_lsn: Lsn::FIRST,
+            commit_lsn: Lsn::NONE,
+            missing: None,
+            members: Members::default(),
+            histories: BTreeMap::new(),
+        }
+    }
+
     /// Where the epoch with this index in `epochs` ends.
     fn end_of_epoch(&self, index: usize) -> SegmentOffset {
         match self.epochs.get(index + 1) {

@@ -61,8 +61,9 @@ impl ClaimSource for Client {
 }
 
 /// A claim, and the log that granted it.
-pub(crate) struct Claimed<'a, S: ClaimSource> {
-    pub(crate) claim: S::Claim,
+pub struct Claimed<'a, S: ClaimSource> {
+    /// The claim.
+    pub claim: S::Claim,
     log: &'a S,
 }
 
@@ -137,7 +138,7 @@ impl Client {
     ///
     /// # Errors
     /// All logs have refused the request, or a log that may have work has failed in the last round.
-    pub(crate) async fn claim_from<'a, S: ClaimSource>(
+    pub async fn claim_from<'a, S: ClaimSource>(
         logs: &'a [S],
         wanted: &ClaimOptions,
         wait: Duration,
@@ -254,7 +255,7 @@ impl Client {
     }
 
     /// Renews or releases a claim in the log of this client.
-    pub(crate) async fn keep_claim_in_this_log(
+    pub async fn keep_claim_in_this_log(
         &self,
         claim: &Claim,
         seconds: u64,
@@ -270,7 +271,7 @@ impl Client {
 
     /// Fetches a page of claims from the node at `address`, on behalf of the leader of `epoch`.
     /// Skips the first `skip` claims.
-    pub(crate) async fn fetch_claims(
+    pub async fn fetch_claims(
         &self,
         address: &str,
         epoch: Epoch,

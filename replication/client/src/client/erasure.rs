@@ -101,7 +101,8 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn request_from_node<T: DeserializeOwned>(
+    /// Sends a request to one node, and decodes the JSON in the response.
+    pub async fn request_from_node<T: DeserializeOwned>(
         &self,
         server: &str,
         request: &JsonRequest,

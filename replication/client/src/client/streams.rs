@@ -265,10 +265,7 @@ impl Client {
 
     /// Calls `append` with a sequence number that no other call uses. The calls come from unrelated
     /// writers, so the loss of one append does not fail the next.
-    pub(crate) async fn with_own_sequence<
-        T,
-        F: Future<Output = Result<Completed<T>, ClientError>>,
-    >(
+    pub async fn with_own_sequence<T, F: Future<Output = Result<Completed<T>, ClientError>>>(
         &self,
         append: impl Fn(Sequence) -> F,
     ) -> Result<T, ClientError> {
@@ -276,7 +273,7 @@ impl Client {
     }
 
     /// Forwards an append of a front end to the leader, and requests the time of its records.
-    pub(crate) async fn forward_append(
+    pub async fn forward_append(
         &self,
         appends: &[StreamAppend<'_>],
         ack: Ack,
@@ -293,10 +290,7 @@ impl Client {
     }
 
     /// Calls `on_commit` for each commit that the leader reports. Returns when the reports end.
-    pub(crate) async fn watch_commits(
-        &self,
-        on_commit: impl Fn(Committed),
-    ) -> Result<(), ClientError> {
+    pub async fn watch_commits(&self, on_commit: impl Fn(Committed)) -> Result<(), ClientError> {
         let (route, _) = self.cluster.route_to_leader();
         let mut lane = self.cluster.open_lane(route.target(), self.cluster.deadline()).await?;
 
@@ -313,13 +307,13 @@ impl Client {
     }
 
     /// Asks the leader to scan its log for the records of all streams under a prefix.
-    pub(crate) async fn scan_at_leader(&self, scan: Scan) -> Result<Scanned<Located>, ClientError> {
+    pub async fn scan_at_leader(&self, scan: Scan) -> Result<Scanned<Located>, ClientError> {
         let request = Request::json(JsonRequest::ScanPrefix(scan));
         self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
     }
 
     /// Describes a stream, and records an access to it.
-    pub(crate) async fn describe_and_touch_stream(
+    pub async fn describe_and_touch_stream(
         &self,
         stream: &str,
         kind: StreamUse,
@@ -387,7 +381,7 @@ impl Client {
     }
 
     /// Requests the beginning of a list from the leader of this client's log.
-    pub(crate) async fn list_page(
+    pub async fn list_page(
         &self,
         prefix: String,
         after: Option<String>,
@@ -428,7 +422,7 @@ impl Client {
     }
 
     /// Sends a request to the leader of this client's log, and decodes the JSON in the response.
-    pub(crate) async fn request_about_streams<T: for<'a> serde::Deserialize<'a>>(
+    pub async fn request_about_streams<T: for<'a> serde::Deserialize<'a>>(
         &self,
         request: &JsonRequest,
     ) -> Result<T, ClientError> {

@@ -95,7 +95,7 @@ impl HandshakeFault {
 
 /// Gets the failed handshakes of an endpoint, each with the address of the caller.
 #[derive(Clone)]
-pub struct FailureHandler(pub(crate) Arc<dyn Fn(SocketAddr, HandshakeFailure) + Send + Sync>);
+pub struct FailureHandler(pub Arc<dyn Fn(SocketAddr, HandshakeFailure) + Send + Sync>);
 
 impl fmt::Debug for FailureHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

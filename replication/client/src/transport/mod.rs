@@ -62,7 +62,7 @@ pub use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
 pub use listeners::{ClientCertificate, ListenerTls, https_settings};
 pub use login::Gate;
-pub use names::Names;
+pub use names::{NameError, Names};
 pub use peer::BATCHES_VERSION;
 pub use peer::COMPACT_NOW_VERSION;
 pub(crate) use peer::LINEAGES_VERSION;

@@ -73,7 +73,7 @@ pub(super) struct ConnectionSlot {
 }
 
 /// Gets the address of a caller for which there was no slot.
-pub type RefusalHandler = Box<dyn Fn(SocketAddr) + Send + Sync>;
+pub(crate) type RefusalHandler = Box<dyn Fn(SocketAddr) + Send + Sync>;
 
 /// The free slots of an endpoint.
 pub(super) struct ConnectionSlots {

@@ -182,6 +182,7 @@ impl JsonBody {
         (*self.request).as_ref().ok()
     }
 
+    #[cfg(test)]
     pub(crate) fn into_text(self) -> String {
         self.text
     }

@@ -1,7 +1,7 @@
 //! Stores the register under one key in an existing etcd cluster.
 //!
 //! Uses etcd's JSON gateway (`/v3/kv/range` and `/v3/kv/txn`, etcd 3.4 and later). The value is
-//! [`Register::to_json`], and the version is the key's `mod_revision`, or 0 if there is no key.
+//! [`register_to_json`], and the version is the key's `mod_revision`, or 0 if there is no key.
 //!
 //! etcd's leases and watches are not used: the votes that replicas have persisted already fence old
 //! leaders, and the nodes detect the loss of a leader themselves.
@@ -53,6 +53,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use super::register::{Answer, ConfigStore, Outcome, Register, StoreError, Versioned};
+use crate::coordination::{register_from_json, register_to_json};
 use crate::text_file::decode_text;
 use crate::transport::{Names, Security, TransportError};
 
@@ -212,7 +213,7 @@ impl ConfigStore for EtcdStore {
     fn compare_and_set(&self, version: u64, register: Register) -> Answer<'_, Outcome> {
         Box::pin(async move {
             let key = &self.key;
-            let value = STANDARD.encode(register.to_json());
+            let value = STANDARD.encode(register_to_json(&register));
             let payload = json!({
                 "compare": [{ "key": key, "target": "MOD", "mod_revision": version.to_string() }],
                 "success": [{ "request_put": { "key": key, "value": value } }],
@@ -270,7 +271,7 @@ impl KeyValue {
         let version = self.mod_revision.parse().map_err(|_| invalid())?;
         let bytes = STANDARD.decode(&self.value).map_err(|_| invalid())?;
         let text = String::from_utf8(bytes).map_err(|_| invalid())?;
-        Ok(Versioned { version, register: Register::from_json(&text)? })
+        Ok(Versioned { version, register: register_from_json(&text)? })
     }
 }
 

@@ -21,4 +21,7 @@ pub(crate) use epochs::{acquire, activate, check_register};
 #[cfg(feature = "etcd")]
 pub use etcd::{EtcdError, EtcdStore};
 pub use memory::MemoryStore;
-pub use register::{Answer, ConfigStore, Outcome, Register, StoreError, Versioned};
+pub use register::{
+    Answer, ConfigStore, Outcome, Register, StoreError, Versioned, register_from_json,
+    register_to_json,
+};

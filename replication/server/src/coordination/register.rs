@@ -10,6 +10,7 @@ use std::pin::Pin;
 
 use crate::protocol::members::Members;
 pub use crate::protocol::register::Register;
+pub use json::{register_from_json, register_to_json};
 
 /// The content of a register at one version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -18,12 +18,13 @@ use super::memory::ClientMemory;
 use super::node_client::NodeClient;
 use super::predecessor::retry_while_in_use;
 use super::refusals::Refusals;
-use super::{Process, ServerError, logs, renewal, session};
+use super::{Process, logs, renewal, session};
 use crate::boxed::SyncBoxFuture;
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::lineage;
+use crate::node::ServerError;
 use crate::node::config::ServerConfig;
 use crate::node::opening::{
     FailureReporter, NodeTask, Opening, may_pack_by_default, open_or_create_if_alone,

@@ -31,12 +31,13 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::Process;
 use super::node_client::NodeClient;
 use super::spreading::{Goal, Spreading};
-use super::{Process, ServerError};
 use crate::backup::has_log;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
+use crate::node::ServerError;
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};

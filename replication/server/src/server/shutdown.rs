@@ -11,13 +11,13 @@ use cairnlog_engine::Lsn;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{timeout, timeout_at};
 
-use super::ServerError;
 use super::handle::{LANES_MAX, Server};
 use super::logs::NodeSlot;
 use crate::boxed::SyncBoxFuture;
 use crate::driver::storage::{Storage, StorageError};
 use crate::events::{Event, EventKind};
 use crate::node::LastCopies;
+use crate::node::ServerError;
 
 /// Longest wait for log 1 to close.
 const FIRST_LOG_CLOSE_TIMEOUT: Duration = Duration::from_secs(40);

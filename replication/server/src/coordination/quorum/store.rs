@@ -46,6 +46,7 @@ use super::exchange::Exchange;
 use super::types::{RegisterValue, VoterRequest, VoterResponse};
 use super::voter_config::VoterConfig;
 use crate::coordination::{self, ConfigStore, Outcome, Register, StoreError, Versioned};
+use crate::coordination::{register_from_json, register_to_json};
 use crate::protocol::members::Members;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
@@ -156,7 +157,7 @@ impl QuorumStore {
     #[must_use]
     pub fn heard(&self) -> Option<Register> {
         let held = self.shared.voter.borrow().as_ref()?.machine.register_value();
-        Register::from_json(&held.register).ok()
+        register_from_json(&held.register).ok()
     }
 
     /// Stops the voter. Then its directory can be opened again.
@@ -182,7 +183,7 @@ impl ConfigStore for QuorumStore {
             match self.shared.request_from_leader(&VoterRequest::Read).await? {
                 VoterResponse::Held(RegisterValue { version: 0, .. }) => Ok(Versioned::default()),
                 VoterResponse::Held(RegisterValue { version, register }) => {
-                    Ok(Versioned { version, register: Register::from_json(&register)? })
+                    Ok(Versioned { version, register: register_from_json(&register)? })
                 }
                 _ => Err(StoreError("another node sent an unexpected response".to_owned())),
             }
@@ -194,7 +195,8 @@ impl ConfigStore for QuorumStore {
         version: u64,
         register: Register,
     ) -> coordination::Answer<'_, Outcome> {
-        let change = VoterRequest::Change(RegisterValue { version, register: register.to_json() });
+        let change =
+            VoterRequest::Change(RegisterValue { version, register: register_to_json(&register) });
         Box::pin(async move {
             match self.shared.request_from_leader(&change).await? {
                 VoterResponse::Changed(true) => Ok(Outcome::Set),
@@ -354,7 +356,7 @@ impl Shared {
         lineage: Option<&str>,
     ) -> VoterResponse {
         let VoterResponse::Held(held) = leader.read().await else { return VoterResponse::NotNow };
-        let register = Register::from_json(&held.register).unwrap_or_default();
+        let register = register_from_json(&held.register).unwrap_or_default();
 
         // QUORUM-STORE-3.
         let is_voter_already = leader.voters().contains_key(&voter_id);

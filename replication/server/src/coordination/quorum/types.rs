@@ -30,7 +30,7 @@ openraft::declare_raft_types!(
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RegisterValue {
     pub(super) version: u64,
-    /// The output of [`Register::to_json`](crate::coordination::Register::to_json).
+    /// The output of [`register_to_json`](crate::coordination::register_to_json).
     pub(super) register: String,
 }
 

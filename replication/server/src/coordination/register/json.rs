@@ -12,25 +12,23 @@ use crate::protocol::node_id::NodeId;
 
 const FORMAT_VERSION: u32 = 1;
 
-impl Register {
-    /// Encodes the register as JSON.
-    #[must_use]
-    pub fn to_json(&self) -> String {
-        serde_json::to_string(&RegisterJson::from(self)).expect("the register is serializable")
-    }
+/// Encodes a register as JSON.
+#[must_use]
+pub fn register_to_json(register: &Register) -> String {
+    serde_json::to_string(&RegisterJson::from(register)).expect("the register is serializable")
+}
 
-    /// Decodes a register from JSON.
-    ///
-    /// # Errors
-    /// The text is not a register, or has a newer format.
-    pub fn from_json(text: &str) -> Result<Register, StoreError> {
-        let json: RegisterJson = serde_json::from_str(text).map_err(|error| {
-            StoreError(format!("cannot parse the stored election state as JSON: {error}"))
-        })?;
-        Register::try_from(json).map_err(|field| {
-            StoreError(format!("the field `{field}` of the stored election state is invalid"))
-        })
-    }
+/// Decodes a register from JSON.
+///
+/// # Errors
+/// The text is not a register, or has a newer format.
+pub fn register_from_json(text: &str) -> Result<Register, StoreError> {
+    let json: RegisterJson = serde_json::from_str(text).map_err(|error| {
+        StoreError(format!("cannot parse the stored election state as JSON: {error}"))
+    })?;
+    Register::try_from(json).map_err(|field| {
+        StoreError(format!("the field `{field}` of the stored election state is invalid"))
+    })
 }
 
 /// The JSON form. All versions of Cairnlog read these names.

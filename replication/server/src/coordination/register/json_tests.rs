@@ -20,9 +20,9 @@ fn json_decodes_to_the_same_register() {
     let leader = LeaderId { node: 3, incarnation: u128::MAX, nonce: 6 };
     let register = Register::default().taken(u128::MAX - 1, leader, &claim);
     assert_eq!(register.sets.earlier.len(), 1);
-    let text = register.to_json();
+    let text = register_to_json(&register);
     crate::golden_tests::assert_kept("register", [("Register", text.clone().into_bytes())]);
-    assert_eq!(Register::from_json(&text).expect("it is one"), register);
+    assert_eq!(register_from_json(&text).expect("it is one"), register);
     for wrong in [
         String::new(),
         "{}".to_owned(),
@@ -31,6 +31,6 @@ fn json_decodes_to_the_same_register() {
         text.replace("\"lineage_id\":\"f", "\"lineage_id\":\"x"),
     ] {
         assert_ne!(wrong, text);
-        Register::from_json(&wrong).expect_err("it is none");
+        register_from_json(&wrong).expect_err("it is none");
     }
 }

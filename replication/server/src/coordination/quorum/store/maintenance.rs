@@ -14,13 +14,13 @@ use super::Shared;
 use super::candidacy::Candidacy;
 use super::timing::{self, Intervals, Timing};
 use super::voter::{Handover, Voter};
-use crate::coordination::Register;
 use crate::coordination::quorum::network::VoterNetwork;
 use crate::coordination::quorum::types::{Types, VoterRequest, VoterResponse};
 use crate::coordination::quorum::voter_config::VoterConfig;
 use crate::coordination::quorum::voter_files::{
     self, OpenFailure, VoterFiles, VoterId, first_voter_id,
 };
+use crate::coordination::register_from_json;
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 use crate::ticks;
@@ -224,7 +224,7 @@ impl Shared {
 
         // This node's view of the members may be outdated, so read the register.
         let VoterResponse::Held(value) = voter.read().await else { return };
-        let Ok(register) = Register::from_json(&value.register) else { return };
+        let Ok(register) = register_from_json(&value.register) else { return };
         let members = &register.sets.members;
         let remaining: BTreeSet<u64> = voters
             .iter()

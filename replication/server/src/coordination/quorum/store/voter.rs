@@ -10,10 +10,10 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{Raft, RaftLogId, ServerState};
 use tokio::time::timeout;
 
-use crate::coordination::Register;
 use crate::coordination::quorum::machine::Machine;
 use crate::coordination::quorum::types::{RegisterValue, Types, VoterResponse};
 use crate::coordination::quorum::voter_files::first_voter_id;
+use crate::coordination::register_from_json;
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 
@@ -95,7 +95,7 @@ impl Voter {
     pub(super) fn lineage(&self) -> Option<String> {
         let is_new = self.raft.metrics().borrow().last_log_index.is_none();
         let register =
-            Register::from_json(&self.machine.register_value().register).unwrap_or_default();
+            register_from_json(&self.machine.register_value().register).unwrap_or_default();
         (!is_new).then(|| format!("{:x}", register.lineage_id))
     }
 
