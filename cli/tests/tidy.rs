@@ -418,7 +418,6 @@ fn http_imports_point_downward() {
 /// What HTTP does with a node, any other front end can do with the documented API.
 #[test]
 fn http_uses_only_the_api_for_front_ends() {
-    let read = |path: &str| fs::read_to_string(root().join(path)).expect(path);
     let is_data = |name: &str| FRONT_END_DATA.split_whitespace().any(|data| data == name);
 
     for (path, names) in names_in_http(|_| "cairnlog_replication::".to_owned()) {

@@ -9,7 +9,7 @@ use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::action::{Action, Lookup};
 use super::divergence::Summary;
-use super::members::{Members, Sets};
+use super::members::Sets;
 use super::message::Message;
 use super::node::{Node, Settings};
 use super::node_id::NodeId;

@@ -119,7 +119,7 @@ impl Client {
     }
 
     /// The records of a claim. `None` if the claim has gained a hole, and must be taken again.
-    pub(crate) async fn read_or_release(
+    pub async fn read_or_release(
         &self,
         claim: &Claim,
     ) -> Result<Option<Vec<StreamRecord>>, ClientError> {

@@ -161,7 +161,8 @@ pub struct StreamReadOptions {
     pub(crate) start: StreamStart,
     pub(crate) id: Option<Lsn>,
     pub(crate) consumer: Option<String>,
-    pub(crate) min_lsn: Option<Lsn>,
+    /// The node waits until it has all records below this LSN. Default: `None`.
+    pub min_lsn: Option<Lsn>,
     /// Stop before this sequence number. Default: `None`.
     pub to: Option<u64>,
     /// Read at most this many records. Default: `None`.

@@ -127,8 +127,9 @@ mod tests {
     use crate::server::handle::tests::log;
     use crate::{
         Ack, Client, ClientConfig, KeyOptions, NewLogs, NewRecord, OptionsChange, Server,
-        ServerConfig, StreamAppend, StreamSettings, StreamUse,
+        ServerConfig, StreamAppend, StreamSettings,
     };
+    use cairnlog_engine::streams::StreamUse;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_logs_of_a_node_take_turns_with_their_passes() {
