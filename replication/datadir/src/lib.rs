@@ -12,7 +12,6 @@
 //! **This crate is not an API.** It is a part of `cairnlog-replication`, and may change in any
 //! release.
 #![forbid(unsafe_code)]
-#![warn(missing_docs)]
 
 pub mod checked_file;
 pub mod cluster_state;

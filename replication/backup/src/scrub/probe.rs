@@ -46,7 +46,7 @@ pub struct Findings {
     /// The newest checkpoint of the last span.
     pub checkpoint: Option<Point>,
     /// A restore to the end needs no segment before this one. A listing may find a later one.
-    pub(crate) needed_segment: u64,
+    pub needed_segment: u64,
     /// An object or a page that the manifest lists, and the store does not have.
     pub missing: Option<String>,
 }
