@@ -11,6 +11,8 @@ fn open(disk: &SimDisk) -> StreamLog {
     config.block_bytes = 512;
     config.record_bytes_max = 256 << 10;
     config.undo_seconds = Some(24);
+    // Compaction would be turned on with the second segment, which takes one more checkpoint.
+    config.compact = Some(false);
     StreamLog::open_on(Arc::new(disk.clone()), config).unwrap()
 }
 
