@@ -1,8 +1,8 @@
-//! Gives packing priority when space runs short, so that a log needs no more space than its packed
-//! segments, however fast it is written or copied from another replica.
+//! Makes the file of a new segment wait for packing when space runs short. So a log needs no more
+//! space than its packed segments, however fast it is written or copied from another replica.
 //!
-//! From [`Level::Low`] on, new segments are *held*: their files are created only after older
-//! segments were packed, so appends wait instead of filling the disk.
+//! A segment that waits in this way is *held*. Appends wait with it, instead of filling the disk.
+//! `rules` decides when a hold begins and ends. This file measures for it, and does the waiting.
 //!
 //! Invariants
 //!  PRESSURE-1. No new segment takes the last free space while another one can be packed. Test:
@@ -12,78 +12,58 @@
 //!
 //! Threads: any. Only the scrub thread packs, so a log without threads holds no segment.
 
+mod rules;
+
+pub(super) use rules::{Hold, NextSegment};
+
 use std::time::Duration;
 
+use rules::Pressure;
+
 use super::SegmentPool;
-use crate::log::space::Level;
+use crate::log::maintenance::Maintenance;
 use crate::sync::atomic::Ordering;
 
-/// With low headroom, a new segment waits for this many others. So a long backlog shrinks, but does
-/// not stop appends until it is gone.
-const PACKED_PER_NEW_SEGMENT: u64 = 2;
-/// A hold ends if the scrub has made no progress for this long.
-const SILENCE_MS_MAX: u64 = 5000;
 /// How often a thread that needs a held segment asks again.
 const HOLD_PAUSE: Duration = Duration::from_millis(5);
 
-/// What packing could do before the next segment is created.
-#[derive(Clone, Copy, Debug)]
-struct Packing {
-    /// A segment can be packed now.
-    is_urgent: bool,
-    /// A segment can be packed as soon as another one is sealed.
-    is_sealing_due: bool,
-    /// The number of segments that were packed since the last new one.
-    packed_count: u64,
-}
-
-/// Whether a new segment has to wait for packing.
-fn must_wait(level: Level, packing: Packing) -> bool {
-    match level {
-        Level::Ample | Level::Short => false,
-        Level::Low | Level::NearlyFull => {
-            packing.is_urgent && packing.packed_count < PACKED_PER_NEW_SEGMENT
-        }
-        Level::Critical | Level::Full => packing.is_urgent || packing.is_sealing_due,
-    }
-}
-
 impl SegmentPool {
-    /// Whether the file of a new segment has to wait for packing. Begins or ends the hold.
-    pub(super) fn holds_new_segment(&self) -> bool {
-        self.has_threads && self.continues_hold()
+    /// Decides whether the next segment may be prepared now. If it needs a new file, this measures
+    /// the disk, and begins, continues or ends the hold.
+    pub(super) fn decide_next_segment(&self, maintenance: &Maintenance) -> NextSegment {
+        let pool = &maintenance.pool;
+        let needs_new_file = pool.spares.is_empty() && pool.prepared.is_none();
+        if needs_new_file && self.has_threads { self.update_hold() } else { NextSegment::Prepare }
     }
 
-    fn continues_hold(&self) -> bool {
-        let must_pack_first = self.must_pack_first();
-        let mut held_since_ms = self.held_since_ms.lock();
-        if !must_pack_first {
-            *held_since_ms = None;
-            return false;
+    fn update_hold(&self) -> NextSegment {
+        let pressure = self.measure_pressure();
+        let mut hold = self.hold.lock();
+        if pressure.needs_packing_first() {
+            hold.begin_or_continue(self.disk.running_ms(), self.scrub_lock.progress_ms())
+        } else {
+            hold.end();
+            NextSegment::Prepare
         }
-        let now_ms = self.disk.running_ms();
-        let start_ms = *held_since_ms.get_or_insert(now_ms);
-        let progress_ms = start_ms.max(self.scrub_lock.progress_ms());
-        now_ms.saturating_sub(progress_ms) < SILENCE_MS_MAX
     }
 
-    fn must_pack_first(&self) -> bool {
+    /// Measures the free space, which also tells the packing queue whether it is urgent.
+    fn measure_pressure(&self) -> Pressure {
         let is_packing_urgent = self.packing.update_pressure();
-        // A truncation pauses appends, and only writes again what the log had before.
-        if !self.packing.is_space_short() || self.state.lock().is_paused_by_any_thread() {
-            return false;
+        if !self.packing.is_space_short() {
+            return Pressure::NONE;
         }
-        // Not `Level::Full`, which only the segment that waits here can end.
-        let level = self.space.last_measurement().level;
-        let packed_count = self.packed_since_new_segment.load(Ordering::Relaxed);
-        must_wait(
-            level,
-            Packing {
-                is_urgent: is_packing_urgent,
-                is_sealing_due: self.is_sealing_due(),
-                packed_count,
-            },
-        )
+        if self.state.lock().is_paused_by_any_thread() {
+            // A truncation has paused the appends. It only writes again what the log had before.
+            return Pressure::NONE;
+        }
+        Pressure {
+            // A measurement is never `Level::Full`, which only the held segment could end.
+            level: self.space.last_measurement().level,
+            is_packing_urgent,
+            packed_count: self.packed_since_new_segment.load(Ordering::Relaxed),
+            is_sealing_due: self.is_sealing_due(),
+        }
     }
 
     /// Whether a segment is about to be sealed, which lets the one before it be packed.
@@ -102,7 +82,7 @@ impl SegmentPool {
 
     /// Whether a new segment waits for packing.
     pub(in crate::log) fn is_segment_held(&self) -> bool {
-        self.held_since_ms.lock().is_some()
+        self.hold.lock().has_begun()
     }
 
     /// Pauses a thread that needs a held segment. The caller holds no lock.
@@ -116,11 +96,11 @@ impl SegmentPool {
 
     /// Records that the writer has its next segment.
     pub(super) fn end_hold(&self) {
-        *self.held_since_ms.lock() = None;
+        self.hold.lock().end();
         self.packed_since_new_segment.store(0, Ordering::Relaxed);
     }
 
-    /// Records that a segment no longer waits for packing.
+    /// Records that packing has finished one more segment.
     pub(in crate::log) fn record_packed_segment(&self) {
         self.packed_since_new_segment.fetch_add(1, Ordering::Relaxed);
         if self.packing.is_space_short() {
@@ -132,6 +112,7 @@ impl SegmentPool {
 
 #[cfg(all(test, not(shuttle)))]
 mod tests {
+    use super::rules::SILENCE_MS_MAX;
     use super::*;
     use crate::directory::file_names::RESERVE_FILE_NAME;
     use crate::disk::sim::SimDisk;
@@ -160,24 +141,6 @@ mod tests {
     }
 
     #[test]
-    fn the_level_decides_how_long_a_segment_waits() {
-        let due = Packing { is_urgent: true, is_sealing_due: false, packed_count: 0 };
-        let after_two = Packing { packed_count: 2, ..due };
-        let sealing = Packing { is_urgent: false, is_sealing_due: true, ..due };
-        for (level, packing, expected) in [
-            (Level::Short, due, false),
-            (Level::Low, due, true),
-            (Level::NearlyFull, after_two, false),
-            (Level::NearlyFull, sealing, false),
-            (Level::Critical, after_two, true),
-            (Level::Critical, sealing, true),
-            (Level::Critical, Packing { is_urgent: false, ..due }, false),
-        ] {
-            assert_eq!(must_wait(level, packing), expected, "{level:?} {packing:?}");
-        }
-    }
-
-    #[test]
     fn packing_is_urgent_before_a_segment_is_held() {
         let disk = SimDisk::new(1);
         let log = log_with_backlog(&disk);
@@ -185,7 +148,8 @@ mod tests {
             [(9, false, false), (7, true, false), (3, true, true)]
         {
             disk.set_free_bytes(Some(free_segments * SEGMENT_BYTES));
-            assert_eq!(log.shared.pool.must_pack_first(), is_held, "{free_segments}");
+            let pressure = log.shared.pool.measure_pressure();
+            assert_eq!(pressure.needs_packing_first(), is_held, "{free_segments}");
             assert_eq!(log.shared.packing.is_urgent(), is_urgent, "{free_segments}");
         }
     }
@@ -197,11 +161,11 @@ mod tests {
         let log = log_with_backlog(&disk);
         while log.archive().waiting > 0 {
             disk.set_free_bytes(Some(SEGMENT_BYTES / 2));
-            assert!(log.shared.pool.must_pack_first());
+            assert!(log.shared.pool.measure_pressure().needs_packing_first());
             assert!(log.shared.compressor.pack_next_segment());
         }
         disk.set_free_bytes(Some(SEGMENT_BYTES / 2));
-        assert!(!log.shared.pool.must_pack_first());
+        assert!(!log.shared.pool.measure_pressure().needs_packing_first());
     }
 
     /// PRESSURE-2.
@@ -210,11 +174,11 @@ mod tests {
         let disk = SimDisk::new(1);
         let log = log_with_backlog(&disk);
         disk.set_free_bytes(Some(SEGMENT_BYTES));
-        assert!(log.shared.pool.continues_hold());
+        assert_eq!(log.shared.pool.update_hold(), NextSegment::WaitForPacking);
         disk.pass_ms(SILENCE_MS_MAX);
-        assert!(!log.shared.pool.continues_hold());
+        assert_eq!(log.shared.pool.update_hold(), NextSegment::Prepare);
         log.shared.scrub_lock.report_progress();
-        assert!(log.shared.pool.continues_hold());
+        assert_eq!(log.shared.pool.update_hold(), NextSegment::WaitForPacking);
     }
 
     #[test]

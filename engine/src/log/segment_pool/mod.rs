@@ -23,6 +23,7 @@ mod zeros;
 
 pub(super) use spares::Spare;
 
+use hold::Hold;
 use working_set::WorkingSet;
 
 use super::clock::Clock;
@@ -91,8 +92,7 @@ impl PoolState {
 
 /// Provides the files of new segments.
 pub(crate) struct SegmentPool {
-    /// Since when a new segment waits for packing, on the clock of `Disk::running_ms`.
-    held_since_ms: Mutex<Option<u64>>,
+    hold: Mutex<Hold>,
     packed_since_new_segment: AtomicU64,
 
     disk: Arc<dyn Disk>,
@@ -121,7 +121,7 @@ impl SegmentPool {
         packing: &Arc<PackingQueue>,
     ) -> SegmentPool {
         SegmentPool {
-            held_since_ms: Mutex::new(None),
+            hold: Mutex::default(),
             packed_since_new_segment: AtomicU64::new(0),
             disk: Arc::clone(&parts.disk),
             config: Arc::clone(&parts.config),

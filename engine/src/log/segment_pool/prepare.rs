@@ -8,6 +8,7 @@
 
 use std::io;
 
+use super::hold::NextSegment;
 use super::{PoolState, SegmentPool, Spare, UnusedSegment};
 use crate::IoFailure;
 use crate::directory::file_names::spare_name;
@@ -78,20 +79,13 @@ impl SegmentPool {
     fn lock_and_prepare(&self, length: Length) -> Result<(), IoFailure> {
         while let Some(mut maintenance) = self.lock_for_preparing(length)? {
             let is_prepared = length.is_prepared(&self.state.lock().writer);
-            if is_prepared || !self.awaits_packing(&maintenance) {
+            if is_prepared || self.decide_next_segment(&maintenance) == NextSegment::Prepare {
                 return self.prepare(&mut maintenance, length);
             }
             drop(maintenance);
             self.pause_for_packing();
         }
         Ok(())
-    }
-
-    /// Whether the next segment needs a new file, for which packing has to make space first.
-    fn awaits_packing(&self, maintenance: &Maintenance) -> bool {
-        maintenance.pool.spares.is_empty()
-            && maintenance.pool.prepared.is_none()
-            && self.holds_new_segment()
     }
 
     /// Locks `maintenance`. `None` if another thread has prepared the segment meanwhile.
@@ -126,7 +120,7 @@ impl SegmentPool {
     pub(in crate::log) fn prepare_segment_if_missing(&self, maintenance: &mut Maintenance) {
         let length = self.missing_length(maintenance, &self.state.lock().writer);
         if let Some(length) = length
-            && !self.awaits_packing(maintenance)
+            && self.decide_next_segment(maintenance) == NextSegment::Prepare
         {
             let _ = self.prepare(maintenance, length);
         }
