@@ -250,9 +250,10 @@ impl SegmentPool {
         } else {
             totals.segments == 1 && self.config.follows_working_set()
         };
+        self.space.report_freed_segments();
         self.space.has_freed_segments()
             && (has_short_segment || has_nothing_to_free)
-            && !self.space.is_reserve_in_use()
+            && !self.space.is_reserve_borrowed()
             && bytes >= self.state.lock().writer.next_segment_bytes_min()
     }
 

@@ -151,7 +151,7 @@ impl SegmentPool {
     pub(in crate::log) fn fit_files_to_working_set(&self, maintenance: &mut Maintenance) {
         let Some(plan) = self.file_plan(maintenance) else { return };
         self.remove_needless_spares(maintenance, plan);
-        if self.space.is_reserve_in_use() {
+        if self.space.is_reserve_borrowed() {
             // No file can be created meanwhile.
             return;
         }

@@ -41,9 +41,9 @@ static BUDGETS: Mutex<BTreeMap<u64, Weak<Budget>>> = Mutex::new(BTreeMap::new())
 #[derive(Default)]
 pub(super) struct Budget {
     claimed_bytes: [AtomicU64; PURPOSE_COUNT],
-    /// The number of unfinished jobs that have taken space from a reserve. No reserve grows back
+    /// The number of unfinished jobs that have borrowed from a reserve. No reserve grows back
     /// meanwhile, because it could take that space.
-    pub(super) reserve_user_count: AtomicU64,
+    pub(super) borrower_count: AtomicU64,
     /// Whether one of the logs has dropped or compacted a segment.
     pub(super) has_freed_segments: AtomicBool,
     /// The reserves of the replicas, which serve the elections of their server.

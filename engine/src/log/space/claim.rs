@@ -37,7 +37,7 @@ pub(super) struct Space {
     /// Falls as the file grows.
     entry: Arc<Entry>,
     may_use_reserve: bool,
-    uses_reserve: AtomicBool,
+    is_borrower: AtomicBool,
     disk: Arc<dyn Disk>,
     pub(super) reserve: Arc<Reserve>,
     budget: Arc<Budget>,
@@ -55,7 +55,7 @@ impl Claim {
             expected_bytes: request.expected_bytes,
             entry: request.entry,
             may_use_reserve: request.may_use_reserve,
-            uses_reserve: AtomicBool::new(false),
+            is_borrower: AtomicBool::new(false),
             disk: Arc::clone(disk),
             reserve: Arc::clone(reserve),
             budget: Arc::clone(budget),
@@ -75,7 +75,7 @@ impl Claim {
             let file = match space.create_in_free_space(name, bytes) {
                 // Only the reserve itself can become the file.
                 Err(error) if is_lack_of_inodes(&error) => {
-                    let file = space.take_reserve(name).map_err(|_| error)?;
+                    let file = space.borrow_file(name).map_err(|_| error)?;
                     write_zeros(&*file, 0, bytes)?;
                     space.reserve.take_back_rest(&*file, bytes)?;
                     file
@@ -92,22 +92,20 @@ impl Allocator for Claim {
         let space = &*self.0;
         if space.may_use_reserve && space.reserve.take_full_sync() {
             // This file system allocates late, so no write would ask for the space.
-            space.release_reserve(space.reserve.held_bytes());
+            space.borrow_bytes(space.reserve.held_bytes());
         }
         let is_long = space.expected_bytes >= space.reserve.held_bytes() / LONG_FILE_DIVISOR;
         let lacks_space = space.free_bytes().is_some_and(|free| free < space.expected_bytes);
         if is_long
             && lacks_space
-            && let Ok(file) = space.take_reserve(name)
+            && let Ok(file) = space.borrow_file(name)
         {
             return GrowingFile::in_reserve(file, bytes, &self.0);
         }
         match space.create_in_free_space(name, bytes) {
-            Err(error) if is_lack_of_inodes(&error) => GrowingFile::in_reserve(
-                space.take_reserve(name).map_err(|_| error)?,
-                bytes,
-                &self.0,
-            ),
+            Err(error) if is_lack_of_inodes(&error) => {
+                GrowingFile::in_reserve(space.borrow_file(name).map_err(|_| error)?, bytes, &self.0)
+            }
             created => Ok(Arc::new(GrowingFile::new(created?, bytes, &self.0))),
         }
     }
@@ -122,14 +120,14 @@ impl Space {
         self.entry.set_written(bytes);
     }
 
-    fn begin_use_of_reserve(&self) {
-        if !self.uses_reserve.swap(true, Ordering::SeqCst) {
-            self.reserve.begin_use();
+    fn become_borrower(&self) {
+        if !self.is_borrower.swap(true, Ordering::SeqCst) {
+            self.reserve.add_borrower();
         }
     }
 
     /// Frees about `bytes` from a reserve. Returns false if none has any left for this purpose.
-    pub(super) fn release_reserve(&self, bytes: u64) -> bool {
+    pub(super) fn borrow_bytes(&self, bytes: u64) -> bool {
         let kept_bytes = match self.purpose {
             _ if !self.may_use_reserve => return false,
             Purpose::Election | Purpose::Checkpoint | Purpose::Rewrite => 0,
@@ -143,22 +141,22 @@ impl Space {
             return false;
         }
         let bytes = bytes + STEP_BYTES;
-        self.begin_use_of_reserve();
-        self.reserve.release(bytes, kept_bytes)
+        self.become_borrower();
+        self.reserve.cut_off(bytes, kept_bytes)
             || (self.purpose == Purpose::Election
-                && self.budget.shared_reserves().iter().any(|other| other.release(bytes, 0)))
+                && self.budget.shared_reserves().iter().any(|other| other.cut_off(bytes, 0)))
     }
 
     fn create_in_free_space(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         if self.purpose > Purpose::Rewrite {
-            return self.reserve.create_beside(name, bytes);
+            return self.reserve.create_without_borrowing(name, bytes);
         }
         loop {
             let error = match self.disk.create(name, bytes) {
                 Err(error) if is_full(&error) && !is_lack_of_inodes(&error) => error,
                 created => return created,
             };
-            if !self.release_reserve(bytes.saturating_sub(self.free_bytes().unwrap_or(0))) {
+            if !self.borrow_bytes(bytes.saturating_sub(self.free_bytes().unwrap_or(0))) {
                 return Err(error);
             }
             // A full disk may leave a partial file.
@@ -166,20 +164,21 @@ impl Space {
         }
     }
 
-    fn take_reserve(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+    /// Renames the reserve to `name`, if this purpose may have all of it.
+    fn borrow_file(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         if !self.may_use_reserve || self.purpose == Purpose::Deletion {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.begin_use_of_reserve();
-        self.reserve.take_file(name)
+        self.become_borrower();
+        self.reserve.lend_file(name)
     }
 }
 
 impl Drop for Space {
     fn drop(&mut self) {
         self.entry.set_written(0);
-        if *self.uses_reserve.get_mut() {
-            self.reserve.end_use();
+        if *self.is_borrower.get_mut() {
+            self.reserve.remove_borrower();
         }
     }
 }

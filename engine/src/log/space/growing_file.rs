@@ -104,7 +104,7 @@ impl DiskFile for GrowingFile {
             }
         } else {
             while let Err(error) = self.file.write_at(bytes, offset) {
-                if !is_full(&error) || !self.claim.release_reserve(to_u64(bytes.len())) {
+                if !is_full(&error) || !self.claim.borrow_bytes(to_u64(bytes.len())) {
                     return Err(error);
                 }
             }

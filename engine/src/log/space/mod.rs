@@ -5,6 +5,7 @@
 //! - `budget` has the claims of all logs on a file system, ranked by their [`Purpose`].
 //! - `claim` gives a job its files, with the space of the `reserve` if there is no other.
 //! - `reserve_length` decides how long the reserve is, and `upkeep` gives it that length.
+//!   `reserve_file` has the calls to the disk for that.
 //! - `disk_limit` measures the files against `Config::retain_disk_bytes`.
 //! - `small_disk` finds a disk that is too small to be freed.
 //!
@@ -21,6 +22,7 @@ mod disk_limit;
 mod growing_file;
 mod level;
 mod reserve;
+mod reserve_file;
 mod reserve_length;
 mod small_disk;
 #[cfg(all(test, not(shuttle)))]
@@ -164,8 +166,7 @@ impl SpaceManager {
             segment_bytes: self.config.segment_bytes,
         });
         if level > Level::Ample {
-            // Tells the other logs.
-            self.has_freed_segments();
+            self.report_freed_segments();
         }
         let expires_ms = self.disk.elapsed_ms() + MEASURE_INTERVAL_MS;
         let measurement =
@@ -174,13 +175,17 @@ impl SpaceManager {
         measurement
     }
 
-    /// Whether a log on this file system has dropped or compacted a segment.
-    pub(super) fn has_freed_segments(&self) -> bool {
+    /// Tells the other logs on the file system if this one has dropped or compacted a segment.
+    pub(super) fn report_freed_segments(&self) {
         let has_freed = &self.budget.has_freed_segments;
         if !has_freed.load(Ordering::Relaxed) && self.reads.segments().has_freed_any() {
             has_freed.store(true, Ordering::Relaxed);
         }
-        has_freed.load(Ordering::Relaxed)
+    }
+
+    /// Whether any log on this file system has reported that it has freed a segment.
+    pub(super) fn has_freed_segments(&self) -> bool {
+        self.budget.has_freed_segments.load(Ordering::Relaxed)
     }
 
     /// The headroom that operators see. A full disk has none: the rest is too small for the next
@@ -292,7 +297,7 @@ impl SpaceManager {
                 let available_bytes = self.budget.available_bytes(purpose, free_bytes);
                 available_bytes == free_bytes || bytes <= available_bytes
             }
-            None => !self.reserve.is_in_use(),
+            None => !self.reserve.is_borrowed(),
         };
         if fits || purpose <= Purpose::Rewrite {
             Ok(self.claim(purpose, bytes))
@@ -319,7 +324,7 @@ impl SpaceManager {
     pub(super) fn end_standing_claims(&self) {
         self.next_checkpoint.set(0);
         self.missing_segment.set(0);
-        self.reserve.end_claim();
+        self.reserve.handle_closed();
     }
 
     /// Whether a replica on this file system lacks the space of this log's next segment. Only a log

@@ -1,6 +1,8 @@
-//! Keeps the reserve as long as `reserve_length` wants it. The reserve has three lengths: the one
-//! that the log *should* have now, its goal, which is what it was last given, and what it *holds*
-//! after a job has used it.
+//! Keeps the reserve as long as `reserve_length` wants it. The reserve has three lengths:
+//!
+//! - `reserve_bytes`: what the log should have now.
+//! - `goal_bytes`: what the file was last given.
+//! - `held_bytes`: what is left of that while jobs have borrowed from it.
 //!
 //! Threads: the holder of the maintenance lock changes the goal.
 
@@ -151,13 +153,14 @@ impl SpaceManager {
         headroom_bytes.max(with_reserve.unwrap_or(0))
     }
 
-    /// Whether a job has taken space from the reserve, and is not finished.
-    pub(in crate::log) fn is_reserve_in_use(&self) -> bool {
-        self.reserve.is_in_use()
+    /// Whether a job has borrowed from the reserve, and is not finished.
+    pub(in crate::log) fn is_reserve_borrowed(&self) -> bool {
+        self.reserve.is_borrowed()
     }
 
-    /// Keeps all others from the file of the reserve, for a caller that opens it (RESERVE-4).
+    /// Keeps all others from the file of the reserve, for a caller that opens it (RESERVE-4). The
+    /// file is measured again afterwards.
     pub(in crate::log) fn lock_reserve(&self) -> MutexGuard<'_, reserve::State> {
-        self.reserve.lock()
+        self.reserve.lock_and_forget_length()
     }
 }
