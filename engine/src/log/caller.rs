@@ -12,6 +12,7 @@ use std::iter::successors;
 use std::num::NonZeroUsize;
 use std::task::Poll;
 
+use super::state::RefusalCount;
 use crate::sync::{Arc, Weak};
 
 /// A handle keeps its ancestors in memory, so a chain of clones must not grow without end.
@@ -120,7 +121,7 @@ pub(crate) struct Caller<'a> {
     /// With `Some(count)`, the call fails if there was a refusal after `State::refusal_count`
     /// returned `count`. This keeps a caller from appending later records after earlier ones were
     /// rolled back.
-    pub(super) known_refusals: Option<u64>,
+    pub(super) known_refusals: Option<RefusalCount>,
     /// The call comes through an [`OrderedAppender`](super::OrderedAppender).
     pub(super) is_ordered: bool,
     handle: Option<&'a Identity>,
@@ -135,12 +136,12 @@ impl<'a> Caller<'a> {
     }
 
     /// A call through an appender that was created after this many refusals.
-    pub(super) fn in_order(handle: &'a Identity, refusals: u64) -> Caller<'a> {
-        Caller { is_ordered: true, ..Caller::through(handle).knowing(refusals) }
+    pub(super) fn in_order(handle: &'a Identity, refusals: RefusalCount) -> Caller<'a> {
+        Caller { is_ordered: true, ..Caller::through(handle).unless_refused_since(refusals) }
     }
 
-    /// The same caller, whose call fails if the log has had more than this many refusals.
-    pub(crate) fn knowing(self, refusals: u64) -> Caller<'a> {
+    /// The same caller, whose call fails if the log has refused records since it had this count.
+    pub(crate) fn unless_refused_since(self, refusals: RefusalCount) -> Caller<'a> {
         Caller { known_refusals: Some(refusals), ..self }
     }
 

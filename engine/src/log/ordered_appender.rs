@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::caller::{Caller, Identity};
 use super::shared::LogShared;
+use super::state::RefusalCount;
 use super::{Buffered, Log, Ticket, producer_run_for};
 use crate::format::ProducerRun;
 use crate::wal::space_use::SpaceUse;
@@ -27,7 +28,7 @@ pub struct OrderedAppender {
     identity: Identity,
     /// The log's refusal count when this handle was created. Any later refusal makes the handle
     /// fail.
-    known_refusals: u64,
+    known_refusals: RefusalCount,
     /// The error of the first call that failed. All later calls return it.
     first_error: OnceLock<AppendError>,
 }

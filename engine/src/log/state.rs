@@ -23,6 +23,14 @@ pub(super) enum Driver {
     CommitThread,
 }
 
+/// How often the log has refused records that it had accepted before, as on a full disk.
+///
+/// The log rolls such records back, and assigns their LSNs again. So a caller that relies on
+/// records which are not durable yet notes this count first. While the count is unchanged, the log
+/// still has all these records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RefusalCount(u64);
+
 /// The writer, and which thread drives it.
 pub(crate) struct State {
     pub(crate) writer: Writer,
@@ -30,8 +38,7 @@ pub(crate) struct State {
     pub(crate) closed: bool,
     /// The thread that truncates the log. Other threads that append wait until it resumes appends.
     pub(super) paused_by: Option<ThreadId>,
-    /// How often the log has refused records that it had accepted before.
-    refusal_count: u64,
+    refusal_count: RefusalCount,
     /// The error that caused the last refusal.
     last_refusal_error: Option<AppendError>,
     /// The lowest LSN that was refused since the last call of `take_lowest_refused_lsn`.
@@ -57,7 +64,7 @@ impl State {
             driver: Driver::None,
             closed: false,
             paused_by: None,
-            refusal_count: 0,
+            refusal_count: RefusalCount::default(),
             last_refusal_error: None,
             lowest_refused_lsn: Lsn::MAX,
             dropped: DroppedRecords::default(),
@@ -115,15 +122,14 @@ impl State {
     }
 
     /// Checks that no records were refused since [`State::refusal_count`] returned this number.
-    pub(super) fn check_refusals(&self, known_refusals: u64) -> Result<(), AppendError> {
+    pub(super) fn check_refusals(&self, known_refusals: RefusalCount) -> Result<(), AppendError> {
         if known_refusals == self.refusal_count {
             return Ok(());
         }
         Err(self.last_refusal_error.clone().expect("every refusal stores its error"))
     }
 
-    /// How often the log has refused records that it had accepted before.
-    pub(crate) fn refusal_count(&self) -> u64 {
+    pub(crate) fn refusal_count(&self) -> RefusalCount {
         self.refusal_count
     }
 
@@ -140,7 +146,7 @@ impl State {
         if has_buffered_records {
             self.dropped.handle_refused(first_lsn, &error);
         }
-        self.refusal_count += 1;
+        self.refusal_count.0 += 1;
         self.lowest_refused_lsn = self.lowest_refused_lsn.min(first_lsn);
         self.last_refusal_error = Some(error.clone());
         finished.add_failure(error.clone());

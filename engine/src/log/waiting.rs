@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::append::no_segment_error;
 use super::caller::Caller;
 use super::shared::LogShared;
-use super::state::State;
+use super::state::{RefusalCount, State};
 use crate::format::ProducerRun;
 use crate::sync::{Arc, thread};
 use crate::wal::commit::{Commit, Wake};
@@ -42,9 +42,11 @@ impl SyncTarget {
 impl LogShared {
     /// Like [`LogShared::sync_for`], for the log's own work. With `known_refusals`, it fails after
     /// a later refusal, and leaves the report of dropped buffered records to the program's calls.
-    pub(crate) fn sync(&self, known_refusals: Option<u64>) -> Result<Lsn, AppendError> {
+    pub(crate) fn sync(&self, known_refusals: Option<RefusalCount>) -> Result<Lsn, AppendError> {
         let caller = Caller::default();
-        self.sync_for(known_refusals.map_or(caller, |refusals| caller.knowing(refusals)))
+        self.sync_for(
+            known_refusals.map_or(caller, |refusals| caller.unless_refused_since(refusals)),
+        )
     }
 
     /// Waits until everything pushed so far is durable, and returns the LSN after those records.

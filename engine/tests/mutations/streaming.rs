@@ -16,8 +16,8 @@ pub(super) const STREAMING: &[Mutation] = &[
         what: "streams: a refusal does not wait for the disk",
         edits: &[(
             "streams/stream_log/waiting.rs",
-            "if self.wait_until_durable(end_lsn, refusals)? { return Err(self.report_dropped(error));",
-            "if end_lsn < Lsn::MAX || refusals < u64::MAX { return Err(self.report_dropped(error));",
+            "if self.wait_until_durable(end_lsn, known_refusals)? == Waited::Durable { return Err(self.report_dropped(error));",
+            "if end_lsn < Lsn::MAX || known_refusals == RefusalCount::default() { return Err(self.report_dropped(error));",
         )],
         test: "all::streams::a_refusal_waits_for_what_it_rests_on",
     },

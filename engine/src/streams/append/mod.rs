@@ -52,7 +52,7 @@ pub(super) use self::conditions::check_json;
 #[cfg(test)]
 pub(super) use self::plan::Plan;
 pub use self::submit::StreamSubmission;
-pub(super) use self::submit::{Admitted, Enqueue, admit_append};
+pub(super) use self::submit::{Admitted, Attempt, Enqueue, admit_append};
 pub use self::transactional::{ClientConnection, InTransaction, TransactionRequest};
 
 /// The part of an atomic append that addresses one stream.

@@ -51,6 +51,13 @@ pub(in crate::streams) type Enqueue<R> = fn(
     Caller<'_>,
 ) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError>;
 
+/// The result of one attempt to pass an append to the log, without waiting.
+pub(in crate::streams) enum Attempt<T> {
+    Done(T),
+    /// The log takes no records at the moment. Nothing has changed, so the caller can try again.
+    NoCapacity,
+}
+
 /// An append whose conditions hold. Each variant has one position for each part.
 pub(in crate::streams) enum Admitted {
     /// The records have their LSNs. They are durable when the ticket completes.
@@ -112,17 +119,17 @@ impl ReplicaStreams {
             admit_append(&mut live, shared, appends, producer_run, caller, LogShared::try_submit);
         let decided_at_lsn = live.table.end_lsn();
         match result {
-            Ok(Some(Admitted::Appended { ticket, positions })) => {
+            Ok(Attempt::Done(Admitted::Appended { ticket, positions })) => {
                 // Only an accepted append counts as a use of its streams.
                 for name in expiring {
                     self.retention.restart_idle_timer(&live, name, first_lsn);
                 }
                 Ok(StreamSubmission::New(ticket, positions))
             }
-            Ok(Some(Admitted::Noop { positions })) => {
+            Ok(Attempt::Done(Admitted::Noop { positions })) => {
                 Ok(StreamSubmission::Repeated(positions, decided_at_lsn))
             }
-            Ok(None) => Ok(StreamSubmission::NoRoom),
+            Ok(Attempt::NoCapacity) => Ok(StreamSubmission::NoRoom),
             Err(error) => {
                 if live.roll_back_refused(shared) {
                     // The error may be based on records that the log no longer has. The caller
@@ -138,9 +145,9 @@ impl ReplicaStreams {
     }
 }
 
-/// Checks a prepared append, assigns LSNs to its records and applies them to the table. Returns
-/// `None` if the log has no capacity. `producer_run`, if set, tags the first record with the
-/// producer's id and sequence number, for deduplication.
+/// Checks a prepared append, assigns LSNs to its records and applies them to the table.
+/// `producer_run`, if set, tags the first record with the producer's id and sequence number, for
+/// deduplication.
 pub(in crate::streams) fn admit_append<'a>(
     live: &mut LiveTable,
     shared: &Arc<LogShared>,
@@ -148,7 +155,7 @@ pub(in crate::streams) fn admit_append<'a>(
     producer_run: Option<ProducerRun>,
     caller: Caller<'_>,
     enqueue: Enqueue<WholeRecord<'a>>,
-) -> Result<Option<Admitted>, StreamError> {
+) -> Result<Attempt<Admitted>, StreamError> {
     let build = |live: &LiveTable| {
         let last_time_of = |record| live.last_times.time_of(record, shared);
         Plan::build(&live.table, parts, shared.clock.now_ms(), &last_time_of)
@@ -160,7 +167,7 @@ pub(in crate::streams) fn admit_append<'a>(
         plan = build(live)?;
     }
     if plan.is_noop() {
-        return Ok(Some(Admitted::Noop { positions: plan.into_positions() }));
+        return Ok(Attempt::Done(Admitted::Noop { positions: plan.into_positions() }));
     }
 
     if let Some(run) = producer_run {
@@ -181,17 +188,22 @@ pub(in crate::streams) fn admit_append<'a>(
     }
     let space_use = space_use_of(&plan, &live.table, shared);
     live.reserve_for_ends(shared, plan.added_ends);
-    let enqueued =
-        enqueue(shared, plan.records(), plan.runs(), space_use, caller.knowing(live.refusals()));
+    let enqueued = enqueue(
+        shared,
+        plan.records(),
+        plan.runs(),
+        space_use,
+        caller.unless_refused_since(live.refusals()),
+    );
     if let Ok(Some((first_lsn, _))) = &enqueued {
         plan.apply(&mut live.table, *first_lsn);
     }
     live.reserve_for_ends(shared, PendingEnds::default());
-    let Some((first_lsn, commit)) = enqueued? else { return Ok(None) };
+    let Some((first_lsn, commit)) = enqueued? else { return Ok(Attempt::NoCapacity) };
 
     plan.remember_times(&mut live.last_times, || shared.reads.progress().durable_lsn());
     let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
-    Ok(Some(Admitted::Appended { ticket, positions: plan.into_positions() }))
+    Ok(Attempt::Done(Admitted::Appended { ticket, positions: plan.into_positions() }))
 }
 
 /// ENDING-6.
@@ -264,7 +276,7 @@ pub(super) fn admit_operation(
     live.table.check(operation)?;
     let mut plan = Plan::of_operation(operation.clone());
     check_level(shared, &plan)?;
-    let caller = Caller::default().knowing(live.refusals());
+    let caller = Caller::default().unless_refused_since(live.refusals());
     let Some((first_lsn, _)) = shared.try_submit(plan.records(), plan.runs(), space_use, caller)?
     else {
         return Ok(false);

@@ -30,6 +30,7 @@ use crate::error::IoFailure;
 use crate::format::Superblock;
 use crate::format::version::LEVEL_TRANSACTIONS;
 use crate::log::shared::LogShared;
+use crate::log::state::RefusalCount;
 use crate::read::View;
 use crate::replica::RawReader;
 use crate::sync::plain::Mutex;
@@ -59,7 +60,7 @@ pub(super) struct LiveTable {
     pub(super) last_times: LastTimes,
     /// The number of the log's refusals that the table reflects. If the log's count is higher, the
     /// table has to roll records back.
-    refusals: u64,
+    refusals: RefusalCount,
     /// On a leader, whose table includes uncommitted records, the epoch that it leads.
     /// [`Epoch::NONE`] on a follower, whose table reflects only committed records.
     leader_epoch: Epoch,
@@ -70,7 +71,7 @@ pub(super) struct LiveTable {
 impl LiveTable {
     /// The number of the log's refusals that the table reflects. An append passes it to the log,
     /// which rejects the append if there were further refusals.
-    pub(super) fn refusals(&self) -> u64 {
+    pub(super) fn refusals(&self) -> RefusalCount {
         self.refusals
     }
 
@@ -160,7 +161,7 @@ impl Streams {
                 reserved_bytes: 0,
                 table,
                 last_times: LastTimes::default(),
-                refusals: 0,
+                refusals: RefusalCount::default(),
                 leader_epoch: Epoch::NONE,
             }),
             first_records: Mutex::default(),

@@ -19,6 +19,7 @@ use crate::error::{ChangeError, IoFailure};
 use crate::jobs::{Job, Jobs};
 use crate::log::Placement;
 use crate::log::signals::Signal;
+use crate::log::state::RefusalCount;
 use crate::streams::append::StreamAppend;
 use crate::streams::checkpoint::saving::SavedStreams;
 use crate::streams::cleaning::Cleaner;
@@ -317,7 +318,7 @@ impl Work {
     /// The log's current refusal count. A sync that is passed this count fails if there was a later
     /// refusal. Unlike a plain sync, it leaves the "records discarded" error pending, so that the
     /// user's own sync still reports that error.
-    fn refusals(&self) -> u64 {
+    fn refusals(&self) -> RefusalCount {
         self.streams.log.shared().state.lock().refusal_count()
     }
 
@@ -344,7 +345,7 @@ impl Work {
     fn write_checkpoint(
         &self,
         snapshot: &SavedStreams<'_>,
-        refusals: u64,
+        refusals: RefusalCount,
     ) -> Result<(), StreamError> {
         let log = &self.streams.log;
         // A checkpoint covers durable records only.

@@ -16,6 +16,7 @@ mod background;
 mod cleaning;
 mod compacting;
 mod erasing_keys;
+mod fast_path;
 mod waiting;
 
 use std::borrow::Cow;
@@ -26,7 +27,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use self::background::Background;
-use self::waiting::Accepted;
+use self::fast_path::{Accepted, FastPath};
+use self::waiting::Waited;
 use super::append::new_record::NewRecord;
 use super::append::{Admitted, Enqueue, StreamAppend, admit_append};
 use super::error::StreamError;
@@ -205,11 +207,15 @@ impl StreamLog {
         stream: &str,
         records: &[R],
     ) -> Result<Range<u64>, StreamError> {
-        let Some(accepted) = self.append_to_stream(stream, records, LogShared::try_append)? else {
-            return self.submit_part(StreamAppend::to(stream).records(records))?.wait();
-        };
-        self.wait_for_commit(&accepted.commit)?;
-        Ok(accepted.sequences)
+        match self.append_without_plan(stream, records, LogShared::try_append)? {
+            FastPath::Accepted(accepted) => {
+                self.wait_for_commit(&accepted.commit)?;
+                Ok(accepted.sequences)
+            }
+            FastPath::NeedsPlan => {
+                self.submit_part(StreamAppend::to(stream).records(records))?.wait()
+            }
+        }
     }
 
     /// Like [`StreamLog::append`], but returns a ticket without waiting for the disk.
@@ -221,13 +227,14 @@ impl StreamLog {
         stream: &str,
         records: &[R],
     ) -> Result<StreamTicket, StreamError> {
-        let Some(accepted) = self.append_to_stream(stream, records, LogShared::try_submit)? else {
-            return self.submit_part(StreamAppend::to(stream).records(records));
-        };
-        let Accepted { sequences, first_lsn, commit } = accepted;
-        let ticket = Ticket::new(self.log().shared(), (first_lsn, commit), records.len());
-        self.background.run_inline_if_threadless();
-        Ok(StreamTicket { ticket, sequences })
+        match self.append_without_plan(stream, records, LogShared::try_submit)? {
+            FastPath::Accepted(Accepted { sequences, first_lsn, commit }) => {
+                let ticket = Ticket::new(self.log().shared(), (first_lsn, commit), records.len());
+                self.background.run_inline_if_threadless();
+                Ok(StreamTicket { ticket, sequences })
+            }
+            FastPath::NeedsPlan => self.submit_part(StreamAppend::to(stream).records(records)),
+        }
     }
 
     /// Like [`StreamLog::submit`], for records with keys, headers or timestamps.
@@ -295,7 +302,7 @@ impl StreamLog {
         };
         let caller = self.log.caller();
         loop {
-            let refusals = shared.state.lock().refusal_count();
+            let known_refusals = shared.state.lock().refusal_count();
             let attempt =
                 |live: &mut LiveTable| admit_append(live, shared, &appends, None, caller, enqueue);
             let admitted = match self.retry_until_admitted(attempt) {
@@ -308,7 +315,7 @@ impl StreamLog {
             // For a duplicate, the original append may not be durable yet, and could still be
             // rolled back. Wait for it, and plan again if there was a rollback.
             let is_noop = matches!(admitted, Admitted::Noop { .. });
-            if !is_noop || self.wait_until_durable(Lsn::MAX, refusals)? {
+            if !is_noop || self.wait_until_durable(Lsn::MAX, known_refusals)? == Waited::Durable {
                 return Ok(admitted);
             }
         }

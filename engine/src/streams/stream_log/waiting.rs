@@ -1,32 +1,37 @@
 //! How a [`StreamLog`] waits: for capacity in the log, and until every record that a result depends
 //! on is durable.
+//!
+//! The table of streams has each record as soon as the log accepts it. But a full disk can still
+//! make the log refuse that record, and roll it back. So a call that takes a result from the table:
+//!
+//! 1. notes the log's [`RefusalCount`],
+//! 2. computes its result,
+//! 3. waits until the records behind that result are durable,
+//! 4. starts again if the count has changed meanwhile.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use super::StreamLog;
 use crate::Lsn;
 use crate::error::AppendError;
-use crate::format::bytes::to_u32;
-use crate::format::stream_runs::StreamRun;
-use crate::streams::append::{Enqueue, check_json};
+use crate::log::state::RefusalCount;
+use crate::streams::append::Attempt;
 use crate::streams::error::StreamError;
-use crate::streams::operation::settings::StreamSettings;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::LiveTable;
 use crate::wal::commit::Commit;
-use crate::wal::space_use::SpaceUse;
 
-/// When the table has this many unsettled changes, those that are durable are settled, which bounds
-/// the undo log.
+/// The table keeps each change in an undo log until it is settled. At this many, the durable ones
+/// are settled, which bounds that log.
 const UNSETTLED_MAX: usize = 1024;
 
-/// Records of one stream that the log has accepted.
-pub(super) struct Accepted {
-    pub(super) sequences: Range<u64>,
-    pub(super) first_lsn: Lsn,
-    /// The commit that makes the records durable.
-    pub(super) commit: Arc<Commit>,
+/// What has become of the records that a result depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Waited {
+    /// The result is final.
+    Durable,
+    /// The log has refused records, so the result has to be computed again.
+    RolledBack,
 }
 
 impl StreamLog {
@@ -38,8 +43,8 @@ impl StreamLog {
         Ok(())
     }
 
-    /// Returns the error that the program gets for a failed change, which may be the report of
-    /// records that it has buffered through [`StreamLog::log`].
+    /// Returns the error that the program gets for a failed change. If the log has dropped records
+    /// that the program had buffered through [`StreamLog::log`], that may be the report of them.
     fn report_dropped(&self, error: StreamError) -> StreamError {
         match error {
             StreamError::Append(error) => {
@@ -49,132 +54,94 @@ impl StreamLog {
         }
     }
 
-    /// Assigns sequence numbers and LSNs to records of one stream. This is the fast path for an
-    /// append without conditions: it builds no plan. Returns `None` if the options of the stream
-    /// require one.
-    pub(super) fn append_to_stream<R: AsRef<[u8]>>(
-        &self,
-        name: &str,
-        records: &[R],
-        enqueue: Enqueue<R>,
-    ) -> Result<Option<Accepted>, StreamError> {
-        let shared = self.log().shared();
-        let count = to_u32(records.len());
-        self.retry_until_admitted(|live| {
-            live.table.check_no_lost_operations()?;
-            let (slot, stream) = live.table.find_open(name)?;
-            if !stream.takes_plain_records_unchanged() {
-                return Ok(Some(None));
-            }
-            if stream.settings().is_some_and(StreamSettings::is_json) {
-                check_json(name, records.iter().map(AsRef::as_ref).enumerate())?;
-            }
-
-            let first_sequence = stream.next_sequence;
-            let runs = [
-                StreamRun::Records { stream_id: stream.id, first_sequence }.over(0, count),
-                StreamRun::Append.over(0, count),
-            ];
-            // The `Append` run marks the records as atomic, which a single record does not need.
-            let runs = if count > 1 { &runs[..] } else { &runs[..1] };
-            let caller = self.log.caller().knowing(live.refusals());
-            let Some((first_lsn, commit)) =
-                enqueue(shared, records, runs, SpaceUse::Takes, caller)?
-            else {
-                return Ok(None);
-            };
-
-            let lengths = records.iter().map(|record| record.as_ref().len());
-            live.table.apply_records(slot, first_lsn, first_sequence, lengths);
-            live.table.advance(first_lsn.plus(count.into()));
-            let sequences = first_sequence..first_sequence + u64::from(count);
-            Ok(Some(Some(Accepted { sequences, first_lsn, commit })))
-        })
-    }
-
-    /// Runs `attempt` with the table locked. The attempt returns `None` if the log has no capacity,
-    /// and is then retried. If the attempt fails, the error is returned only after the records that
-    /// it was checked against are durable (STREAM-LOG-2).
+    /// Runs `attempt` with the table locked, and repeats it until the log has capacity. If the
+    /// attempt fails, the error is returned only after the records that it was checked against are
+    /// durable (STREAM-LOG-2).
     pub(super) fn retry_until_admitted<T>(
         &self,
-        mut attempt: impl FnMut(&mut LiveTable) -> Result<Option<T>, StreamError>,
+        mut attempt: impl FnMut(&mut LiveTable) -> Result<Attempt<T>, StreamError>,
     ) -> Result<T, StreamError> {
         let shared = self.log().shared();
         shared.health.check_process().map_err(AppendError::Poisoned)?;
         loop {
             let mut live = self.streams.streams.lock();
             if live.table.unsettled() >= UNSETTLED_MAX {
-                // Read the durable LSN before the rollback. If it were read afterwards, a refusal
-                // in between could let new records reuse the LSNs, and the table would settle
-                // changes that it has to roll back.
-                let durable_lsn = shared.reads.progress().durable_lsn();
-                live.roll_back_refused(shared);
-                live.table.settle(durable_lsn);
+                self.settle_durable_changes(&mut live);
             }
 
             let error = match attempt(&mut live) {
-                Ok(Some(admitted)) => return Ok(admitted),
-                Ok(None) => {
+                Ok(Attempt::Done(admitted)) => return Ok(admitted),
+                Ok(Attempt::NoCapacity) => {
                     drop(live);
                     shared.wait_for_room()?;
                     continue;
                 }
-                // This is no result for the caller, so it need not be final.
+                // The caller prepares what is missing and tries again, so this need not be final.
                 Err(error @ StreamError::Unprepared(_)) => {
                     live.roll_back_refused(shared);
                     return Err(error);
                 }
                 Err(error) => error,
             };
-            if live.roll_back_refused(shared) {
+            let has_rolled_back = live.roll_back_refused(shared);
+            if has_rolled_back {
                 // The error may be based on records that the log no longer has.
                 continue;
             }
 
             let end_lsn = live.table.end_lsn();
-            let refusals = live.refusals();
+            let known_refusals = live.refusals();
             drop(live);
-            if self.wait_until_durable(end_lsn, refusals)? {
+            if self.wait_until_durable(end_lsn, known_refusals)? == Waited::Durable {
                 return Err(self.report_dropped(error));
             }
         }
     }
 
-    /// Runs a query, and waits until the records below the LSN that it returns are durable. Retries
-    /// if the log refuses some of them.
+    fn settle_durable_changes(&self, live: &mut LiveTable) {
+        let shared = self.log().shared();
+        // Read the durable LSN before the rollback. If it were read afterwards, a refusal in
+        // between could let new records reuse the LSNs, and the table would settle changes that it
+        // has to roll back.
+        let durable_lsn = shared.reads.progress().durable_lsn();
+        live.roll_back_refused(shared);
+        live.table.settle(durable_lsn);
+    }
+
+    /// Returns the result of `query` once it is final. The query also returns an LSN: its result
+    /// depends on the records below that one.
     pub(super) fn query_durable<T>(
         &self,
         query: impl Fn(&ReplicaStreams) -> (T, Lsn),
     ) -> Result<T, StreamError> {
         loop {
-            let refusals = {
-                let mut live = self.streams.streams.lock();
-                live.roll_back_refused(self.log().shared());
-                live.refusals()
-            };
+            let mut live = self.streams.streams.lock();
+            live.roll_back_refused(self.log().shared());
+            let known_refusals = live.refusals();
+            drop(live);
+
             let (result, end_lsn) = query(&self.streams);
-            if self.wait_until_durable(end_lsn, refusals)? {
+            if self.wait_until_durable(end_lsn, known_refusals)? == Waited::Durable {
                 return Ok(result);
             }
         }
     }
 
-    /// Waits until all records below `end_lsn` are durable. `refusals` is the log's refusal count
-    /// as the caller last saw it. Returns false if the count has changed, which means that records
-    /// were rolled back.
+    /// Waits until all records below `end_lsn` are durable, or until the log refuses any record.
+    /// `known_refusals` is the count from before the caller looked at these records.
     pub(super) fn wait_until_durable(
         &self,
         end_lsn: Lsn,
-        refusals: u64,
-    ) -> Result<bool, StreamError> {
+        known_refusals: RefusalCount,
+    ) -> Result<Waited, StreamError> {
         let shared = self.log().shared();
         let is_durable = end_lsn <= shared.reads.progress().durable_lsn();
-        let sync_result = if is_durable { Ok(end_lsn) } else { shared.sync(Some(refusals)) };
+        let synced = if is_durable { Ok(end_lsn) } else { shared.sync(Some(known_refusals)) };
         // A refusal also fails the sync. The caller then retries instead of reporting that error.
-        if shared.state.lock().refusal_count() != refusals {
-            return Ok(false);
+        if shared.state.lock().refusal_count() != known_refusals {
+            return Ok(Waited::RolledBack);
         }
-        sync_result?;
-        Ok(true)
+        synced?;
+        Ok(Waited::Durable)
     }
 }

@@ -13,6 +13,7 @@ use super::ages::Ages;
 use super::due::{Basis, Decision, DueOperation};
 use crate::Lsn;
 use crate::epoch::Epoch;
+use crate::log::state::RefusalCount;
 use crate::streams::operation::Operation;
 use crate::streams::retention::StreamRetention;
 use crate::streams::shared::{LiveTable, timeline_of};
@@ -43,7 +44,7 @@ pub(in crate::streams) struct Proposal {
 pub(in crate::streams) struct Receipt {
     pub(in crate::streams) lsn: Lsn,
     /// After a further refusal of the log, another record may have that LSN.
-    pub(in crate::streams) refusals: u64,
+    pub(in crate::streams) refusals: RefusalCount,
 }
 
 impl Expected {
