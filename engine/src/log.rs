@@ -437,7 +437,7 @@ impl Log {
     /// LSNs of the checkpoints, newest first.
     #[must_use]
     pub fn checkpoints(&self) -> Vec<Lsn> {
-        self.shared.maintenance.lock().checkpoints.all().to_vec()
+        self.shared.checkpoints.list_all()
     }
 
     /// Whether the log has ever contained named streams. The stream metadata is stored in the log's

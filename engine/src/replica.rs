@@ -268,7 +268,7 @@ impl Replica {
         });
         result.map_err(|failure| shared.health.handle_superblock_failure(failure))?;
         shared.superblock.set_epoch(promise.epoch);
-        maintenance.pool.forget_leader();
+        shared.pool.forget_leader(&mut maintenance);
         Ok(())
     }
 

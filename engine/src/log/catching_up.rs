@@ -116,7 +116,7 @@ impl Horizon {
         stored.map_err(|failure| log.health.handle_superblock_failure(failure))?;
         checkpoint::install(&*log.disk, lsn).map_err(|failure| log.health.poison_with(failure))?;
 
-        maintenance.checkpoints.insert(lsn);
+        log.checkpoints.register_installed(maintenance, lsn);
         self.refresh(&maintenance.superblock);
         event!(INFO, log.disk, "installed the checkpoint of another replica", lsn = lsn);
         log.threads.background.wake();

@@ -157,7 +157,7 @@ impl Horizon {
         }
 
         let mut maintenance = log.maintenance.lock_for_change()?;
-        if !maintenance.checkpoints.intact().any(|known| known == lsn) {
+        if !log.checkpoints.is_intact(&maintenance, lsn) {
             // Retention or a truncation has removed the checkpoint meanwhile.
             let first_lsn = maintenance.superblock.current().first_lsn;
             return Err(ChangeError::Trimmed { lsn, first_lsn });
@@ -177,7 +177,7 @@ impl Horizon {
     pub(crate) fn ensure_both_files(&self, log: &LogShared) -> io::Result<()> {
         let _one_at_a_time = log.checkpoints.lock();
         let lsn = self.lsn();
-        if !log.maintenance.lock().checkpoints.intact().any(|known| known == lsn) {
+        if !log.checkpoints.is_intact(&log.maintenance.lock(), lsn) {
             return Ok(());
         }
         let existing = log.disk.names()?;
@@ -201,7 +201,7 @@ pub(super) fn remove_state_before(
     let stored_lsn = store.compaction().effective_horizon_lsn(store.current());
     assert!(lsn <= stored_lsn, "COMPACTION-HORIZON-3: the horizon is stored first");
 
-    maintenance.checkpoints.remove_before(lsn);
+    log.checkpoints.forget_before(maintenance, lsn);
     for name in log.disk.names()? {
         if let Name::Checkpoint(Kind::State, known) | Name::Horizon(known) = classify(&name)
             && known < lsn

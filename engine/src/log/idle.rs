@@ -132,7 +132,7 @@ mod tests {
             shared.release_if_idle();
             shared.run_maintenance();
         };
-        let spare_bytes = || shared.maintenance.lock().pool.spare_bytes();
+        let spare_bytes = || shared.pool.spare_bytes(&shared.maintenance.lock());
         let next_segment_bytes = || shared.state.lock().writer.next_segment_bytes();
 
         // The second burst shows that the files grow again.

@@ -20,7 +20,7 @@ mod watermark;
 pub(crate) use lock::MaintenanceLock;
 pub(super) use watermark::StoredWatermark;
 
-use super::checkpoints::CheckpointList;
+use super::checkpoints::{CheckpointList, SegmentTableState};
 use super::retention::TrustedClock;
 use super::segment_pool::PoolState;
 use super::shared::LogShared;
@@ -47,12 +47,12 @@ pub(crate) struct Maintenance {
     pub(crate) watermark: WatermarkStore,
     pub(super) stored_watermark: StoredWatermark,
 
-    // The state of two owners that this lock guards.
-    pub(crate) pool: PoolState,
-    pub(crate) checkpoints: CheckpointList,
-
-    /// The first segment that the newest segment table does not list.
-    pub(crate) first_unlisted_segment: u64,
+    // The state of `SegmentPool` and `Checkpoints`. It lies here because it changes with the files,
+    // under this lock. Its content is private to these owners: others only create it, at an open or
+    // a truncation.
+    pub(super) pool: PoolState,
+    pub(super) checkpoints: CheckpointList,
+    pub(super) segment_table: SegmentTableState,
 
     /// When to check next that the directory and its files were not moved or deleted, on the clock
     /// of `Disk::elapsed_ms`.

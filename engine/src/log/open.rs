@@ -17,7 +17,7 @@ use std::path::Path;
 use clean_up::CleanedUp;
 
 use super::Log;
-use super::checkpoints::CheckpointList;
+use super::checkpoints::{CheckpointList, SegmentTableState};
 use super::create::{check_directory, check_identity, create, random_id, take_lock};
 use super::maintenance::{Maintenance, StoredWatermark};
 use super::owner::Owner;
@@ -187,7 +187,7 @@ impl Opening {
             watermark,
             pool: PoolState::new(&self.config, cleaned.spares, cleaned.prepared),
             checkpoints: CheckpointList::new(cleaned.checkpoints),
-            first_unlisted_segment: first_segment + found.segments_listed,
+            segment_table: SegmentTableState::new(first_segment + found.segments_listed),
             next_entry_check_ms: 0,
             trusted_clock: TrustedClock::new(self.disk.elapsed_ms()),
             consumers_pending: false,

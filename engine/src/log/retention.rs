@@ -94,7 +94,7 @@ impl Retention {
         if let Some(plan) = log.pool.file_plan(maintenance) {
             limit.set_next_segment_bytes_max(plan.segment_bytes);
         }
-        if limit.headroom_bytes() < maintenance.pool.spare_bytes() {
+        if limit.headroom_bytes() < log.pool.spare_bytes(maintenance) {
             // The next open finds a spare that could not be removed.
             let _ = log.pool.remove_spares(maintenance);
         }
@@ -402,7 +402,8 @@ fn assert_droppable(log: &LogShared, maintenance: &Maintenance, segment: &Segmen
     );
 
     let pending_lsn = log.checkpoints.pending_lsn();
-    let kept_lsns = maintenance.checkpoints.intact().take(log.config.checkpoints_kept);
+    let kept_lsns =
+        log.checkpoints.intact(maintenance).into_iter().take(log.config.checkpoints_kept);
     for lsn in kept_lsns.chain([pending_lsn]) {
         assert!(end_lsn <= lsn, "CHECKPOINTS-1: the records after the checkpoint at {lsn} stay");
     }

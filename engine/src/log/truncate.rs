@@ -385,7 +385,7 @@ impl LogShared {
             durable_lsn,
             horizon_lsn: self.horizon.lsn(),
             own_horizon_lsn: maintenance.superblock.compaction().horizon_lsn,
-            checkpoints: maintenance.checkpoints.all(),
+            checkpoints: self.checkpoints.all(maintenance),
         }
     }
 

@@ -38,7 +38,7 @@ impl Replica {
         let shared = self.shared();
         let missing = || {
             let maintenance = shared.maintenance.lock_for_change().ok()?;
-            maintenance.pool.awaited_segment(&shared.state.lock().writer)
+            shared.pool.awaited_segment(&maintenance, &shared.state.lock().writer)
         };
         let segment = if is_wanted && self.is_in_last_segment() { missing() } else { None };
         shared.space.set_missing_segment_bytes(segment.map_or(0, |segment| segment.bytes));

@@ -3,6 +3,8 @@
 //!
 //! Bounds: [`REPORTS_MAX`] reports wait for the application.
 
+use std::io;
+
 use super::Checkpoints;
 use crate::Lsn;
 use crate::checkpoint::{self, CheckpointReader, Protection};
@@ -59,14 +61,12 @@ impl Checkpoints {
     /// Records that a checkpoint cannot be read, unless the log has removed it meanwhile.
     /// Retention may then drop the records that it needs, so a passing failure does not count.
     pub(crate) fn record_damaged(&self, lsn: Lsn, report: &str) {
-        let counts_as_intact =
-            |maintenance: &Maintenance| maintenance.checkpoints.intact().any(|known| known == lsn);
-        let is_news = counts_as_intact(&self.maintenance.lock());
+        let is_news = self.is_intact(&self.maintenance.lock(), lsn);
         if !is_news || !checkpoint::stays_unusable(&*self.disk, lsn, self.log_id) {
             return;
         }
         let mut maintenance = self.maintenance.lock();
-        if counts_as_intact(&maintenance) {
+        if self.is_intact(&maintenance, lsn) {
             maintenance.checkpoints.damaged.push(lsn);
             self.request_new_checkpoint();
             self.counters.lock().damage_found += 1;
@@ -77,6 +77,16 @@ impl Checkpoints {
     /// Records that a checkpoint was read. An earlier error of the disk may have been temporary.
     pub(crate) fn record_usable(&self, lsn: Lsn) {
         self.maintenance.lock().checkpoints.damaged.retain(|damaged| *damaged != lsn);
+    }
+
+    /// Removes a damaged checkpoint, if there is an intact one after it.
+    pub(in crate::log) fn remove_if_superseded(&self, lsn: Lsn) -> io::Result<()> {
+        let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
+        if maintenance.checkpoints.intact().any(|known| known > lsn) {
+            checkpoint::remove(&*self.disk, Kind::State, lsn)?;
+            maintenance.checkpoints.remove(lsn);
+        }
+        Ok(())
     }
 
     /// Asks the application for a checkpoint of its current state.

@@ -2,9 +2,10 @@
 
 use crate::Lsn;
 
-/// The LSNs of the application's checkpoints. It changes only under the maintenance lock.
+/// The LSNs of the application's checkpoints. The maintenance lock guards them, but only
+/// `Checkpoints` can read or change them.
 #[derive(Debug)]
-pub(crate) struct CheckpointList {
+pub(in crate::log) struct CheckpointList {
     /// Newest first.
     pub(super) lsns: Vec<Lsn>,
     /// Those that were found damaged, and cannot be restored.
@@ -22,29 +23,24 @@ impl CheckpointList {
         self.damaged.clone_from(&earlier.damaged);
     }
 
-    /// All checkpoints, newest first.
-    pub(crate) fn all(&self) -> &[Lsn] {
-        &self.lsns
-    }
-
     /// The checkpoints that are not known to be damaged, newest first.
-    pub(crate) fn intact(&self) -> impl Iterator<Item = Lsn> {
+    pub(super) fn intact(&self) -> impl Iterator<Item = Lsn> {
         self.lsns.iter().copied().filter(|lsn| !self.damaged.contains(lsn))
     }
 
     /// Adds an intact checkpoint, in place of any other at its LSN.
-    pub(in crate::log) fn insert(&mut self, lsn: Lsn) {
+    pub(super) fn insert(&mut self, lsn: Lsn) {
         self.remove(lsn);
         let index = self.lsns.partition_point(|known| *known > lsn);
         self.lsns.insert(index, lsn);
     }
 
-    pub(in crate::log) fn remove(&mut self, lsn: Lsn) {
+    pub(super) fn remove(&mut self, lsn: Lsn) {
         self.lsns.retain(|known| *known != lsn);
         self.damaged.retain(|known| *known != lsn);
     }
 
-    pub(in crate::log) fn remove_before(&mut self, lsn: Lsn) {
+    pub(super) fn remove_before(&mut self, lsn: Lsn) {
         self.lsns.retain(|known| *known >= lsn);
         self.damaged.retain(|known| *known >= lsn);
     }

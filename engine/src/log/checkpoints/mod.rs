@@ -29,12 +29,14 @@
 
 mod damaged;
 mod list;
+mod lookup;
 mod needed;
 mod second_copy;
 mod segment_table;
 mod spacing;
 
 pub(super) use list::CheckpointList;
+pub(super) use segment_table::SegmentTableState;
 
 use std::io::{self, Write};
 
@@ -203,6 +205,16 @@ impl Checkpoints {
             // If this fails, the file is removed when the next checkpoint is written.
             let _ = checkpoint::remove(&*self.disk, Kind::State, oldest);
         }
+    }
+
+    /// Stops listing the checkpoints before this LSN. The caller removes their files.
+    pub(super) fn forget_before(&self, maintenance: &mut Maintenance, lsn: Lsn) {
+        maintenance.checkpoints.remove_before(lsn);
+    }
+
+    /// Lists a checkpoint of another replica, whose file the caller has installed.
+    pub(super) fn register_installed(&self, maintenance: &mut Maintenance, lsn: Lsn) {
+        maintenance.checkpoints.insert(lsn);
     }
 
     /// Like [`Checkpoints::remove_before`], but keeps those that compaction needs.

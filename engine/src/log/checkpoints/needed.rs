@@ -75,7 +75,7 @@ impl Checkpoints {
         let maintenance = self.maintenance.lock();
         let lsn = self.unblocking_checkpoint_lsn(&maintenance)?;
         let has_later = maintenance.checkpoints.intact().any(|known| known > lsn);
-        let exists = maintenance.checkpoints.intact().any(|known| known == lsn);
+        let exists = self.is_intact(&maintenance, lsn);
         (has_later && !exists && lsn >= self.horizon.lsn()).then_some(lsn)
     }
 

@@ -36,7 +36,7 @@ impl Checkpoints {
     /// Whether an intact checkpoint is known to have a second copy.
     pub(super) fn has_copied_checkpoint(&self, maintenance: &Maintenance) -> bool {
         let copied_lsn = Lsn::new(self.copied_lsn.load(Ordering::SeqCst));
-        maintenance.checkpoints.intact().any(|lsn| lsn == copied_lsn)
+        self.is_intact(maintenance, copied_lsn)
     }
 
     /// Removes the second copies of the checkpoints before the newest one, if their first files are
@@ -69,7 +69,7 @@ impl Checkpoints {
 
         let mut maintenance = self.maintenance.lock_for_change()?;
         // A truncation may have removed the checkpoint meanwhile.
-        if maintenance.checkpoints.intact().any(|known| known == lsn) {
+        if self.is_intact(&maintenance, lsn) {
             self.copied_lsn.store(lsn.get(), Ordering::SeqCst);
             self.remove_before(&mut maintenance, lsn);
             maintenance.checkpoints.damaged.retain(|damaged| *damaged > lsn);

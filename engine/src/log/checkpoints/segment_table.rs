@@ -1,18 +1,46 @@
 //! Writes the segment table: a checkpoint of the list of sealed segments, which shortens an open.
 
+use std::io;
+
 use super::Checkpoints;
-use crate::IoFailure;
 use crate::checkpoint::{self, Protection};
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::files::{DirectoryInDoubt, Target};
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::table;
 use crate::log::maintenance::Maintenance;
+use crate::{IoFailure, Lsn};
 
 /// Number of segment tables kept.
 const TABLES_KEPT: usize = CHECKPOINTS_KEPT_MIN;
 
+/// How far the newest segment table reaches. The maintenance lock guards this, but only
+/// `Checkpoints` can read or change it.
+#[derive(Debug)]
+pub(in crate::log) struct SegmentTableState {
+    /// The first segment that the table does not list.
+    first_unlisted_segment: u64,
+}
+
+impl SegmentTableState {
+    pub(in crate::log) fn new(first_unlisted_segment: u64) -> SegmentTableState {
+        SegmentTableState { first_unlisted_segment }
+    }
+}
+
 impl Checkpoints {
+    /// Removes a damaged table. All segments then count as unlisted, so a new table is due sooner.
+    pub(in crate::log) fn remove_segment_table(
+        &self,
+        maintenance: &mut Maintenance,
+        lsn: Lsn,
+    ) -> io::Result<()> {
+        checkpoint::remove(&*self.disk, Kind::Segments, lsn)?;
+        let first_segment = maintenance.superblock.current().first_segment;
+        maintenance.segment_table.first_unlisted_segment = first_segment;
+        Ok(())
+    }
+
     /// Writes the segment table if at least `unlisted_max` sealed segments are missing from it.
     /// Only a failed sync of the directory is an error.
     pub(crate) fn write_segment_table_if_due(
@@ -21,7 +49,9 @@ impl Checkpoints {
         unlisted_max: u64,
     ) -> Result<(), IoFailure> {
         let sealed_end = self.reads.segments().sealed_end();
-        if sealed_end < maintenance.first_unlisted_segment.saturating_add(unlisted_max) {
+        if sealed_end
+            < maintenance.segment_table.first_unlisted_segment.saturating_add(unlisted_max)
+        {
             return Ok(());
         }
 
@@ -36,7 +66,7 @@ impl Checkpoints {
         let Some(last) = entries.last() else { return Ok(()) };
         let lsn = last.trailer.end_lsn;
         let first_unlisted_segment = last.header.segment + 1;
-        if first_unlisted_segment <= maintenance.first_unlisted_segment {
+        if first_unlisted_segment <= maintenance.segment_table.first_unlisted_segment {
             return Ok(());
         }
 
@@ -53,7 +83,7 @@ impl Checkpoints {
 
         // Advance even if the write failed: the only cost is that the next open reads more files,
         // and the table is written again after more segments are sealed.
-        maintenance.first_unlisted_segment = first_unlisted_segment;
+        maintenance.segment_table.first_unlisted_segment = first_unlisted_segment;
         match written {
             Ok(_) => {
                 // If pruning fails, the surplus table is removed when the next table is written.

@@ -37,8 +37,8 @@ impl Scrubber {
     /// Makes the scrub of the checkpoints due if the directory, which has `names`, lacks one.
     pub(super) fn detect_missing_checkpoints(&self, names: &[String]) {
         let Some(maintenance) = self.maintenance.try_lock() else { return };
-        if maintenance.checkpoints.intact().any(|lsn| !names.contains(&file_name(Kind::State, lsn)))
-        {
+        let lsns = self.checkpoints.intact(&maintenance);
+        if lsns.into_iter().any(|lsn| !names.contains(&file_name(Kind::State, lsn))) {
             self.checkpoints.set_scrub_due(true);
         }
     }
@@ -52,7 +52,7 @@ impl Scrubber {
         if !self.checkpoints.are_guarded() {
             return;
         }
-        let lsns = self.maintenance.lock().checkpoints.all().to_vec();
+        let lsns = self.checkpoints.list_all();
         for lsn in lsns.into_iter().take_while(|_| !self.threads.is_stopping()) {
             self.scrub_checkpoint(lsn);
         }
@@ -90,7 +90,7 @@ impl Scrubber {
                 // Other errors of the disk may be temporary.
                 let is_lost = fault_of(&error).is_some() || error.kind() == io::ErrorKind::NotFound;
                 if is_lost && checkpoint::is_corrupt(&*self.disk, lsn, self.log_id) {
-                    self.remove_if_superseded(lsn)?;
+                    self.checkpoints.remove_if_superseded(lsn)?;
                 }
                 return Ok(());
             }
@@ -140,15 +140,5 @@ impl Scrubber {
             }
         }
         Ok(rewrites)
-    }
-
-    /// Removes a damaged checkpoint, if there is an intact one after it.
-    fn remove_if_superseded(&self, lsn: Lsn) -> io::Result<()> {
-        let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
-        if maintenance.checkpoints.intact().any(|known| known > lsn) {
-            checkpoint::remove(&*self.disk, Kind::State, lsn)?;
-            maintenance.checkpoints.remove(lsn);
-        }
-        Ok(())
     }
 }

@@ -23,8 +23,7 @@ impl Scrubber {
             // The table may have been replaced while it was read.
             let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
             if is_damaged() {
-                checkpoint::remove(&*self.disk, Kind::Segments, lsn)?;
-                maintenance.first_unlisted_segment = maintenance.superblock.current().first_segment;
+                self.checkpoints.remove_segment_table(&mut maintenance, lsn)?;
                 event!(WARN, self.disk, "removed a corrupt table of segments", lsn = lsn);
             }
         }

@@ -54,9 +54,10 @@ pub(crate) struct UnusedSegment {
     pub(crate) bytes: u64,
 }
 
-/// The files of the pool. They change only under the maintenance lock.
+/// The files of the pool. The maintenance lock guards them, but only [`SegmentPool`] can read or
+/// change them.
 #[derive(Debug)]
-pub(crate) struct PoolState {
+pub(super) struct PoolState {
     working_set: WorkingSet,
     spares: Vec<Spare>,
     /// A preallocated segment that the writer does not have.
@@ -79,7 +80,6 @@ impl PoolState {
             spares,
             prepared,
             leader_segment: None,
-
             self_test_pending: config.durable_write.is_none(),
         }
     }

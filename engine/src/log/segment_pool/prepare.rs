@@ -9,7 +9,7 @@
 use std::io;
 
 use super::hold::NextSegment;
-use super::{PoolState, SegmentPool, Spare, UnusedSegment};
+use super::{SegmentPool, Spare, UnusedSegment};
 use crate::IoFailure;
 use crate::directory::file_names::spare_name;
 use crate::directory::files::remove_if_exists;
@@ -50,20 +50,22 @@ impl Length {
     }
 }
 
-impl PoolState {
+impl SegmentPool {
     /// The next segment of a follower, if its leader has already begun that segment.
-    pub(crate) fn awaited_segment(&self, writer: &Writer) -> Option<UnusedSegment> {
-        self.leader_segment
-            .filter(|segment| segment.number == writer.next_segment_number() && !writer.leads())
+    pub(crate) fn awaited_segment(
+        &self,
+        maintenance: &Maintenance,
+        writer: &Writer,
+    ) -> Option<UnusedSegment> {
+        let segment = maintenance.pool.leader_segment?;
+        (segment.number == writer.next_segment_number() && !writer.leads()).then_some(segment)
     }
 
     /// The next leader may begin that segment with another length.
-    pub(crate) fn forget_leader(&mut self) {
-        self.leader_segment = None;
+    pub(crate) fn forget_leader(&self, maintenance: &mut Maintenance) {
+        maintenance.pool.leader_segment = None;
     }
-}
 
-impl SegmentPool {
     /// Prepares the next segment if there is none that suits the writer.
     /// After an error nothing is lost: a half-written segment is a temporary file.
     pub(crate) fn prepare_segment(&self) -> Result<(), IoFailure> {
@@ -127,7 +129,7 @@ impl SegmentPool {
     }
 
     fn missing_length(&self, maintenance: &Maintenance, writer: &Writer) -> Option<Length> {
-        if let Some(segment) = maintenance.pool.awaited_segment(writer) {
+        if let Some(segment) = self.awaited_segment(maintenance, writer) {
             // A file of another length would make the follower report space that it cannot use.
             return (!writer.has_prepared_segment()).then_some(Length::OfLeader(segment.bytes));
         }

@@ -4,8 +4,8 @@
 
 use std::io;
 
+use super::SegmentPool;
 use super::working_set::FilePlan;
-use super::{PoolState, SegmentPool};
 use crate::directory::file_names::spare_name;
 use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
@@ -22,14 +22,12 @@ pub(crate) struct Spare {
     pub(crate) bytes: u64,
 }
 
-impl PoolState {
-    /// The total length of the spares.
-    pub(in crate::log) fn spare_bytes(&self) -> u64 {
-        self.spares.iter().map(|spare| spare.bytes).sum()
-    }
-}
-
 impl SegmentPool {
+    /// The total length of the spares.
+    pub(in crate::log) fn spare_bytes(&self, maintenance: &Maintenance) -> u64 {
+        maintenance.pool.spares.iter().map(|spare| spare.bytes).sum()
+    }
+
     /// Whether a file of this length should join the spares.
     fn wants_spare(&self, maintenance: &Maintenance, plan: Option<FilePlan>, bytes: u64) -> bool {
         let count_max = self.config.spare_segments_max;
@@ -37,7 +35,7 @@ impl SegmentPool {
         let Some(plan) = plan else { return is_within_count && bytes == self.config.segment_bytes };
 
         // One trim can drop many short segments, and the log fills as many before the next trim.
-        let spare_bytes = maintenance.pool.spare_bytes();
+        let spare_bytes = self.spare_bytes(maintenance);
         let bytes_max = to_u64(count_max).saturating_mul(self.config.segment_bytes);
         plan.keeps_spares
             && plan.suits(bytes)

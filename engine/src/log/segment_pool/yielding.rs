@@ -22,7 +22,7 @@ impl SegmentPool {
         let mut state = self.state.lock();
         let writer = &mut state.writer;
         let can_free_disk = writer.has_space_for_election() && !writer.is_in_election_segment();
-        if !can_free_disk || maintenance.pool.awaited_segment(writer).is_some() {
+        if !can_free_disk || self.awaited_segment(maintenance, writer).is_some() {
             return;
         }
         // Records that are not written yet may count on the prepared segment.

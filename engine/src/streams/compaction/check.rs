@@ -36,7 +36,7 @@ impl TableCheck {
         if start_lsn > Lsn::FIRST {
             // A checkpoint that was unreadable once is tried again. Starting at a later one would
             // leave records unchecked.
-            let mut lsns = shared.maintenance.lock().checkpoints.all().to_vec();
+            let mut lsns = shared.checkpoints.list_all();
             lsns.retain(|lsn| (start_lsn..=checkpoint_lsn).contains(lsn));
             lsns.reverse();
             // The first valid one of this list is the oldest.

@@ -203,8 +203,9 @@ impl Compactor {
     /// The intact checkpoints that have only committed records of this log, newest first.
     pub(super) fn usable_checkpoints(&self) -> Vec<Lsn> {
         let usable = self.view.first_lsn()..=self.committed_lsn();
-        let maintenance = self.shared.maintenance.lock();
-        maintenance.checkpoints.intact().filter(|lsn| usable.contains(lsn)).collect()
+        let mut lsns = self.shared.checkpoints.list_intact();
+        lsns.retain(|lsn| usable.contains(lsn));
+        lsns
     }
 
     /// The sealed segments from number `first_segment` on that end at or before `end_lsn`.

@@ -422,7 +422,7 @@ impl StreamRetention {
         let shared = self.log.shared();
         let view = self.streams.view();
         // Newest first.
-        let checkpoints: Vec<Lsn> = shared.maintenance.lock().checkpoints.intact().collect();
+        let checkpoints = shared.checkpoints.list_intact();
         let newest_checkpoint = checkpoints.first().copied();
 
         if pass.now_ms - state.sample.time_ms >= pass.undo_ms {
