@@ -52,7 +52,7 @@ use super::connecting;
 use super::connecting::outage::{OutageMessages, OutageReporter};
 use crate::args::WorkArgs;
 use crate::exit::Failure;
-use once::Leftovers;
+use once::{AfterEmptyClaim, Leftovers};
 use processing::{CLAIM_SECONDS, Processed, Worker};
 use source::{Source, is_input_stream};
 use stop::{StopLevel, StopListener};
@@ -196,11 +196,12 @@ async fn claim_and_process(
         }
         Ok(None) => {
             progress.unread_ends.clear();
-            let are_done = tokio::select! {
-                done = progress.leftovers.are_done(client, source, &args.consumer) => done?,
-                () = stop.wait_for(StopLevel::Graceful) => false,
+            let leftovers = &mut progress.leftovers;
+            let step = tokio::select! {
+                step = leftovers.handle_empty_claim(client, source, &args.consumer) => step?,
+                () = stop.wait_for(StopLevel::Graceful) => AfterEmptyClaim::ClaimAgain,
             };
-            if are_done {
+            if step == AfterEmptyClaim::Exit {
                 return Ok(Next::Exit);
             }
             sleep(RETRY_PAUSE).await;

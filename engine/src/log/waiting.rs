@@ -43,10 +43,11 @@ impl LogShared {
     /// Like [`LogShared::sync_for`], for the log's own work. With `known_refusals`, it fails after
     /// a later refusal, and leaves the report of dropped buffered records to the program's calls.
     pub(crate) fn sync(&self, known_refusals: Option<RefusalCount>) -> Result<Lsn, AppendError> {
-        let caller = Caller::default();
-        self.sync_for(
-            known_refusals.map_or(caller, |refusals| caller.unless_refused_since(refusals)),
-        )
+        let caller = match known_refusals {
+            Some(refusals) => Caller::default().unless_refused_since(refusals),
+            None => Caller::default(),
+        };
+        self.sync_for(caller)
     }
 
     /// Waits until everything pushed so far is durable, and returns the LSN after those records.

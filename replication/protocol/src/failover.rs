@@ -280,7 +280,7 @@ impl Failover {
             return;
         }
         if let Some(manual) = &mut self.manual {
-            if manual.should_campaign(node, now_ms) {
+            if manual.poll_campaign(node, now_ms) {
                 self.campaign(now_ms, node);
             } else {
                 self.advance_promotion(now_ms, node);

@@ -73,10 +73,18 @@ impl ManualElection {
     }
 
     /// Returns whether the node should campaign now and, if so, records the attempt.
-    pub(super) fn should_campaign(&mut self, node: &Node, now_ms: u64) -> bool {
-        let has_no_leader = node.role() == RoleKind::Follower && node.leader().is_none();
+    pub(super) fn poll_campaign(&mut self, node: &Node, now_ms: u64) -> bool {
+        self.update_timers(node, now_ms);
+        let is_due = self.is_campaign_due(node, now_ms);
+        if is_due {
+            self.next_attempt_ms = now_ms + RETRY_MS;
+        }
+        is_due
+    }
+
+    fn update_timers(&mut self, node: &Node, now_ms: u64) {
         let other_voters = node.connected_voters();
-        if has_no_leader && other_voters > 0 && node.is_vote_quorum(1 + other_voters) {
+        if has_no_leader(node) && other_voters > 0 && node.is_vote_quorum(1 + other_voters) {
             self.leaderless_since_ms.get_or_insert(now_ms);
         } else {
             self.leaderless_since_ms = None;
@@ -86,7 +94,10 @@ impl ManualElection {
         } else {
             self.hears_successors_since_ms.get_or_insert(now_ms);
         }
-        if !has_no_leader || now_ms < self.next_attempt_ms || self.has_promotion_failed {
+    }
+
+    fn is_campaign_due(&self, node: &Node, now_ms: u64) -> bool {
+        if !has_no_leader(node) || now_ms < self.next_attempt_ms || self.has_promotion_failed {
             return false;
         }
 
@@ -102,12 +113,12 @@ impl ManualElection {
             && self
                 .leaderless_since_ms
                 .is_some_and(|since_ms| now_ms >= since_ms + DEPOSED_VOTER_WAIT_MS);
-        if !should_resume_leading && !has_successor_failed {
-            return false;
-        }
-        self.next_attempt_ms = now_ms + RETRY_MS;
-        true
+        should_resume_leading || has_successor_failed
     }
+}
+
+fn has_no_leader(node: &Node) -> bool {
+    node.role() == RoleKind::Follower && node.leader().is_none()
 }
 
 /// Whether this node is the one that should lead, and is connected to enough replicas to know that.

@@ -112,7 +112,8 @@ async fn list_by_name(
             rows.push(Row::of(info));
             continue;
         }
-        let (below, is_partial) = scan(context, entry.name(), STREAMS_MAX / prefixes).await?;
+        let Scanned { rows: below, is_partial } =
+            scan(context, entry.name(), STREAMS_MAX / prefixes).await?;
         let mut sums = Sums { is_partial, ..Sums::default() };
         for row in &below {
             sums.include(&row.sums);
@@ -132,7 +133,7 @@ async fn list_sorted(
     let skipped = after.unwrap_or("0").parse::<usize>().map_err(|error| {
         HttpError::bad_request(format!("after: the cursor is not valid: {error}"))
     })?;
-    let (streams, is_partial) = scan(context, prefix, STREAMS_MAX).await?;
+    let Scanned { rows: streams, is_partial } = scan(context, prefix, STREAMS_MAX).await?;
     let mut rows: Vec<Row> = Vec::new();
     for mut row in streams {
         if let Some(slash) = row.name.strip_prefix(prefix).and_then(|rest| rest.find('/')) {
@@ -158,21 +159,24 @@ async fn list_sorted(
     Ok(json!({"entries": page, "next": next, "sorted_max": is_partial.then_some(STREAMS_MAX)}))
 }
 
-/// The first `max` streams with a prefix, by name, and whether there are more.
-async fn scan(
-    context: &Context<'_>,
-    prefix: &str,
-    max: usize,
-) -> Result<(Vec<Row>, bool), HttpError> {
+/// The result of [`scan`].
+struct Scanned {
+    rows: Vec<Row>,
+    /// More streams have the prefix.
+    is_partial: bool,
+}
+
+/// The first `max` streams with a prefix, by name.
+async fn scan(context: &Context<'_>, prefix: &str, max: usize) -> Result<Scanned, HttpError> {
     // The scope of an issued token does not include consumers.
     if context.permissions.issued_token().is_some() {
-        return Ok((Vec::new(), false));
+        return Ok(Scanned { rows: Vec::new(), is_partial: false });
     }
     let streams = context.streams.with_consumers(ConsumerFilter::All);
     let summarize = |info: StreamInfo| Row::of(&info);
     let listed = streams.list_readable(context.permissions, prefix, None, max + 1, summarize);
     let mut rows = listed.await?;
-    let has_more = rows.len() > max;
+    let is_partial = rows.len() > max;
     rows.truncate(max);
-    Ok((rows, has_more))
+    Ok(Scanned { rows, is_partial })
 }

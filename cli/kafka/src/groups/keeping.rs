@@ -248,16 +248,19 @@ impl Keeper<'_> {
             }
             let snapshot =
                 self.groups.in_term(self.term_id, |term, _| term.coordinator.snapshot(&name))?;
-            match snapshot.map(|snapshot| slots.put(&name, &snapshot)) {
-                Some(Some(count)) => {
+            let Some(snapshot) = snapshot else {
+                slots.remove(&name);
+                continue;
+            };
+            match slots.put(&name, &snapshot) {
+                Some(count) => {
                     let pause = PAUSE_PER_SLOT * u32::try_from(count).unwrap_or(u32::MAX);
                     self.pauses.insert(name, now + pause.min(RESPONSE_DELAY_MAX / 2));
                 }
-                Some(None) => self.groups.broker.warn(format!(
+                None => self.groups.broker.warn(format!(
                     "no capacity is left to store the members of the Kafka group {name:?}, so a \
                      failover would rebalance it"
                 )),
-                None => slots.remove(&name),
             }
         }
         self.taken = Kept { changes, postponed };

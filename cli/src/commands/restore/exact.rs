@@ -153,7 +153,7 @@ impl Destination<'_> {
         watch: &mut SpaceWatch<'_>,
         failure: Failure,
     ) -> Failure {
-        if !watch.lacks_space().await {
+        if !watch.detect_lack_of_space().await {
             return unfinished(failure);
         }
         for bundle in streams.chunks(self.bundle_length(streams)) {

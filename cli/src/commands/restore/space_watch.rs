@@ -112,8 +112,9 @@ impl<'a> SpaceWatch<'a> {
         }
     }
 
-    /// Whether a copy that has failed leaves a disk without its margin.
-    pub(super) async fn lacks_space(&mut self) -> bool {
+    /// Finds out whether a copy that has failed leaves a disk without its margin. May ask the
+    /// servers.
+    pub(super) async fn detect_lack_of_space(&mut self) -> bool {
         if self.has_stopped {
             return true;
         }

@@ -30,6 +30,15 @@ struct Backlog {
     end_offset: u64,
 }
 
+/// What a worker does after an empty claim.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AfterEmptyClaim {
+    /// The consumer has committed all records.
+    Exit,
+    /// Records are left, which a later claim may get.
+    ClaimAgain,
+}
+
 /// What the consumer has left undone.
 #[derive(Default)]
 pub(super) struct Leftovers {
@@ -57,14 +66,14 @@ impl Leftovers {
         }
     }
 
-    /// Call this after an empty claim. False means that the worker must ask for a claim again.
-    /// Fails if records are left that the worker does not wait for any longer.
-    pub(super) async fn are_done(
+    /// Looks for records that are left. Fails if there are some that the worker does not wait for
+    /// any longer.
+    pub(super) async fn handle_empty_claim(
         &mut self,
         client: &Client,
         source: &Source,
         consumer: &str,
-    ) -> Result<bool, Failure> {
+    ) -> Result<AfterEmptyClaim, Failure> {
         let backlogs = match &mut self.backlogs {
             Some(backlogs) => backlogs,
             unknown => unknown.insert(find_backlogs(client, source, consumer).await?),
@@ -76,7 +85,7 @@ impl Leftovers {
                 let records = backlog.describe(offset);
                 let awaited = (backlog.stream.clone(), offset);
                 self.keep_waiting(awaited, &records)?;
-                return Ok(false);
+                return Ok(AfterEmptyClaim::ClaimAgain);
             } else {
                 backlogs.pop();
             }
@@ -89,7 +98,7 @@ impl Leftovers {
                 )));
             }
         }
-        Ok(true)
+        Ok(AfterEmptyClaim::Exit)
     }
 
     /// Fails after [`WAIT_MAX`] without a claim, in which no other worker has advanced either.

@@ -1,8 +1,13 @@
 //! Decides which stream the cleaner visits next, and reports to the jobs of the log.
 //!
-//! Two rounds go through the streams with the option, in the order of their ids, and alternate. One
-//! finds the streams that have doubled since their last pass. The other finds those with any new
-//! record after a day, those whose tombstones can go, and those with the rest of a burst.
+//! The cleaner does compaction by key: a pass over a stream removes the records that later ones
+//! with the same key have replaced. A record is new until a pass has seen it, and is left alone
+//! while it is younger than the stream's `lag_seconds`.
+//!
+//! Two rounds go through the streams that have this compaction, in the order of their ids, and
+//! alternate. `doubled` finds the streams that have doubled since their last pass. `daily` finds
+//! those with any new record after a day, those whose tombstones can go, and those with the rest of
+//! a burst of appends.
 //!
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  TURNS-1. A round gives each stream at most one pass, so no busy or failing one starves others.
@@ -52,8 +57,11 @@ const UNLIMITED_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Why a stream gets a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Urgency {
+    /// A caller has asked for it.
     Requested,
+    /// The stream has more new records than its last pass has kept.
     Doubled,
+    /// The further pass of TURNS-3.
     AfterBurst,
     #[default]
     Daily,
@@ -100,6 +108,7 @@ struct Failure {
     reason: String,
 }
 
+/// One walk through the streams, which pauses after its last one.
 #[derive(Debug, Default)]
 struct Round {
     /// The round begins or goes on at this time.
@@ -113,6 +122,7 @@ struct Round {
     end_id: Lsn,
     /// When the round found its first due stream. Each later one may have waited since then.
     due_since_ms: Option<u64>,
+    /// The pause after this round. It grows with the work that the round does.
     pause_us: u64,
 }
 
@@ -121,6 +131,7 @@ struct Round {
 struct Candidate {
     id: Lsn,
     options: KeyOptions,
+    /// The sequence number of the first record that no pass has seen.
     first_new: u64,
     stable_end: u64,
     /// The records that earlier passes have kept.
@@ -164,6 +175,7 @@ impl Round {
         }
     }
 
+    /// Whether the record at `lsn` is at least this old. The round keeps the ages that it looks up.
     fn is_older(
         &mut self,
         streams: &ReplicaStreams,
@@ -204,6 +216,7 @@ impl Round {
         self.is_older(streams, candidate.last_lsn, seconds).unwrap_or(false)
     }
 
+    /// Whether tombstones can go, or the stream has new records and had its last pass a day ago.
     fn is_due_daily(
         &mut self,
         streams: &ReplicaStreams,
@@ -260,6 +273,7 @@ impl Schedule {
         turn
     }
 
+    /// Advances the round whose turn it is, up to its next due stream.
     fn find_due(&mut self, streams: &ReplicaStreams, records_min: u64) -> Option<Turn> {
         let now_ms = elapsed_ms(streams);
         let is_daily = self.daily.next_ms <= now_ms
@@ -327,6 +341,7 @@ impl Schedule {
         rate.saturating_mul(2_u64.saturating_pow(self.begun_rounds.saturating_sub(1)))
     }
 
+    /// Records how a pass has ended, and what follows for the next ones.
     pub(super) fn finish_turn(
         &mut self,
         streams: &ReplicaStreams,
@@ -390,13 +405,18 @@ fn is_disk_full(streams: &ReplicaStreams) -> bool {
     streams.log.shared().space.is_full()
 }
 
+/// Only a leader cleans, and not while a loss is unaccepted or expiry is paused.
 fn can_clean(streams: &ReplicaStreams) -> bool {
     let live = streams.streams.lock();
     let has_work = live.leader_epoch() != Epoch::NONE
         && live.table.has_keyed_streams()
         && live.table.first_lost_lsn().is_none();
     drop(live);
-    has_work && streams.expires().0
+    if !has_work {
+        return false;
+    }
+    let (is_expiry_on, _) = streams.expires();
+    is_expiry_on
 }
 
 fn report_failure(streams: &ReplicaStreams, id: Lsn, reason: &str) {

@@ -165,7 +165,7 @@ impl Round {
     /// Decides whether a segment is rewritten.
     fn read(&mut self, compactor: &Compactor, segment: Arc<Segment>) {
         let shared = &*compactor.shared;
-        if !self.may_compact(compactor, &segment) {
+        if !self.admit_segment(compactor, &segment) {
             return;
         }
         if is_too_short_to_gain(&segment) && self.purpose == Purpose::Routine {
@@ -205,8 +205,9 @@ impl Round {
         estimate.dead_records > 0 && gains_enough
     }
 
-    /// Whether nothing holds a segment back. Otherwise notes the obstacle.
-    fn may_compact(&mut self, compactor: &Compactor, segment: &Arc<Segment>) -> bool {
+    /// Returns true if nothing holds a segment back. Otherwise notes the obstacle, and updates
+    /// which segments the round still has to read.
+    fn admit_segment(&mut self, compactor: &Compactor, segment: &Arc<Segment>) -> bool {
         if !compactor.shared.reads.segments().has(segment) {
             // It was dropped, or a repair has replaced it.
             if let Some(current) = compactor.shared.reads.segments().get(segment.number()) {
@@ -250,7 +251,7 @@ impl Round {
         let shared = &*compactor.shared;
         // A consumer may have appeared or moved back since the last listing.
         self.consumers = ConsumerListing::default();
-        if !self.may_compact(compactor, segment) {
+        if !self.admit_segment(compactor, segment) {
             return;
         }
         assert!(self.is_worthwhile(&estimate), "ROUND-2: the new file would gain too little");

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::file::IndexFile;
@@ -214,15 +215,13 @@ impl Search<'_> {
         }
     }
 
-    /// Whether all records of a run are known to be in a hole.
-    fn is_in_hole(&mut self, next: &RunEntry, holes: &Holes) -> bool {
-        if holes.is_empty() || next.run.record_count == 0 {
-            return false;
-        }
+    /// Moves past a run, and returns the sequence numbers of its records. An entry has only the
+    /// number of the stream's first record in the batch, so later runs are counted from there.
+    fn pass_run(&mut self, next: &RunEntry) -> Range<u64> {
         let is_later_run = self.last_entry.replace(next.entry) == Some(next.entry);
         let start = if is_later_run { self.run_end_sequence } else { next.entry.sequence };
         self.run_end_sequence = start.saturating_add(next.run.record_count.into());
-        holes.covers(&(start..self.run_end_sequence))
+        start..self.run_end_sequence
     }
 
     /// A lower bound for the first record of interest of a stream.
@@ -239,9 +238,13 @@ impl Search<'_> {
         let batch = BatchAddress::from(entry);
         let stream = self.streams[index];
         if batch.lsn > self.start_of(stream) {
-            if !self.is_in_hole(next, &stream.holes) {
-                self.add_batch(batch);
+            if !stream.holes.is_empty() && next.run.record_count > 0 {
+                let sequences = self.pass_run(next);
+                if stream.holes.covers(&sequences) {
+                    return;
+                }
             }
+            self.add_batch(batch);
         } else if self.first_batches[index].is_none_or(|first| first < batch) {
             self.first_batches[index] = Some(batch);
         }

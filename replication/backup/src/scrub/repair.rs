@@ -36,7 +36,7 @@ impl Round<'_> {
             return Ok(());
         }
         // This also fails if the whole backup is gone, before anything is written.
-        if !self.is_listed(entry)? {
+        if !self.look_up_in_manifest(entry)? {
             self.state.damaged.remove(name);
             return Ok(());
         }
@@ -45,7 +45,7 @@ impl Round<'_> {
             let known = self.state.damaged.insert(name.clone(), damage.clone());
             self.save()?;
             let outcome = self.rewrite(entry, content);
-            if !self.is_listed(entry)? {
+            if !self.look_up_in_manifest(entry)? {
                 self.state.damaged.remove(name);
                 return delete_late_uploads(self.store, vec![name.clone()]);
             }
@@ -81,7 +81,7 @@ impl Round<'_> {
         if !error.is_refusal() && !self.state.stays_unreadable(name, self.host.now_ms()) {
             return Err(error.into());
         }
-        if self.is_listed(entry)? {
+        if self.look_up_in_manifest(entry)? {
             self.add_damage(name, Damage::new(&format!("unreadable ({})", error.reason)));
         }
         Ok(())
@@ -95,7 +95,7 @@ impl Round<'_> {
         let packs = allows_packing && (self.settings.is_packed || entry.is_compacted());
         let compression = if packs { Compression::On } else { Compression::Off };
         if let Some(version) = self.version_to_replace(name)?
-            && self.is_listed(entry)?
+            && self.look_up_in_manifest(entry)?
         {
             self.store.replace(name, compression.apply(content), Some(&version))?;
         }
@@ -111,7 +111,8 @@ impl Round<'_> {
         self.store.replace(name, hex(placeholder).into_bytes(), None)
     }
 
-    fn is_listed(&mut self, entry: &Entry<'_>) -> Result<bool, BackupError> {
+    /// Reads the present manifest, and returns whether it still lists the object.
+    fn look_up_in_manifest(&mut self, entry: &Entry<'_>) -> Result<bool, BackupError> {
         let cursor = entry.cursor_before();
         let tail = self.pages.tail(self.store, cursor, cursor, usize::MAX)?;
         Ok(entries_of(&tail).any(|listed| listed.stored.name == entry.stored.name))

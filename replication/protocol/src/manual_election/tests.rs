@@ -55,7 +55,7 @@ fn connect(node: &mut Node, mine: &Summary, others: &[(u64, Promise)]) {
 fn campaigns(number: u64, promised: Promise, others: &[(u64, Promise)]) -> bool {
     let (mut node, mine) = member(number, promised);
     connect(&mut node, &mine, others);
-    ManualElection::default().should_campaign(&node, 0)
+    ManualElection::default().poll_campaign(&node, 0)
 }
 
 #[test]
@@ -81,14 +81,11 @@ fn one_of_two_campaigns_if_the_other_disk_was_replaced() {
     let mut settings = settings(1);
     settings.members = [(id(1), 1), (id(2), 2)].into();
     let mut node = Node::new(settings, &mine, 0);
-    assert!(
-        !ManualElection::default().should_campaign(&node, 0),
-        "the other node is not connected"
-    );
+    assert!(!ManualElection::default().poll_campaign(&node, 0), "the other node is not connected");
     let summary = Summary::empty(22);
     node.handle_connected(id(2), &mine);
     node.handle_message(0, id(2), Message::Hello { summary, wants_summary: false }, &mine);
-    assert!(ManualElection::default().should_campaign(&node, 0));
+    assert!(ManualElection::default().poll_campaign(&node, 0));
 }
 
 #[test]
@@ -99,12 +96,12 @@ fn a_refused_promotion_does_not_happen_later() {
     let mut manual_election = ManualElection::default();
     let refused = Notice::DidNotLead(own.epoch, Reason::TooFewPromises);
     manual_election.handle_notice(refused, 0);
-    assert!(manual_election.should_campaign(&node, 10), "no operator waited for it");
+    assert!(manual_election.poll_campaign(&node, 10), "no operator waited for it");
     manual_election.handle_notice(refused, 0);
     manual_election.handle_failed_promotion();
-    assert!(!manual_election.should_campaign(&node, 1_000_000));
+    assert!(!manual_election.poll_campaign(&node, 1_000_000));
     manual_election.handle_notice(Notice::Leads(own.epoch), 0);
-    assert!(manual_election.should_campaign(&node, 1_000_000), "a later promotion succeeded");
+    assert!(manual_election.poll_campaign(&node, 1_000_000), "a later promotion succeeded");
 }
 
 /// The deposed leader's followers promised an epoch to a node that does not become leader.
@@ -114,16 +111,16 @@ fn a_deposed_leader_campaigns_if_no_other_leads() {
     let (mut node, mine) = member(1, own);
     connect(&mut node, &mine, &[(2, own), (3, promise(5, 3))]);
     let mut manual_election = ManualElection::default();
-    assert!(!manual_election.should_campaign(&node, 10_000), "it has not led");
+    assert!(!manual_election.poll_campaign(&node, 10_000), "it has not led");
     manual_election.handle_notice(Notice::StoppedLeading(own.epoch), 10_000);
-    assert!(!manual_election.should_campaign(&node, 10_000 + DEPOSED_WAIT_MS - 1));
-    assert!(manual_election.should_campaign(&node, 10_000 + DEPOSED_WAIT_MS));
+    assert!(!manual_election.poll_campaign(&node, 10_000 + DEPOSED_WAIT_MS - 1));
+    assert!(manual_election.poll_campaign(&node, 10_000 + DEPOSED_WAIT_MS));
     assert!(
-        !manual_election.should_campaign(&node, 10_000 + DEPOSED_WAIT_MS),
+        !manual_election.poll_campaign(&node, 10_000 + DEPOSED_WAIT_MS),
         "pause between attempts"
     );
     manual_election.handle_notice(Notice::Follows(id(3), Epoch::new(5)), 20_000);
-    assert!(!manual_election.should_campaign(&node, 90_000), "another node leads");
+    assert!(!manual_election.poll_campaign(&node, 90_000), "another node leads");
     // If it has promised the epoch itself, it waits longer.
     let seal = Message::RequestVote(promise(5, 3));
     manual_election.handle_notice(Notice::StoppedLeading(own.epoch), 90_000);
@@ -132,15 +129,15 @@ fn a_deposed_leader_campaigns_if_no_other_leads() {
         std::iter::from_fn(|| node.poll_action())
             .any(|a| matches!(a, Action::Run(Operation::Promise(_))))
     );
-    assert!(!manual_election.should_campaign(&node, 100_000));
-    assert!(!manual_election.should_campaign(&node, 90_000 + DEPOSED_VOTER_WAIT_MS - 1));
-    assert!(manual_election.should_campaign(&node, 90_000 + DEPOSED_VOTER_WAIT_MS));
+    assert!(!manual_election.poll_campaign(&node, 100_000));
+    assert!(!manual_election.poll_campaign(&node, 90_000 + DEPOSED_VOTER_WAIT_MS - 1));
+    assert!(manual_election.poll_campaign(&node, 90_000 + DEPOSED_VOTER_WAIT_MS));
     // An isolated node does not know whether another one leads.
     node.handle_disconnected(id(2), &mine);
     node.handle_disconnected(id(3), &mine);
     assert!(
-        !manual_election.should_campaign(&node, 200_000)
-            && !manual_election.should_campaign(&node, 300_000)
+        !manual_election.poll_campaign(&node, 200_000)
+            && !manual_election.poll_campaign(&node, 300_000)
     );
 }
 
@@ -153,16 +150,16 @@ fn a_deposed_leader_waits_for_the_connection_to_its_successor() {
         connect(&mut node, &mine, &[(3, promise(5, 2))]);
         let mut manual_election = ManualElection::default();
         manual_election.handle_notice(Notice::StoppedLeading(own.epoch), 0);
-        assert!(!manual_election.should_campaign(&node, 0));
-        assert!(!manual_election.should_campaign(&node, 5000));
+        assert!(!manual_election.poll_campaign(&node, 0));
+        assert!(!manual_election.poll_campaign(&node, 5000));
 
         let mut due_ms = DEPOSED_VOTER_WAIT_MS;
         if does_connect {
             connect(&mut node, &mine, &[(2, promise(5, 2))]);
             due_ms = 6000 + DEPOSED_WAIT_MS;
         }
-        assert!(!manual_election.should_campaign(&node, 6000));
-        assert!(!manual_election.should_campaign(&node, due_ms - 1));
-        assert!(manual_election.should_campaign(&node, due_ms), "node 2 does not lead");
+        assert!(!manual_election.poll_campaign(&node, 6000));
+        assert!(!manual_election.poll_campaign(&node, due_ms - 1));
+        assert!(manual_election.poll_campaign(&node, due_ms), "node 2 does not lead");
     }
 }

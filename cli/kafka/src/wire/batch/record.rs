@@ -67,14 +67,14 @@ impl<'b> Record<'b> {
     /// Takes a record without checking its headers, or returns `None` if it is malformed.
     #[inline]
     fn read_fields(rest: &mut &'b [u8], base_timestamp: i64) -> Option<Self> {
-        let mut body = take_bytes(rest)??;
+        let mut body = take_field(rest)?.bytes()?;
         let _attributes = body.split_off_first()?;
         // Java's producer subtracts with wrapping.
         let timestamp = base_timestamp.wrapping_add(take_varint(&mut body)?);
         // As in Kafka, the place in the batch decides the offset.
         let _offset_delta = take_varint(&mut body)?;
-        let key = take_bytes(&mut body)?;
-        let value = take_bytes(&mut body)?;
+        let key = take_field(&mut body)?.bytes();
+        let value = take_field(&mut body)?.bytes();
         let count = usize::try_from(take_varint(&mut body)?).ok()?;
         let headers = Headers { rest: body, count };
         Some(Self { timestamp, key, value, headers })
@@ -105,15 +105,31 @@ impl<'b> Iterator for Headers<'b> {
 impl ExactSizeIterator for Headers<'_> {}
 
 fn take_header<'b>(rest: &mut &'b [u8]) -> Option<(&'b [u8], Option<&'b [u8]>)> {
-    let name = take_bytes(rest)??;
-    Some((name, take_bytes(rest)?))
+    let name = take_field(rest)?.bytes()?;
+    Some((name, take_field(rest)?.bytes()))
 }
 
-/// Takes bytes with their length. The inner `None` is null.
-fn take_bytes<'b>(rest: &mut &'b [u8]) -> Option<Option<&'b [u8]>> {
+/// A key, a value, or another field that begins with its length.
+#[derive(Clone, Copy)]
+enum Field<'b> {
+    Null,
+    Bytes(&'b [u8]),
+}
+
+impl<'b> Field<'b> {
+    fn bytes(self) -> Option<&'b [u8]> {
+        match self {
+            Field::Null => None,
+            Field::Bytes(bytes) => Some(bytes),
+        }
+    }
+}
+
+/// `None` if the field is malformed.
+fn take_field<'b>(rest: &mut &'b [u8]) -> Option<Field<'b>> {
     match take_varint(rest)? {
-        -1 => Some(None),
-        length => rest.split_off(..usize::try_from(length).ok()?).map(Some),
+        -1 => Some(Field::Null),
+        length => rest.split_off(..usize::try_from(length).ok()?).map(Field::Bytes),
     }
 }
 

@@ -51,6 +51,7 @@ impl NodeLoop {
     pub(super) fn agree_on_next_segment(&mut self, now_ms: u64) {
         let announced =
             self.node.leader().and_then(|node| self.capacity.peers.announcement_of(node));
+        self.track_refusal_of_commit(now_ms);
         let is_needed = self.is_needed_for_commit(announced, now_ms);
         let replica = self.storage.replica();
         replica.follow_next_segment(LeaderPlan {
@@ -68,17 +69,23 @@ impl NodeLoop {
         }
     }
 
-    /// Whether the leader can commit its records only if this full follower stores them, and one
-    /// more segment may suffice for that.
-    fn is_needed_for_commit(&mut self, announced: Option<Announcement>, now_ms: u64) -> bool {
+    /// Notes since when this follower refuses the first records that are not committed.
+    fn track_refusal_of_commit(&mut self, now_ms: u64) {
         let refuses_commit = self.refusal_pause.is_waiting()
             && self.node.leader().is_some()
             && self.node.leader_commit_lsn.is_some_and(|lsn| lsn <= self.durable.lsn);
-        if !refuses_commit {
+        if refuses_commit {
+            self.capacity.refuses_commit_since_ms.get_or_insert(now_ms);
+        } else {
             self.capacity.refuses_commit_since_ms = None;
-            return false;
         }
-        let since_ms = *self.capacity.refuses_commit_since_ms.get_or_insert(now_ms);
+    }
+
+    /// Whether the leader can commit its records only if this full follower stores them, and one
+    /// more segment may suffice for that.
+    fn is_needed_for_commit(&self, announced: Option<Announcement>, now_ms: u64) -> bool {
+        let Some(since_ms) = self.capacity.refuses_commit_since_ms else { return false };
+        // The announced segment is one after the last that the leader has begun.
         let lacks_more = announced.is_some_and(|next| next.segment > self.durable.segment + 2);
         now_ms >= since_ms + NEEDED_AFTER_MS && !lacks_more
     }
