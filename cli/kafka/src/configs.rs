@@ -20,6 +20,7 @@ use super::names::signed;
 use super::refusal::Refusal;
 use super::wire::ErrorCode;
 
+/// The note has a JSON object with the names and values of the settings.
 const NOTE: &str = "kafka.configs";
 
 /// The limits of a partition or a log. `None` keeps everything.
@@ -40,6 +41,7 @@ impl Retention {
         self.seconds.is_some() || self.bytes.is_some()
     }
 
+    /// The stricter of each two limits.
     pub(super) fn shortest(self, other: Retention) -> Retention {
         Retention {
             seconds: self.seconds.into_iter().chain(other.seconds).min(),
@@ -55,7 +57,7 @@ pub fn keeps_last_values(info: &StreamInfo) -> bool {
     info.options.notes.contains_key(NOTE) && Configs::of(info).keeps_last_values()
 }
 
-/// The settings that were given for a topic.
+/// The settings that were given for a topic: Kafka's names, with their values as text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Configs(pub(super) BTreeMap<String, String>);
 
@@ -73,6 +75,7 @@ impl Configs {
         // Older versions have stored invalid settings, and ignored them.
         configs.0.retain(|name, value| check_setting(name, value).is_ok());
 
+        // Where the stream differs from the note, the stream is right.
         let Retention { seconds: retain_seconds, bytes: retain_bytes } = retention;
         if configs.retain_seconds(None) != Ok(retain_seconds) {
             configs.set_limit(RETENTION_MS, retain_seconds.map(|limit| limit.saturating_mul(1000)));
@@ -176,17 +179,20 @@ impl Configs {
         Ok(self.given_limit(name)?.filter(|_| !self.keeps_everything()))
     }
 
+    /// Like [`Configs::limit`], whatever the cleanup policy is.
     fn given_limit(&self, name: &str) -> Result<Option<u64>, Refusal> {
         let Some(text) = self.0.get(name) else { return Ok(None) };
         let number: i64 = text.trim().parse().map_err(|_| invalid(name, "a whole number"))?;
         Ok(u64::try_from(number).ok().map(|limit| limit.max(1)))
     }
 
+    /// Kafka writes "no limit" as -1.
     pub(super) fn set_limit(&mut self, name: &str, limit: Option<u64>) {
         let text = limit.map_or_else(|| "-1".to_owned(), |limit| signed(limit).to_string());
         self.0.insert(name.to_owned(), text);
     }
 
+    /// Whether records get the time of their arrival in place of that of their producer.
     fn has_arrival_time(&self) -> Result<bool, Refusal> {
         match self.0.get(TIMESTAMP_TYPE).map(|text| text.trim()) {
             None | Some(CLIENT_TIME) => Ok(false),
@@ -226,6 +232,7 @@ impl ConfigsChange<'_> {
         self.after.check_changes(self.before)
     }
 
+    /// The settings for a partition that has `current` at present.
     pub(super) fn settings(&self, current: &StreamSettings) -> Result<StreamSettings, Refusal> {
         // The server's default must not begin to delete records because another setting changes.
         let limits = current.retain_seconds.zip(self.default_seconds);

@@ -1,4 +1,5 @@
-//! The settings with which a topic refuses batches: its *guards*.
+//! The settings with which a topic refuses batches, its *guards*: the greatest length of a batch,
+//! and how far a timestamp may be before or after its arrival.
 //!
 //! Older versions store these settings and ignore them. So the guards that are in force have a note
 //! of their own, in every partition.
@@ -34,6 +35,7 @@ pub(super) struct BatchFacts {
 /// How far the timestamps of a batch are from its arrival.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Timestamps {
+    /// A timestamp is before 1970.
     has_negative: bool,
     before_ms: u64,
     after_ms: u64,
@@ -42,6 +44,7 @@ pub(super) struct Timestamps {
 }
 
 impl Timestamps {
+    /// Adds the timestamp of one record.
     pub(super) fn add(&mut self, timestamp: i64, arrival_ms: u64) {
         let Ok(time_ms) = u64::try_from(timestamp) else {
             self.has_negative |= timestamp != NO_TIMESTAMP;
@@ -98,7 +101,7 @@ impl Guards {
         guards
     }
 
-    /// KAFKAGUARDS-1.
+    /// Adds the guards to the settings that the topic reports (KAFKAGUARDS-1).
     pub(super) fn report(&self, configs: &mut Configs) {
         for (name, limit) in &self.0 {
             configs.set_limit(name, Some(*limit));

@@ -1,4 +1,8 @@
-//! Tells clients where to send their requests: Metadata and FindCoordinator.
+//! Tells clients where to send their requests: Metadata, DescribeCluster and FindCoordinator.
+//!
+//! Each node that serves Kafka's clients is a broker. A partition is led by the leader of the log
+//! that has its stream. Metadata also creates a missing topic, if the client and the server allow
+//! that.
 
 use std::collections::BTreeSet;
 
@@ -22,9 +26,12 @@ use super::wire::messages::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 
+/// What FindCoordinator asks about.
 const KEY_TYPE_GROUP: i8 = 0;
 const KEY_TYPE_TRANSACTION: i8 = 1;
 
+/// Serves Metadata.
+///
 /// `None` if the list of topics is unavailable. The response has no error code for that, and an
 /// empty list would make groups drop their partitions. For the same reason, a topic that no leader
 /// can confirm is described from this node's replica.
@@ -52,9 +59,11 @@ pub(super) async fn metadata(
         }
     }
 
-    let others = found.iter().flat_map(|(_, topic)| topic).flat_map(Topic::later_streams);
-    let others: Vec<_> = others.map(Ok).collect();
-    let logs = topics::summarize_each(client, &others, StreamUse::Look, |info| info.log).await;
+    // Partition 0 was looked up with its topic. Find the logs of all other partitions at once.
+    let later_streams = found.iter().flat_map(|(_, topic)| topic).flat_map(Topic::later_streams);
+    let later_streams: Vec<_> = later_streams.map(Ok).collect();
+    let logs =
+        topics::summarize_each(client, &later_streams, StreamUse::Look, |info| info.log).await;
     let mut logs = logs.into_iter();
 
     let mut view = client.view_with_leader().await;
@@ -161,6 +170,7 @@ async fn names_of_ids(client: &Client, ids: &[TopicId]) -> Vec<Result<String, Re
     checked.collect()
 }
 
+/// Looks up each topic. Creates a missing one if the request, the server and the token allow it.
 async fn find_or_create(
     client: &Client,
     names: BTreeSet<String>,
@@ -198,6 +208,7 @@ async fn find_or_create(
     results
 }
 
+/// Creates a topic with the default settings. `stream` is that of its partition 0.
 async fn create(client: &Client, name: &str, stream: &str) -> Result<Topic, Refusal> {
     // A smaller topic in the place of a damaged one would send keys to other partitions.
     let second = stream_of_partition(stream, 1);

@@ -32,6 +32,7 @@ const DEFAULT_COUNT: i32 = -1;
 struct Contradictions(BTreeSet<String>);
 
 impl Contradictions {
+    /// Equal entries may be repeated.
     fn among<T: PartialEq>(entries: &[T], name_of: impl Fn(&T) -> &str) -> Contradictions {
         let mut first_entries = BTreeMap::new();
         let mut names = BTreeSet::new();
@@ -43,6 +44,7 @@ impl Contradictions {
         Contradictions(names)
     }
 
+    /// Fails if the request has different entries for this name.
     fn check(&self, name: &str) -> Result<(), Refusal> {
         if !self.0.contains(name) {
             return Ok(());
@@ -145,12 +147,15 @@ fn code_for_admin(refusal: &Refusal) -> ErrorCode {
     }
 }
 
+/// The error code and the message for the response.
 fn outcome(result: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
     code_and_message(
         result.map_err(|refusal| Refusal { code: code_for_admin(&refusal), ..refusal }),
     )
 }
 
+/// Old versions of the request have a list of names. Later ones give a name or an id for each
+/// topic.
 pub(super) async fn delete_topics(
     client: &Client,
     request: DeleteTopicsRequest,

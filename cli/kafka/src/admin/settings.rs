@@ -18,14 +18,17 @@ use crate::wire::messages::{
     IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
 };
 
+/// Kafka's numbers for what a request is about.
 const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
 const RESOURCE_GROUP: i8 = 32;
 
+/// Kafka's numbers for where the value of a setting comes from.
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_BROKER: i8 = 4;
 pub(super) const SOURCE_DEFAULT: i8 = 5;
 
+/// Kafka's numbers for the changes of IncrementalAlterConfigs. The last two apply to lists.
 const OPERATION_SET: i8 = 0;
 const OPERATION_DELETE: i8 = 1;
 const OPERATION_APPEND: i8 = 2;
@@ -170,6 +173,7 @@ fn no_group_settings() -> Refusal {
     Refusal::new(ErrorCode::INVALID_REQUEST, text)
 }
 
+/// Replaces all settings of each topic.
 pub(crate) async fn alter_configs(
     client: &Client,
     request: AlterConfigsRequest,
@@ -194,6 +198,7 @@ pub(crate) async fn alter_configs(
     AlterConfigsResponse { throttle_time_ms: 0, responses }
 }
 
+/// Changes only the named settings of each topic.
 pub(crate) async fn incremental_alter_configs(
     client: &Client,
     request: IncrementalAlterConfigsRequest,
@@ -213,6 +218,7 @@ pub(crate) async fn incremental_alter_configs(
     IncrementalAlterConfigsResponse { throttle_time_ms: 0, responses }
 }
 
+/// Changes the settings of one topic. `edit` turns the present settings into the new ones.
 async fn alter<'a>(
     client: &Client,
     resource_type: i8,

@@ -1,4 +1,11 @@
-//! The join: of a new, pending, known or adopted member, or of a static member's successor.
+//! Handles JoinGroup in a group of the classic protocol. The sender is one of these:
+//!
+//! - A new member. It may first get only its id, and is pending until it joins with that.
+//! - A known member, which joins again.
+//! - A member of an earlier coordinator, which is adopted.
+//! - The successor of a static member: a new process with the same instance id.
+//!
+//! The sender then waits for the next generation, unless its join changes nothing for the others.
 //!
 //! Every check comes before the first change, so a refused join leaves its group as it was.
 
@@ -30,20 +37,20 @@ impl Group {
 
         let previous = previous_id.and_then(|id| self.members.get(id));
         let instance_id = join.instance_id.clone().or_else(|| previous?.instance_id.clone());
-        let added = profile.bytes(id, instance_id.as_deref()) + join.protocol_type.len();
-        let mut freed = self.protocol_type.len();
+        let added_bytes = profile.bytes(id, instance_id.as_deref()) + join.protocol_type.len();
+        let mut freed_bytes = self.protocol_type.len();
         if let Some((id, member)) = previous_id.zip(previous) {
-            freed += member.profile.bytes(id, member.instance_id.as_deref());
+            freed_bytes += member.profile.bytes(id, member.instance_id.as_deref());
         } else if self.pending.contains_key(id) {
-            freed += PENDING_BYTES + id.len();
+            freed_bytes += PENDING_BYTES + id.len();
         }
-        self.check_memory(added, freed, context)?;
+        self.check_memory(added_bytes, freed_bytes, context)?;
 
         let unchanged = previous.is_some_and(|old| old.profile.protocols == profile.protocols);
         let same_type = self.protocol_type == join.protocol_type;
         self.protocol_type = join.protocol_type.clone();
         let mut member = Member::new(instance_id, profile, context.now_ms);
-        let known_leader = match previous_id {
+        let leader_without_rebalance = match previous_id {
             Some(previous_id) if previous_id == id => self.rejoin(id, member, unchanged, context),
             Some(previous_id) => self.replace(previous_id, id, member, join, context),
             None => {
@@ -54,7 +61,7 @@ impl Group {
                 None
             }
         };
-        match known_leader {
+        match leader_without_rebalance {
             Some(leader) if same_type => {
                 self.has_changed |= self.state == State::Stable;
                 context.responses.push_back((ticket, self.joined(id, &leader)));
@@ -97,6 +104,7 @@ impl Group {
         Err(GroupError::InconsistentProtocol)
     }
 
+    /// Responds only with the id, with which the member has to join again.
     fn give_id(
         &mut self,
         ticket: Ticket,
@@ -119,6 +127,7 @@ impl Group {
         Ok(())
     }
 
+    /// Adds a member. The first ones of a group wait a moment for others that start with them.
     fn admit(&mut self, id: &str, member: Member, context: &Context<'_>) {
         if !member.adopted && (self.state == State::Empty || self.delay_end_ms.is_some()) {
             self.delay_end_ms = Some(context.now_ms.saturating_add(context.initial_delay_ms));
@@ -170,6 +179,7 @@ impl Group {
         known_leader.filter(|_| stays)
     }
 
+    /// Starts a rebalance, at whose end the join gets its response.
     fn wait_for_generation(&mut self, ticket: Ticket, id: &str, context: &mut Context<'_>) {
         self.prepare_rebalance(context);
         self.leader.get_or_insert_with(|| id.to_owned());

@@ -1,9 +1,13 @@
 //! One member of a group: what it said in its join, its timeouts, and its waiting requests.
+//!
+//! An adopted member is one that an earlier coordinator has admitted. This one knows only its id,
+//! and assumes the rest until the member joins again.
 
 use bytes::Bytes;
 
 use super::messages::{GroupError, Join, Ticket};
 
+/// The session timeouts that a member may ask for.
 const SESSION_MS_MIN: u64 = 1_000;
 const SESSION_MS_MAX: u64 = 1_800_000;
 /// A shorter timeout would remove a member before its sync can arrive.
@@ -11,7 +15,7 @@ pub(super) const REBALANCE_MS_MIN: u64 = 1_000;
 /// Java's defaults, assumed for an adopted member until it joins, unless its id says more.
 const ADOPTED_SESSION_MS: u64 = 45_000;
 const ADOPTED_REBALANCE_MS: u64 = 300_000;
-/// Bounds the work of a vote. Clients offer a handful.
+/// Bounds the work of choosing the protocol that most members prefer. Clients offer a handful.
 const PROTOCOLS_MAX: usize = 64;
 /// Estimates of what is allocated beside strings and bytes.
 const MEMBER_BYTES: usize = 640;
@@ -22,7 +26,9 @@ const PROTOCOL_BYTES: usize = 128;
 pub(super) struct Profile {
     pub(super) client_id: String,
     pub(super) client_host: String,
+    /// The member is removed after this long without a heartbeat.
     pub(super) session_ms: u64,
+    /// How long a rebalance waits for the member to join again.
     pub(super) rebalance_ms: u64,
     /// Empty for an adopted member that has not joined, and for one of the new protocol.
     pub(super) protocols: Vec<(String, Bytes)>,
@@ -83,11 +89,13 @@ impl Profile {
 
 #[derive(Debug)]
 pub(super) struct Member {
+    /// Set for a static member, which keeps its place across its restarts.
     pub(super) instance_id: Option<String>,
     pub(super) profile: Profile,
     pub(super) assignment: Bytes,
     /// When its session last began anew.
     pub(super) seen_ms: u64,
+    /// The JoinGroup and SyncGroup requests that wait for the other members.
     pub(super) waiting_join: Option<Ticket>,
     pub(super) waiting_sync: Option<Ticket>,
     /// It has not sent a sync in the current generation.

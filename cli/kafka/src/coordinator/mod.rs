@@ -4,6 +4,13 @@
 //! does not read, or the new one (`consumer`). An empty group takes the protocol of its next
 //! member. Of an emptied group, only the name is kept, so that the group can be deleted.
 //!
+//! A new coordinator restores groups from the snapshots of its predecessor. Other classic groups
+//! may still have running members. So for its first seconds, it adopts any member whose id an
+//! earlier coordinator of this cluster has given out.
+//!
+//! A join or a sync waits for other members. The driver gives it a number, the [`Ticket`], and
+//! later gets its response from [`Coordinator::poll_response`].
+//!
 //! COORDINATOR-1. Each ticket gets exactly one response. Test: `groups_survive_faults`.
 //!
 //! COORDINATOR-2. The members of a generation agree on leader and protocol, and each gets what
@@ -73,6 +80,7 @@ struct Entry {
 #[derive(Debug)]
 pub struct Coordinator {
     settings: Settings,
+    /// Members of an earlier coordinator are adopted until this time.
     adoption_end_ms: u64,
     ids_given: u64,
     groups: BTreeMap<String, Entry>,
@@ -84,6 +92,7 @@ pub struct Coordinator {
     responses: VecDeque<(Ticket, GroupResponse)>,
     /// The groups whose snapshots have changed since the driver has asked.
     changed: BTreeSet<String>,
+    /// See [`Coordinator::changes`].
     changes: u64,
     /// The names of the groups of the new protocol, and of those that wait for the driver.
     consumer_groups: BTreeSet<String>,
@@ -285,11 +294,13 @@ impl Coordinator {
         }
     }
 
+    /// Whether members of an earlier coordinator may still turn up.
     pub fn is_adopting(&self, now_ms: u64) -> bool {
         now_ms < self.adoption_end_ms
     }
 
-    /// During adoption, a group may only look empty.
+    /// Fails unless the group is known to have no members. During adoption, a group may only look
+    /// empty.
     pub fn check_empty(&self, group: &str, now_ms: u64) -> Result<(), GroupError> {
         if self.is_adopting(now_ms) {
             return Err(GroupError::LoadInProgress);
@@ -415,6 +426,7 @@ impl Coordinator {
         self.settings.memory_bytes_max.saturating_sub(self.bytes + self.patterns.bytes)
     }
 
+    /// Whether an unknown member with this id would be taken for one of an earlier coordinator.
     fn is_adoptable(&self, group: &str, member_id: &str, now_ms: u64) -> bool {
         let Some((prefix, _)) = member_id.split_once('-') else { return false };
         let is_ours = prefix == self.settings.id_prefix

@@ -1,5 +1,5 @@
-//! Keeps the descriptions of the partitions that a connection fetches, so that a request looks up
-//! only those that have changed.
+//! A cache of the partitions that one connection fetches. It keeps the description of each, so that
+//! a Fetch request looks up only those that have changed, and can wait for their next change.
 //!
 //! Clients reorder their partitions, and leave out those whose records they still hold. So a
 //! partition stays for a few requests that lack it.
@@ -27,6 +27,7 @@ use crate::wire::ErrorCode;
 use crate::wire::batch::Codec;
 use crate::wire::messages::FetchRequest;
 
+/// The cache is emptied when one of its partitions was missing from this many requests.
 const IDLE_REQUESTS_MAX: u64 = 8;
 /// The memory for a partition with a name of the usual length, and for its watch.
 const SLOT_BYTES: usize = 1024;
@@ -51,6 +52,7 @@ impl Description {
         Ok(Description { info, topic_id, codec })
     }
 
+    /// Identifies the stream, even if another one gets its name.
     fn key(&self) -> (u32, Lsn) {
         (self.info.log, self.info.id)
     }
@@ -58,14 +60,17 @@ impl Description {
 
 /// Where the subscription has the partitions of one topic of a request.
 pub(super) struct TopicSlots {
+    /// The slot of each partition, in the order of the request.
     pub(super) partitions: Vec<Result<usize, ErrorCode>>,
     /// Partition 0, which has the id and the settings. The request may lack it.
     pub(super) first: Option<usize>,
 }
 
-/// The partitions of a connection. A *slot* is an index into the vectors.
+/// The partitions of a connection. Each has a slot: its index in `streams`, `descriptions` and
+/// `needed_in`.
 #[derive(Default)]
 pub(super) struct Subscription {
+    /// The slots by topic and partition.
     slots_by_topic: HashMap<String, HashMap<i32, usize>>,
     streams: Arc<Vec<String>>,
     pub(super) descriptions: Vec<Result<Description, ErrorCode>>,
@@ -73,6 +78,7 @@ pub(super) struct Subscription {
     needed_in: Vec<u64>,
     request_number: u64,
     has_errors: bool,
+    /// What the last refresh has seen, so that the next one gets only the changes.
     last_look: LastLook,
     /// Each returns its watch when the stream has changed. Empty until a request has to wait.
     changes: FuturesUnordered<BoxFuture<'static, StreamWatch>>,
@@ -111,7 +117,8 @@ impl Subscription {
         }
     }
 
-    /// Such a log may lag or lack a leader, which must not delay the request.
+    /// Whether the cache has partitions in a log that this request does not read. Such a log may
+    /// lag or lack a leader, which must not delay the request.
     fn has_unneeded_log(&self) -> bool {
         let logs_where = |is_needed: bool| -> BTreeSet<u32> {
             let slots = self.needed_in.iter().zip(&self.descriptions);
@@ -122,6 +129,7 @@ impl Subscription {
         !logs.is_empty() && !logs.is_subset(&logs_where(true))
     }
 
+    /// Finds or adds the slots of the partitions in a request, and of partition 0 of each topic.
     fn add_request(
         &mut self,
         client: &Client,
@@ -138,7 +146,8 @@ impl Subscription {
                     let slots = slots_by_topic.entry(name.clone()).or_default();
                     let to_check = (!may_read_all(client, name)).then_some(client);
                     let indices = topic.partitions.iter().map(|one| one.partition);
-                    let found = indices.map(|index| self.request(to_check, slots, name, index));
+                    let found =
+                        indices.map(|index| self.find_or_add_slot(to_check, slots, name, index));
                     found.map(|slot| slot.map_err(|refusal| refusal.code)).collect()
                 }
                 Err(refusal) => vec![Err(refusal.code); topic.partitions.len()],
@@ -164,7 +173,7 @@ impl Subscription {
 
     /// The slot of a partition that the request names. `slots` has those of its topic. `to_check`
     /// is the client, unless it may read them all.
-    fn request(
+    fn find_or_add_slot(
         &mut self,
         to_check: Option<&Client>,
         slots: &mut HashMap<i32, usize>,
@@ -188,6 +197,7 @@ impl Subscription {
         Ok(slot)
     }
 
+    /// Adds a slot, which has an error until the next refresh.
     fn add(&mut self, stream: String) -> usize {
         Arc::make_mut(&mut self.streams).push(stream);
         self.descriptions.push(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));

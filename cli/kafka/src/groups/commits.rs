@@ -1,4 +1,8 @@
-//! Stores the offsets of groups, which are the positions of consumers.
+//! Serves OffsetCommit and TxnOffsetCommit, with which a group stores how far it has read.
+//!
+//! The coordinator first checks the member. Each offset is then stored in the stream of its
+//! partition, as the position of a consumer with the name of the group. `label` adds what a
+//! position cannot express, and `eviction` makes room for new groups.
 //!
 //! Invariants
 //!  COMMITS-1. A group has one commit in flight, or only those of transactions. A read of its
@@ -30,6 +34,7 @@ use crate::wire::messages::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
 };
 
+/// The longest text that a client may store with an offset.
 const METADATA_BYTES_MAX: usize = 4096;
 /// A commit has the appends of this many topics in flight.
 const TOPICS_AT_ONCE: usize = 32;
@@ -56,12 +61,13 @@ struct Allowed<'a> {
     transaction: Option<&'a InTransaction>,
 }
 
-/// The position for a commit.
+/// The position that stands for a committed offset. `is_new_evictable` applies if the group has no
+/// position in the partition yet. `only_markers_follow` comes from [`offsets_before_markers`].
 fn position_for<'a>(
     partition: &'a Partition,
     wanted: &OffsetCommitRequestPartition,
     is_new_evictable: bool,
-    finished: &BTreeSet<(&str, u64)>,
+    only_markers_follow: &BTreeSet<(&str, u64)>,
 ) -> Result<NewPosition<'a>, ErrorCode> {
     let metadata = wanted.committed_metadata.as_deref().unwrap_or_default();
     if metadata.len() > METADATA_BYTES_MAX {
@@ -72,7 +78,7 @@ fn position_for<'a>(
     let end = partition.info.sequences.end;
     let unmoved = position.map_or(partition.info.sequences.start, |position| position.next);
     let next = match u64::try_from(offset) {
-        Ok(next) if finished.contains(&(partition.info.name.as_str(), next)) => end,
+        Ok(next) if only_markers_follow.contains(&(partition.info.name.as_str(), next)) => end,
         Ok(next) if next <= end => next,
         // COMMITS-3.
         _ => unmoved,
@@ -91,22 +97,14 @@ fn position_for<'a>(
     Ok(NewPosition { partition, next, metadata, is_stored })
 }
 
-/// The result of [`store_offsets`].
-struct Attempt {
-    /// Whether each offset is valid.
-    checked: Vec<Result<(), ErrorCode>>,
-    /// Whether the valid ones are stored.
-    stored: Result<(), ClientError>,
-}
-
-async fn store_offsets(
+/// The committed offsets, with their streams, after which only the markers of erasures follow. Such
+/// an offset is stored as the end of its stream, so that the group has no lag.
+async fn offsets_before_markers<'a>(
     client: &Client,
-    group: &str,
     topic: &OffsetCommitRequestTopic,
-    found: &[Result<Partition, ErrorCode>],
-    is_new_evictable: bool,
+    found: &'a [Result<Partition, ErrorCode>],
     allowed: Allowed<'_>,
-) -> Attempt {
+) -> BTreeSet<(&'a str, u64)> {
     // An erasure leaves a hole. As in Kafka, the marker of a transaction may count as lag.
     let mut near_holes = Vec::new();
     for (wanted, partition) in topic.partitions.iter().zip(found) {
@@ -120,17 +118,47 @@ async fn store_offsets(
             near_holes.push((info, offset));
         }
     }
-    let finished = markers::finished(client, &near_holes).await;
+    markers::finished(client, &near_holes).await
+}
+
+/// The result of [`store_offsets`].
+struct Attempt {
+    /// Whether each offset is valid.
+    checked: Vec<Result<(), ErrorCode>>,
+    /// Whether the valid ones are stored.
+    stored: Result<(), ClientError>,
+}
+
+/// Stores the valid offsets of a topic with one append. `found` has the partition of each offset.
+async fn store_offsets(
+    client: &Client,
+    group: &str,
+    topic: &OffsetCommitRequestTopic,
+    found: &[Result<Partition, ErrorCode>],
+    is_new_evictable: bool,
+    allowed: Allowed<'_>,
+) -> Attempt {
+    let only_markers_follow = offsets_before_markers(client, topic, found, allowed).await;
 
     // Of several offsets for one partition, the last one counts.
     let mut positions = BTreeMap::new();
     let mut checked = Vec::new();
     for (wanted, partition) in topic.partitions.iter().zip(found) {
-        let partition = partition.as_ref().map_err(|code| *code);
-        let position =
-            partition.and_then(|one| position_for(one, wanted, is_new_evictable, &finished));
-        checked.push(position.map(|one| drop(positions.insert(wanted.partition_index, one))));
+        let position = match partition {
+            Ok(partition) => {
+                position_for(partition, wanted, is_new_evictable, &only_markers_follow)
+            }
+            Err(code) => Err(*code),
+        };
+        match position {
+            Ok(position) => {
+                positions.insert(wanted.partition_index, position);
+                checked.push(Ok(()));
+            }
+            Err(code) => checked.push(Err(code)),
+        }
     }
+
     let mut parts = Vec::new();
     for one in positions.values() {
         let part = one.partition.part().committing_with(group, one.next, &one.metadata);
@@ -257,6 +285,8 @@ impl Groups {
         TxnOffsetCommitResponse { throttle_time_ms: 0, topics }
     }
 
+    /// Stores the offsets of all topics. If the commit was not allowed, each partition gets that
+    /// error.
     async fn commit_topics(
         &self,
         client: &Client,
@@ -302,11 +332,13 @@ fn partitions_in(topics: &[OffsetCommitRequestTopic]) -> Vec<coordinator::Partit
     partitions
 }
 
+/// The partitions in which the group is new.
 fn streams_without_position(found: &[Result<Partition, ErrorCode>]) -> BTreeSet<String> {
     let partitions = found.iter().flatten().filter(|one| one.position.is_none());
     partitions.map(|one| one.info.name.clone()).collect()
 }
 
+/// The offsets of a transaction, in the type of an ordinary commit.
 fn plain_topic(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     let partitions = topic.partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
         partition_index: partition.partition_index,

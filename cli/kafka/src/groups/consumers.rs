@@ -1,4 +1,8 @@
-//! Serves ConsumerGroupHeartbeat: checks a request, and responds once its effect is stored.
+//! Serves ConsumerGroupHeartbeat, the only request with which a member of the new protocol
+//! (KIP-848) joins, stays in and leaves its group.
+//!
+//! The request is checked, and passed to the coordinator. The response, which may have a new
+//! assignment, waits until the change of the group is stored.
 
 use cairnlog_replication::frontend::Permission;
 
@@ -48,7 +52,8 @@ fn flaw_of(version: i16, request: &ConsumerGroupHeartbeatRequest) -> Option<Stri
     Some(flaw.to_owned())
 }
 
-fn checked(
+/// Checks the fields and the client's permissions, and converts the request for the coordinator.
+fn check_request(
     client: &Client,
     header: &RequestHeader,
     request: ConsumerGroupHeartbeatRequest,
@@ -83,6 +88,7 @@ fn checked(
         }
         heartbeat.topics = Some(names.into_iter().map(TopicName::from).collect());
     }
+    // The partitions that the member says it has, each as the id of its topic and its index.
     let listed = request.topic_partitions.map(|topics| {
         let by_topic =
             topics.iter().map(|topic| topic.partitions.iter().map(|n| (topic.topic_id, *n)));
@@ -110,7 +116,9 @@ impl Groups {
         header: &RequestHeader,
         request: ConsumerGroupHeartbeatRequest,
     ) -> ConsumerGroupHeartbeatResponse {
-        let heard = async { self.hear(client, checked(client, header, request)?).await };
+        let heard = async {
+            self.pass_to_coordinator(client, check_request(client, header, request)?).await
+        };
         match heard.await {
             Ok(heard) => {
                 let assignment = heard.assignment.map(|topics| {
@@ -137,8 +145,16 @@ impl Groups {
         }
     }
 
-    async fn hear(&self, client: &Client, mut request: Heartbeat) -> Result<Heard, Refusal> {
-        let bare = |code| Refusal::new(code, "");
+    /// Adds the topics that the member's pattern matches, lets the coordinator decide, and waits
+    /// until its change is stored.
+    async fn pass_to_coordinator(
+        &self,
+        client: &Client,
+        mut request: Heartbeat,
+    ) -> Result<Heard, Refusal> {
+        let without_text = |code| Refusal::new(code, "");
+        // `matching` matches a new pattern in the background. Until then, the member asks more
+        // often.
         let mut awaits_matches = false;
         match self.with_term(|term, _| term.coordinator.pattern_state(&request)) {
             None | Some(PatternState::None) => {}
@@ -164,15 +180,18 @@ impl Groups {
         let handled = self.with_lease(|term, now_ms| {
             (term.id, term.coordinator.handle_consumer_heartbeat(&request, now_ms))
         });
-        let (term_id, heard) = handled.await.map_err(bare)?;
+        let (term_id, heard) = handled.await.map_err(without_text)?;
         let mut heard = heard.map_err(|error| self.refusal_of(client, &request, error))?;
-        self.wait_until_kept(term_id, &request.group, Some(heard.change)).await.map_err(bare)?;
+        self.wait_until_kept(term_id, &request.group, Some(heard.change))
+            .await
+            .map_err(without_text)?;
         if awaits_matches {
             heard.interval_ms = heard.interval_ms.min(WAITING_INTERVAL_MS);
         }
         Ok(heard)
     }
 
+    /// Adds a message to the errors that a user can act on.
     fn refusal_of(&self, client: &Client, request: &Heartbeat, error: GroupError) -> Refusal {
         let code = self.code_of(error);
         let group = &request.group;

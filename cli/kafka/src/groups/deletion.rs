@@ -1,4 +1,7 @@
-//! Deletes the offsets of groups: DeleteGroups and OffsetDelete.
+//! Deletes the offsets of groups.
+//!
+//! DeleteGroups deletes all offsets of a group that has no members. OffsetDelete deletes those of
+//! some partitions, unless the group has subscribed to their topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +46,7 @@ impl Subscriptions {
 }
 
 impl Groups {
+    /// Serves DeleteGroups.
     pub(crate) async fn delete(
         &self,
         client: &Client,
@@ -70,6 +74,7 @@ impl Groups {
         }
     }
 
+    /// Serves OffsetDelete.
     pub(crate) async fn delete_offsets(
         &self,
         client: &Client,
@@ -107,7 +112,10 @@ impl Groups {
 
             let mut partitions = Vec::new();
             for (partition_index, found) in indices.into_iter().zip(&found) {
-                let error_code = code_of_result(found.as_ref().map_err(|code| *code).and(stored));
+                let error_code = match found {
+                    Ok(_) => code_of_result(stored),
+                    Err(code) => *code,
+                };
                 partitions.push(OffsetDeleteResponsePartition { partition_index, error_code });
             }
             topics.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
@@ -135,6 +143,7 @@ impl Groups {
     }
 }
 
+/// Whether the request names topics, and the client may read none of their partitions.
 fn may_read_no_topic(client: &Client, request: &OffsetDeleteRequest) -> bool {
     let mut streams = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().filter_map(|one| stream_of(&topic.name, one.partition_index).ok())

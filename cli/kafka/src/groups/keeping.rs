@@ -1,4 +1,8 @@
-//! Keeps the groups in log 1, and gives them to the next coordinator.
+//! Stores the members and assignments of the groups in log 1, so that the next coordinator can
+//! continue them without a rebalance.
+//!
+//! Each group is stored as a snapshot, in notes (`slots`). The coordinator numbers its changes, and
+//! a response to a member waits until its change is stored.
 //!
 //! The *stamp* is a note with an epoch and the lineages. It says that the coordinator of that epoch
 //! has kept the snapshots up to date. One that cannot write deletes it, which a full disk allows.
@@ -20,6 +24,7 @@ use super::slots::Slots;
 use super::{Groups, MEMORY_BYTES_MAX, TICK_INTERVAL, Term};
 use crate::wire::ErrorCode;
 
+/// The folder of the notes.
 const FOLDER: &str = "kafka-groups";
 const STAMP: &str = "stamp";
 /// The note that says that a group has had the new protocol.
@@ -41,8 +46,9 @@ const WARNING_DELAY: Duration = Duration::from_secs(10);
 /// Which changes of the coordinator need no more waiting for the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Kept {
+    /// The number of the last such change, for all groups but the postponed ones.
     changes: u64,
-    /// The lower numbers of the groups whose write is postponed.
+    /// That number for each group whose write is postponed.
     postponed: BTreeMap<String, u64>,
 }
 
@@ -132,6 +138,7 @@ struct Keeper<'a> {
     stamp: Option<String>,
     /// Whether the log may have a stamp of this epoch. A write that failed may have been stored.
     may_have_stamp: bool,
+    /// Whether the log has the note [`IN_USE`].
     has_in_use: bool,
     /// The changes that the slots have got.
     taken: Kept,
@@ -140,6 +147,7 @@ struct Keeper<'a> {
 }
 
 impl Keeper<'_> {
+    /// Loads the groups, and then writes their changes until the term ends.
     async fn run(&mut self) -> Option<()> {
         let mut slots = self.load().await?;
         let mut written_at = Instant::now();
@@ -174,12 +182,14 @@ impl Keeper<'_> {
         }
     }
 
+    /// Lets the requests go on that wait for these changes.
     fn publish(&self, kept: Kept) -> Option<()> {
         self.groups.in_term(self.term_id, |term, _| {
             term.kept.send_replace(Some(kept));
         })
     }
 
+    /// Reads the notes, and gives the groups to the coordinator if their stamp is current.
     async fn load(&mut self) -> Option<Slots> {
         let deadline = Instant::now() + ACCESS_TIME_MAX;
         let mut is_late = false;
@@ -212,7 +222,7 @@ impl Keeper<'_> {
         }))
     }
 
-    /// KEEPING-1.
+    /// Whether the snapshots under this stamp are the latest state of the groups (KEEPING-1).
     async fn is_current(&self, stamp: &str, deadline: Instant) -> bool {
         let Some((epoch, lineages)) = stamp.split_once(' ') else { return false };
         let Ok(epoch) = epoch.parse().map(Epoch::new) else { return false };

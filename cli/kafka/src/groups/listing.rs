@@ -1,4 +1,7 @@
 //! Describes and lists groups: DescribeGroups, ConsumerGroupDescribe and ListGroups.
+//!
+//! The coordinator knows the groups that have members. A group that has only offsets is reported as
+//! empty. Topics that the client may not describe are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +28,8 @@ fn may_know(client: &Client, topic: &str) -> bool {
     stream_of_topic(topic).is_ok_and(|stream| client.may_describe(&stream))
 }
 
-/// The assignments of a classic group are its leader's bytes, and stay as they are.
+/// Removes the topics that the client may not describe from the assignments. Those of a classic
+/// group are its leader's bytes, and stay as they are.
 fn hide_topics(client: &Client, group: &mut GroupDescription) {
     for member in group.members.iter_mut().filter(|_| group.subscribed.is_some()) {
         let mut topics = decode_assignment(CONSUMER, &member.assignment);
@@ -44,6 +48,7 @@ fn described_assignment(client: &Client, topics: Vec<TopicPartitions>) -> Descri
     DescribedAssignment { topic_partitions: described.collect() }
 }
 
+/// `names_left` is what the response has left of [`SUBSCRIBED_NAMES_MAX`].
 fn described_consumer(
     client: &Client,
     member: ConsumerDescription,
@@ -68,7 +73,8 @@ fn described_consumer(
 }
 
 impl Groups {
-    /// Other groups are reported as missing, so that tools ask DescribeGroups.
+    /// Serves ConsumerGroupDescribe. Classic groups are reported as missing, so that tools ask
+    /// DescribeGroups.
     pub(crate) async fn describe_consumers(
         &self,
         client: &Client,
@@ -106,6 +112,7 @@ impl Groups {
         ConsumerGroupDescribeResponse { throttle_time_ms: 0, groups }
     }
 
+    /// Serves DescribeGroups.
     pub(crate) async fn describe(
         &self,
         client: &Client,

@@ -1,5 +1,8 @@
-//! Matches the patterns of subscriptions with the listed topics. That can be slow, so it delays no
-//! lookup of a topic.
+//! Finds the topics for members that have subscribed with a regular expression.
+//!
+//! A background task lists all topics, matches them with the patterns, and gives the result to the
+//! coordinator. That can be slow, so it is apart from the task in `targets`, which looks up topics
+//! by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +19,12 @@ const MATCHES_MAX: usize = 1_000_000;
 #[derive(Default)]
 struct Matcher {
     topics: BTreeSet<TopicName>,
-    /// It lacks the patterns beyond [`MATCHES_MAX`].
+    /// The topics of each pattern. It lacks the patterns beyond [`MATCHES_MAX`].
     matches: BTreeMap<String, Matches>,
 }
 
 impl Matcher {
+    /// Matches a known pattern only with the topics that are new, and a new pattern with all.
     fn update(mut self, topics: BTreeSet<TopicName>, patterns: Vec<String>) -> Matcher {
         let added: BTreeSet<TopicName> = topics.difference(&self.topics).cloned().collect();
         let mut matches = BTreeMap::new();
@@ -48,7 +52,7 @@ fn matching(pattern: &str, topics: &BTreeSet<TopicName>) -> Vec<TopicName> {
 }
 
 impl Groups {
-    /// Never returns.
+    /// Matches the patterns whenever the coordinator asks for that. Never returns.
     pub(super) async fn keep_matches(&self) {
         let mut matcher = Matcher::default();
         loop {
@@ -60,13 +64,14 @@ impl Groups {
             let listed = self.broker.streams.list_topics(|info| topic_of_stream(&info.name));
             let Ok(names) = listed.await else { continue };
 
-            let count = patterns.len();
+            let pattern_count = patterns.len();
             let topics = names.into_iter().flatten().map(TopicName::from).collect();
             let updated = spawn_blocking(move || matcher.update(topics, patterns));
             matcher = updated.await.unwrap_or_default();
             let matches = matcher.matches.clone();
             let ended = self.in_term(term_id, |term, _| term.coordinator.end_matching(matches));
-            if matcher.matches.len() < count || ended.is_some_and(|result| result.is_err()) {
+            if matcher.matches.len() < pattern_count || ended.is_some_and(|result| result.is_err())
+            {
                 self.broker.warn(format!(
                     "the patterns of Kafka's consumers match more topics than fit into the groups' \
                      memory, at most {MATCHES_MAX}, so some of them miss new topics"

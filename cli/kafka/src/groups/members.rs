@@ -1,4 +1,5 @@
-//! Serves the requests with which members of the classic protocol join and leave a group.
+//! Serves JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests of members of the classic
+//! protocol. Each function converts a request for the coordinator, and its result for the client.
 
 use super::{Groups, code_of_result};
 use crate::broker::Client;

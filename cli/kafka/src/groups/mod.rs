@@ -1,9 +1,14 @@
-//! Drives the coordinator of consumer groups on the leader of log 1.
+//! Serves the requests about consumer groups, on the leader of log 1.
 //!
-//! `members` serves the requests about membership in the classic protocol, and `consumers` those of
-//! the new one, for which `targets` and `matching` work in the background. `listing` describes
-//! groups. `commits` and `fetching` serve the requests about offsets. `keeping` stores the groups
-//! in `slots`, for the next coordinator.
+//! The decisions are in `coordinator`, a state machine without I/O. [`Groups`] drives it: it passes
+//! on requests and time, and stores what has to survive. Each epoch that this node leads gets a new
+//! coordinator, in a [`Term`].
+//!
+//! - `members` and `consumers` serve the requests about membership, in the classic and the new
+//!   protocol. For the latter, `targets` and `matching` work in the background.
+//! - `commits`, `fetching` and `deletion` serve the requests about offsets.
+//! - `listing` describes groups.
+//! - `keeping` stores the groups in `slots`, for the next coordinator.
 //!
 //! Invariants
 //!  GROUPS-1. The coordinator responds only under the lease of log 1, and forgets everything when
@@ -64,6 +69,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Groups {
     broker: Arc<Broker>,
     started: Instant,
+    /// `None` unless this node leads log 1.
     term: Mutex<Option<Term>>,
     /// Tells `keeping` of a new term, or of a change of a snapshot.
     changed: Notify,
@@ -92,17 +98,18 @@ enum Queue {
     TransactionalId(String),
 }
 
-/// The state of one epoch. Dropping it responds to the waiting requests.
+/// The coordinator of one epoch, and the requests that wait for it. Dropping it responds to them.
 struct Term {
-    /// A random number.
+    /// A random number, by which a task notices that its term has ended.
     id: u64,
-    /// `None` until the stored groups are loaded.
+    /// Which changes of the groups are stored. `None` until the stored groups are loaded.
     kept: watch::Sender<Option<Kept>>,
     epoch: Epoch,
     began: Instant,
     /// Connections with lower numbers are older than the term.
     first_connection: u64,
     coordinator: Coordinator,
+    /// The requests that the coordinator responds to later, by the numbers that they were given.
     waiting: HashMap<Ticket, oneshot::Sender<GroupResponse>>,
     next_ticket: Ticket,
 }
@@ -166,7 +173,8 @@ impl Groups {
         }
     }
 
-    /// Runs `work` with the state of the current epoch and the time. `None` unless this node leads.
+    /// Runs `work` with the current term and the time. First ends or begins a term, if the
+    /// leadership has changed. `None` unless this node leads.
     fn with_term<T>(&self, work: impl FnOnce(&mut Term, u64) -> T) -> Option<T> {
         let mut term = self.term.lock();
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);

@@ -1,5 +1,9 @@
 //! Keeps the batches of a connection from overtaking those that its client will retry (PRODUCE-1).
 //! No I/O or clock.
+//!
+//! A producer sends batches without waiting for responses. If one fails, later ones for its
+//! partition are under way already, and storing them would change the order. So after a failure,
+//! the partition takes only the failed batches, which it recognizes by their checksums.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -12,13 +16,14 @@ const CHECKSUM_BYTES: Range<usize> = 17..21;
 /// The memory for a partition that waits for retries, besides its name.
 const ENTRY_BYTES: usize = 512;
 
-/// Recognizes a batch when it arrives again.
+/// Recognizes a batch when it arrives again. `None` if the batch is too short to have one.
 pub(super) type Checksum = Option<[u8; 4]>;
 
 pub(super) fn checksum_of(batch: &[u8]) -> Checksum {
     batch.get(CHECKSUM_BYTES)?.try_into().ok()
 }
 
+/// The error for a batch that would overtake a retry. Clients retry after it.
 pub(super) fn behind_failure() -> Refusal {
     let text = "the batch was not stored, because an earlier one has failed";
     Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, text)
@@ -28,6 +33,7 @@ pub(super) fn behind_failure() -> Refusal {
 #[derive(Default)]
 pub(super) struct Retries(BTreeMap<String, Barrier>);
 
+/// What a partition accepts after an error.
 enum Barrier {
     /// All further batches get this error.
     Closed(Refusal),
@@ -54,6 +60,7 @@ impl Retries {
         }
     }
 
+    /// Refuses all further batches for the stream on this connection.
     pub(super) fn close(&mut self, stream: &str, refusal: Refusal) {
         self.0.insert(stream.to_owned(), Barrier::Closed(refusal));
     }
@@ -66,7 +73,9 @@ impl Retries {
                 checksums.append(later);
                 *later = checksums;
             }
-            None => drop(self.0.insert(stream.to_owned(), Barrier::Awaits(checksums))),
+            None => {
+                self.0.insert(stream.to_owned(), Barrier::Awaits(checksums));
+            }
         }
     }
 

@@ -19,12 +19,14 @@ use crate::wire::messages::{
     ListTransactionsResponse, PartitionResponse, ProducerState, TopicResponse, TransactionState,
 };
 
+/// Transactional ids are fetched in pages of this many.
 const IDS_PER_STEP: usize = 256;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The memory for an entry of a list, besides its id.
 const ENTRY_BYTES: usize = 80;
 const ONGOING: &str = "Ongoing";
-/// A transaction ends atomically here, so it is never in one of the last four.
+/// Kafka's names for the states of a transaction. One ends atomically here, so it is never in the
+/// last four.
 const STATES: [&str; 8] = [
     "Empty",
     ONGOING,
@@ -159,6 +161,7 @@ pub(crate) async fn describe_producers(
     DescribeProducersResponse { throttle_time_ms: 0, topics }
 }
 
+/// The producers that have an open transaction in a stream.
 async fn producers_of(client: &Client, stream: StreamInfo) -> Result<Vec<ProducerState>, Refusal> {
     if stream.stable_sequence.is_none() {
         return Ok(Vec::new());
