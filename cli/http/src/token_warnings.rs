@@ -36,6 +36,7 @@ pub(crate) fn scope_warnings(id: &str, scope: &Scope, issuer: &Permissions) -> V
     let own_prefixes = issuer_prefixes(issuer);
     let streams = scope.streams.as_ref().filter(|streams| !is_empty(streams));
     let root = NameSet::Exact(ROOT_BASIN.to_owned());
+    // A scope that names only streams is about those outside of any basin.
     let basins = scope.basins.as_ref().or(streams.and(Some(&root)));
     let operations = operations_of(scope);
 
@@ -67,6 +68,7 @@ pub(crate) fn scope_warnings(id: &str, scope: &Scope, issuer: &Permissions) -> V
     warnings
 }
 
+/// The prefixes for which the issuer has any permission.
 fn issuer_prefixes(issuer: &Permissions) -> Vec<String> {
     match issuer.to_forwarded() {
         Some(token) => [token.read, token.append, token.manage].concat(),
@@ -74,6 +76,7 @@ fn issuer_prefixes(issuer: &Permissions) -> Vec<String> {
     }
 }
 
+/// In S2, the exact name "" matches nothing.
 fn is_empty(names: &NameSet) -> bool {
     matches!(names, NameSet::Exact(name) if name.is_empty())
 }

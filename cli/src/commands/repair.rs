@@ -1,5 +1,8 @@
 //! `repair`: print the plan of a repair, or carry it out.
 //!
+//! The engine makes the plan. This file decides whether it may run, and tells the user what to do
+//! next.
+//!
 //! Refuses to mark records as lost while other replicas may still have them, unless the user passes
 //! `--alone`. `--copy` declares that the directory is a file copy of a running log, whose
 //! incomplete tail can be cut off.
@@ -23,6 +26,7 @@ use crate::args::RepairArgs;
 use crate::exit::{Context, Exit, Failure, may_be_copy};
 use crate::output;
 
+/// Explains why a repair may need more space than its plan says.
 const SHARED_BLOCKS: &str = "A reflink (as from `cp` on XFS) or a snapshot of the directory shares \
                              its blocks, so that even overwriting a file needs space";
 
@@ -31,13 +35,9 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);
 
-    let other_members = StoppedLog::at(directory).and_then(|log| log.other_members());
-    let other_members = match other_members {
-        // The plan tells whether the superblock is lost for good.
-        Err(OpenError::Superblock { .. }) => None,
-        result => Some(result.map_err(|error| Failure::open(directory, &error))?),
-    };
+    let other_members = count_other_members(directory)?;
     let report = run_repair(args, directory, other_members)?;
+    // The plan could read the superblock, although the first attempt could not.
     if other_members.is_none() && report.verdict.is_some() {
         let text = "the disk fails to read the log's metadata at times: check it, and try again";
         return Err(format!("{}: {text}", directory.display()).into());
@@ -83,6 +83,16 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
         return Err(Exit::No.into());
     }
     if report.is_done || report.steps.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
+}
+
+/// The number of other nodes that have the log. `None` if the superblock is unreadable: the plan
+/// tells whether it is lost for good.
+fn count_other_members(directory: &Path) -> Result<Option<usize>, Failure> {
+    match StoppedLog::at(directory).and_then(|log| log.other_members()) {
+        Ok(count) => Ok(Some(count)),
+        Err(OpenError::Superblock { .. }) => Ok(None),
+        Err(error) => Err(Failure::open(directory, &error)),
+    }
 }
 
 /// Plans the repair. With `--confirm`, carries out that same plan, unless something speaks against

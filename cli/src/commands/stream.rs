@@ -1,4 +1,7 @@
-//! `stream`: create, list, change and delete streams.
+//! `stream`: create, list, change and delete streams, in a directory or on servers.
+//!
+//! `run` passes the commands that cover several logs to their own modules. For all others, it finds
+//! the log, and `run_at` opens it, runs the command and prints the outcome.
 
 mod list;
 mod partition;

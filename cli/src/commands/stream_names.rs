@@ -1,6 +1,11 @@
-//! Applies the rule of [`cairnlog_kafka::NamedStream`] to the arguments of a command, before it
-//! runs: `NAME~0` becomes `NAME`, and a change that takes partition 0 for its topic is refused.
-//! `append` and `work` apply the rule themselves, because it depends on their records and on time.
+//! Checks the names of streams in the arguments of a command, before it runs.
+//!
+//! Partition 0 of a topic is the stream with the topic's name. So a user who trims `orders` may
+//! mean the whole topic, and would trim only one partition. Such a change is refused, with advice.
+//! `orders~0` names that partition explicitly, and is replaced by `orders`.
+//!
+//! [`cairnlog_kafka::NamedStream`] has the rule. `append` and `work` apply it themselves, because
+//! it depends on their records and on time.
 
 use cairnlog_kafka::topic_of_stream;
 use cairnlog_replication::StreamInfo;
@@ -14,6 +19,7 @@ use crate::exit::Failure;
 /// How to make a change in a whole topic, given the name of that topic.
 type Advice = fn(&str) -> String;
 
+/// Checks and replaces the names in a command.
 pub(crate) fn resolve_in(command: &mut Command) -> Result<(), Failure> {
     match command {
         Command::Read(args) => {
@@ -80,8 +86,8 @@ fn advice_for(command: &StreamCommand) -> Option<Advice> {
     Some(advice)
 }
 
-/// `advice` is `None` if the command may take partition 0 unasked. `locate` finds the log of a
-/// stream.
+/// Replaces `NAME~0` by `NAME`. Fails with `advice` if a plain name is that of a topic with several
+/// partitions; without advice, such a name is accepted. `locate` finds the log of a stream.
 fn resolve_name(
     name: &mut String,
     advice: Option<Advice>,

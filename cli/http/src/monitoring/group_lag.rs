@@ -51,6 +51,7 @@ impl GroupLag {
         *self.rows.lock() = None;
     }
 
+    /// Starts a listing, unless one runs or has just ended, and waits for it up to [`WAIT_MAX`].
     async fn refresh(&self, operator: &Arc<Operator>) {
         let Ok(guard) = Arc::clone(&self.lock).try_lock_owned() else { return };
         let operator = Arc::clone(operator);
@@ -62,6 +63,7 @@ impl GroupLag {
             let list = operator.ask(&permissions, Ipv4Addr::LOCALHOST.into(), &ListGroups {}).await;
             let complete = list.ok().filter(|list| list.unknown_members.is_none());
             *rows.lock() = complete.map(|list| list.groups);
+            // Keeping the lock keeps further scrapes from starting a listing during the pause.
             let next = Instant::now() + PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR);
             tokio::spawn(async move {
                 sleep_until(next).await;

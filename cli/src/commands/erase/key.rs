@@ -1,5 +1,9 @@
-//! `--key`: removes the records of a key from a stream and the other partitions of its topic,
-//! before the erasure. No output has the key.
+//! `stream erase --key`: removes the records of a key from a stream and the other partitions of its
+//! topic. No output has the key.
+//!
+//! [`FoundKey`] has the three steps: `search` counts the records, and `remove` removes them from
+//! the streams. The caller then erases them from the files. At last, `check_later_records` looks
+//! for records with the key that were appended meanwhile.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -38,7 +42,7 @@ impl FoundKey {
     ) -> Result<FoundKey, Failure> {
         let others = partitions.map(|topic| topic.remaining).unwrap_or_default();
         let searches = args.stream.iter().chain(&others).map(|stream| KeySearch::new(stream));
-        let found = finish("searching", searches, step)
+        let found = run_searches("searching", searches, step)
             .map_err(|failure| failure.with_note("nothing was changed"))?;
         if found.records() == 0 {
             let losses = found.losses().map(|loss| format!(". Also, {loss}")).collect::<Vec<_>>();
@@ -58,9 +62,10 @@ impl FoundKey {
     }
 
     pub(super) fn remove(&self, step: Step<'_>, report: &mut Report) -> Result<(), Failure> {
-        finish("removing the key from", self.0.iter().map(KeySearch::removing), step).map_err(
-            |failure| failure.with_note("the key is not erased: run the same command again"),
-        )?;
+        run_searches("removing the key from", self.0.iter().map(KeySearch::removing), step)
+            .map_err(|failure| {
+                failure.with_note("the key is not erased: run the same command again")
+            })?;
         report.set_removed_key(self.records(), self.streams());
         for loss in self.losses() {
             report.add_key_problem(loss);
@@ -72,6 +77,7 @@ impl FoundKey {
         self.0.iter().map(|search| search.stream().to_owned()).collect()
     }
 
+    /// A message for each stream in which lost records could not be searched.
     fn losses(&self) -> impl Iterator<Item = String> {
         self.0.iter().filter_map(KeySearch::describe_loss)
     }
@@ -96,6 +102,7 @@ impl FoundKey {
         }
     }
 
+    /// Why the files may still have the key. `None` if they do not.
     fn find_later_problem(
         &self,
         partitions: Option<Partitions>,
@@ -105,7 +112,7 @@ impl FoundKey {
         added.retain(|stream| self.0.iter().all(|search| search.stream() != stream.as_str()));
         let known = self.0.iter().map(KeySearch::of_later_records);
         let searches: Vec<_> = known.chain(added.iter().map(|name| KeySearch::new(name))).collect();
-        let later = finish("checking", searches.iter().cloned(), records.step)?;
+        let later = run_searches("checking", searches.iter().cloned(), records.step)?;
         if later.records() > 0 {
             let problem = "new records have the key: stop their writer, and erase the key again";
             return Ok(Some(problem.to_owned()));
@@ -114,7 +121,7 @@ impl FoundKey {
             let info = (records.describe)(search.stream())?;
             if info.removed_records > 0 && info.revision >= records.erased_lsn {
                 let with_holes = std::iter::once(search.including_holes());
-                if finish("checking", with_holes, records.step)?.records() > 0 {
+                if run_searches("checking", with_holes, records.step)?.records() > 0 {
                     return Ok(Some(format!(
                         "new records of {:?} have the key, and the files keep them although they \
                          were aborted or superseded: stop their writer, and run `cairnlog stream \
@@ -138,7 +145,7 @@ impl FoundKey {
 }
 
 /// Runs the searches to their ends, with lines of progress that begin with `verb`.
-fn finish(
+fn run_searches(
     verb: &str,
     searches: impl Iterator<Item = KeySearch>,
     step: Step<'_>,

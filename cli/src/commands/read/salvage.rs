@@ -23,6 +23,7 @@ pub(super) fn report_hidden_records(
     completeness: &Completeness,
 ) -> Result<(), Failure> {
     let Location::Directory(directory) = location else { return Ok(()) };
+    // A read that ends within the known records cannot miss any that damage at the end hides.
     let has_offset = |to: Lsn| {
         let info = open::stream_reader(directory).and_then(|reader| Ok(reader.info(name)?));
         info.is_ok_and(|info| to.get() <= info.sequences.end)
@@ -56,6 +57,7 @@ fn lacks_last_values(directory: &Path, name: &str) -> Result<bool, StreamError> 
     Ok(horizon_lsn > end_lsn && info.removed_records > 0 && info.revision >= end_lsn)
 }
 
+/// `--salvage`: prints the intact records of a stream, and reports the lost ones between them.
 pub(super) fn print_stream(
     args: &ReadArgs,
     directory: &Path,

@@ -34,6 +34,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// `DIR.recovering`, into which the logs are restored before they move into place.
 fn scratch_of(directory: &Path) -> PathBuf {
     with_suffix(directory, ".recovering")
 }
@@ -58,6 +59,7 @@ pub(super) fn remove_scratch(directory: &Path) -> Result<(), Failure> {
     fs::remove_dir_all(&scratch).context(scratch.display())
 }
 
+/// The restore of the logs that the plan takes from the backup.
 pub(super) struct Job<'a> {
     pub(super) directory: &'a Path,
     pub(super) node: NodeId,
@@ -74,7 +76,9 @@ impl Job<'_> {
     ) -> Result<Vec<PathBuf>, Failure> {
         let directory = self.directory;
         let has = |name: &str| is_taken(&directory.join(name)).context(directory.display());
-        if !(has("superblock")? || has(LOGS_DIRECTORY)?) || has(RESTORED)? {
+        let has_logs = has("superblock")? || has(LOGS_DIRECTORY)?;
+        // With `RESTORED`, an interrupted run has already restored into the directory itself.
+        if !has_logs || has(RESTORED)? {
             self.reclaim_scratch().context(directory.display())?;
             remove_scratch(directory)?;
             self.restore_to(directory, completeness)?;
@@ -137,6 +141,7 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Restores all logs into `path`, and reports what they lack.
     fn restore_to(&self, path: &Path, completeness: &Completeness) -> Result<(), Failure> {
         let Backup { url, store, target, extents } = self.backup;
         let was_built = is_taken(&path.join(RESTORED)).context(path.display())?;
@@ -170,6 +175,8 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Exchanges the logs in the directory for those in `scratch`. Returns the new paths of the old
+    /// ones.
     fn move_into_place(&self, scratch: &Path) -> io::Result<Vec<PathBuf>> {
         let mut replaced = Vec::new();
         let mut logs: Vec<u32> = directories(scratch).into_iter().map(|(log, _)| log).collect();
@@ -189,6 +196,7 @@ impl Job<'_> {
             return Ok(replaced);
         }
 
+        // The directory of log 1 contains the other logs, which wait outside while it is exchanged.
         if is_taken(&scratch.join(LOGS_DIRECTORY))? {
             fs::remove_dir_all(scratch.join(LOGS_DIRECTORY))?;
         }

@@ -1,4 +1,7 @@
-//! Collects what the directory, the backup and the peers have. What cannot be read is an error.
+//! The first step of `recover`: finds out which records this node's directory and the backup have,
+//! and asks the other nodes. `plan` then decides from these facts where each log comes from.
+//!
+//! What cannot be read is an error, because it may have the newest records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,15 +37,19 @@ const OTHER_NAMES: [&str; 3] = [LOGS_DIRECTORY, "restoring", "discarded"];
 const WITHOUT_BACKUP: &str = "nothing was changed, because the backup may have the newest records. \
     If it is lost for good, add --from-directory";
 
+/// What was found.
 pub(super) struct Survey {
+    /// The input of the plan.
     pub(super) facts: Facts,
     pub(super) stored: Stored,
+    /// The key that has the leader of the cluster, if the server uses etcd.
     pub(super) etcd_key: Option<EtcdKey>,
 }
 
 /// What is at `backup_to`. Empty if the cluster has never had a backup there.
 #[derive(Default)]
 pub(super) struct Stored {
+    /// The backups at the URL, one for each recovery, and the servers that may still write to them.
     /// `None` if the new lineage needs no folder, or cannot get one.
     pub(super) folders: Option<(Folders, Writers)>,
     pub(super) backup: Option<Backup>,
@@ -53,6 +60,7 @@ pub(super) struct Backup {
     pub(super) url: BackupUrl,
     pub(super) store: Arc<dyn Store>,
     pub(super) target: Target,
+    /// Which records the backup has of each log, by its number.
     pub(super) extents: BTreeMap<u32, BackupExtent>,
 }
 
@@ -95,6 +103,7 @@ pub(super) fn run(
     Ok(Survey { facts, stored, etcd_key })
 }
 
+/// What the directory and the backup have of each log, by its number.
 fn describe_logs(
     args: &RecoverArgs,
     serve: &ServeArgs,
@@ -151,6 +160,8 @@ fn names_in(directory: &Path) -> Result<Vec<String>, Failure> {
     names.collect::<io::Result<_>>().context(directory.display())
 }
 
+/// Opens the logs that have survived in the directory, by their numbers. Fails if one is in use or
+/// damaged.
 fn open_logs(directory: &Path) -> Result<BTreeMap<u32, Survivor>, Failure> {
     let mut survivors = BTreeMap::new();
     if directory.join(RESTORED).try_exists().context(directory.display())? {
@@ -221,6 +232,7 @@ impl Stored {
     }
 }
 
+/// A log that has survived in the directory.
 struct FoundLog<'a> {
     log: u32,
     path: &'a Path,

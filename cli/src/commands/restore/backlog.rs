@@ -1,5 +1,8 @@
-//! Deals with what the servers have beyond the end of the backup, such as the last records of a
-//! topic that was just deleted: waits for a continuous backup, and reports what it still lacks.
+//! Handles a backup that is behind its servers, when a stream is restored. A topic that was just
+//! deleted may have records that the backup does not have yet.
+//!
+//! Before the restore, `wait` gives a continuous backup some seconds to catch up. Afterwards,
+//! `add_later_records` reads the rest of the servers' own log, and reports what the backup lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
@@ -21,7 +24,7 @@ use crate::commands::{backup, connecting};
 use crate::exit::Failure;
 use crate::progress::Progress;
 
-/// The servers may copy rarely, or to another backup.
+/// The wait is limited, because the servers may copy rarely, or to another backup.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -49,7 +52,8 @@ pub(super) fn wait(args: &RestoreArgs, cluster: &Cluster) -> Result<(), Failure>
     Ok(())
 }
 
-/// `false` for a missing or corrupt manifest, which the restore reports.
+/// Whether the backup ends before `lsn`. `false` for a missing or corrupt manifest, which the
+/// restore reports.
 fn ends_before(store: &dyn Store, lsn: u64) -> Result<bool, Failure> {
     let outline = match read_outline(store).map_err(RestoreError::from) {
         Ok(outline) => outline,
@@ -173,8 +177,8 @@ fn follow_log(
     Ok(())
 }
 
-/// The records of a generation that was deleted after the end of the backup, if `known` lacks some.
-/// That is `None` for a partition that the backup does not have.
+/// Describes the records that the backup lacks of `later`, a stream that was deleted after the end
+/// of the backup. `known` is what the backup has under that name.
 fn describe_lacking(known: Option<&Generation>, later: &Generation) -> Option<String> {
     let known_end = known.map_or(0, |known| known.info.sequences.end);
     let end = later.info.sequences.end;

@@ -1,5 +1,8 @@
-//! Replays the logs of a backup up to the target, and indexes the generations of the wanted stream
-//! and of its partitions.
+//! Finds the stream to restore in a backup.
+//!
+//! A name can be deleted and created again, and each of these streams is a generation of that name.
+//! The search replays the logs of the backup up to the target, and lists the generations of the
+//! wanted stream and of its partitions.
 //!
 //! Bounds: memory for the table of streams of each log.
 
@@ -25,6 +28,7 @@ pub(super) enum Scope {
     WholeBackup,
 }
 
+/// The result of the replay.
 pub(super) struct Search<'a> {
     pub(super) target: Target,
     /// In the order of their numbers.
@@ -33,6 +37,7 @@ pub(super) struct Search<'a> {
     generations: BTreeMap<String, Vec<Found>>,
 }
 
+/// The backup of one log, and its streams at the target.
 pub(super) struct SearchedLog<'a> {
     pub(super) backup: &'a LogBackup<'a>,
     pub(super) replayed: Replayed,
@@ -46,10 +51,12 @@ pub(super) struct Found {
 }
 
 impl Found {
+    /// Whether the stream exists at the target.
     pub(super) fn exists(&self) -> bool {
         self.generation.fate == Fate::Exists
     }
 
+    /// Whether both are the same stream.
     pub(super) fn is(&self, other: &Found) -> bool {
         (self.log, self.generation.info.id) == (other.log, other.generation.info.id)
     }

@@ -1,5 +1,7 @@
-//! What events and read sessions have in common: a read that delivers batches as their records are
-//! committed, and reports the tail while none arrive.
+//! A read that stays open at the end of a stream. It delivers batches as their records are
+//! committed, and reports the tail, which is the end of the stream, while none arrive.
+//!
+//! Server-sent events and the read sessions of S2 both use it, each with its own encoder.
 
 use std::sync::Arc;
 use std::time::Duration;
