@@ -1,5 +1,8 @@
 //! Who calls the append path: through which handle, on which thread, and in which task.
 //!
+//! If the log drops buffered records, for which nobody waits, a later call of whoever appended them
+//! has to fail. So the log has to recognize its callers.
+//!
 //! A handle may be shared by many threads, a thread may use many handles, and a task moves between
 //! threads. So none of the three identifies a caller alone, and `dropped_records` tracks each.
 //!

@@ -61,7 +61,7 @@ pub(super) const KEYS_READING: &[Mutation] = &[
     },
     Mutation {
         what: "keys: a prefix reads the batches in holes",
-        edits: &[("streams/index/search.rs", "if holes.is_empty() ||", "if true ||")],
+        edits: &[("streams/index/search.rs", "if !stream.holes.is_empty() &&", "if false &&")],
         test: "unit::a_replay_costs_what_it_returns",
     },
     Mutation {

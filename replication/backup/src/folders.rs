@@ -1,6 +1,9 @@
-//! The folders of recovered lineages. After `cairnlog recover`, a server keeps its `backup_to`, and
-//! backs up to `recovered/N` below it. `recovered/index.json` lists these folders. The first
-//! backup stays at the URL itself, and `URL/recovered/0` is another name for it.
+//! Finds the right backup at a URL that has one for each recovery of its cluster.
+//!
+//! `cairnlog recover` starts a new lineage, whose records may differ from those in the old backup.
+//! The server keeps its `backup_to`, but then backs up to the folder `recovered/N` below it.
+//! `recovered/index.json` lists these folders. The first backup stays at the URL itself, and
+//! `URL/recovered/0` is another name for it.
 //!
 //! Invariants
 //!  FOLDERS-1. A server finds its folder by the lineage of log 1, so all nodes agree on it.

@@ -1,4 +1,7 @@
-//! Decides whether a failover has removed the uncommitted records before a position.
+//! Decides whether a failover has removed records that a reader has already seen.
+//!
+//! A reader of uncommitted records remembers the epochs of the log that it has read, and the LSN at
+//! which each began. It compares that list with the one of the node that it reads next.
 //!
 //! A failover starts no lineage, so [`History`](super::history::History) does not show it. But two
 //! replicas that have a record of the same epoch at an LSN have the same records up to there,
@@ -78,7 +81,8 @@ impl EpochList {
         self.0.iter().rfind(|listed| listed.first_lsn <= lsn)
     }
 
-    /// Whether a record belongs to the log that had this list, or is older than the list.
+    /// Whether the record at `lsn`, which has `epoch`, belongs to the log that had this list, or is
+    /// older than the list.
     pub fn covers(&self, lsn: Lsn, epoch: Epoch) -> bool {
         !self.is_unknown() && self.epoch_at(lsn).is_none_or(|listed| listed == epoch.get())
     }

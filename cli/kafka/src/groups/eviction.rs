@@ -3,9 +3,9 @@
 //! A group that enters a crowded partition gets the label `evictable`. When the partition is full,
 //! the offsets of such groups are deleted, those with the oldest commits first.
 //!
-//! A stream holds 1,000 consumers with 256 KiB of metadata. Eviction begins below these limits, which
-//! leaves capacity for the commits in flight and for native consumers. At the limit, the log itself
-//! would also drop native consumers that have been idle for 30 days.
+//! A stream holds 1,000 consumers with 256 KiB of metadata. Eviction begins below these limits,
+//! which leaves capacity for the commits in flight and for native consumers. At the limit, the log
+//! itself would also drop native consumers that have been idle for 30 days.
 //!
 //! Invariants
 //!  EVICTION-1. Only a position with the label `evictable` is evicted, and only while its group has

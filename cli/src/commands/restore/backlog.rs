@@ -1,8 +1,9 @@
 //! Handles a backup that is behind its servers, when a stream is restored. A topic that was just
 //! deleted may have records that the backup does not have yet.
 //!
-//! Before the restore, `wait` gives a continuous backup some seconds to catch up. Afterwards,
-//! `add_later_records` reads the rest of the servers' own log, and reports what the backup lacks.
+//! First, `wait` gives a continuous backup some seconds to catch up. After the search in the
+//! backup, `add_later_records` reads the rest of the servers' own log, and reports what the backup
+//! lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;

@@ -1,5 +1,6 @@
-//! The space that one job has claimed, and the files that it writes there. On a full disk, they
-//! take what they lack from the reserve, as far as their purpose allows.
+//! A [`Claim`] is the disk space for one job, such as a checkpoint or a new segment. The job
+//! creates its files through it. On a full disk, they borrow what they lack from the reserve, as
+//! far as the job's purpose allows.
 //!
 //! Crash: leaves a temporary file, which the next open removes.
 
@@ -37,6 +38,7 @@ pub(super) struct Space {
     /// Falls as the file grows.
     entry: Arc<Entry>,
     may_use_reserve: bool,
+    /// The job has borrowed from the reserve, which does not grow back until the claim ends.
     is_borrower: AtomicBool,
     disk: Arc<dyn Disk>,
     pub(super) reserve: Arc<Reserve>,
@@ -116,6 +118,7 @@ impl Space {
         self.disk.space().map(|space| space.free_bytes)
     }
 
+    /// The file system counts the written bytes itself, so the budget keeps only the rest.
     pub(super) fn record_length(&self, bytes: u64) {
         self.entry.set_written(bytes);
     }
@@ -147,7 +150,10 @@ impl Space {
                 && self.budget.shared_reserves().iter().any(|other| other.cut_off(bytes, 0)))
     }
 
+    /// Creates a file. If the disk is full, an important job cuts bytes off the reserve until it
+    /// fits.
     fn create_in_free_space(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        // A greater purpose is a less important one.
         if self.purpose > Purpose::Rewrite {
             return self.reserve.create_without_borrowing(name, bytes);
         }

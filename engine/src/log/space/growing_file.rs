@@ -1,4 +1,9 @@
-//! The file of a claim, whose final length is not known when it is created.
+//! The file of a claim, whose final length is not known when it is created. It gets its space in
+//! one of two ways:
+//!
+//! - An ordinary file cuts bytes off the reserve whenever a write finds the disk full.
+//! - A file that was the reserve is overwritten. It hides what lies beyond the written bytes, and
+//!   gives that back at its first sync.
 
 use std::any::Any;
 use std::io;
@@ -12,12 +17,12 @@ use crate::format::{chunks, to_u64, to_usize};
 
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
 
-/// A file that takes space from the reserve when a write finds the disk full. If it was the
-/// reserve, it hides what lies beyond the written bytes, and gives that back at its first sync.
+/// A [`DiskFile`] that borrows from the reserve.
 pub(super) struct GrowingFile {
     file: Arc<dyn DiskFile>,
     /// The end of the written bytes.
     length: AtomicU64,
+    /// The file was the reserve, and still has its length.
     in_reserve: AtomicBool,
     /// Dropped after `file`, so that the reserve gets the space of a file that was given up.
     claim: Arc<Space>,

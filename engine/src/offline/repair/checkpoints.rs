@@ -29,7 +29,7 @@ pub(super) fn add_damaged(disk: &dyn Disk, entries: &[Entry], plan: &mut Plan) {
     let log_id = plan.superblock.log_id;
     let start_lsn = plan.superblock.first_lsn.max(plan.horizon_lsn);
     let is_intact = |name: &str| checkpoint::check_file(disk, name, log_id, &|| ()).is_ok();
-    let mut has_state = start_lsn <= Lsn::FIRST;
+    let mut can_restore_state = start_lsn <= Lsn::FIRST;
     let mut unusable = Vec::new();
     for Entry { name, .. } in entries {
         match classify(name) {
@@ -38,20 +38,20 @@ pub(super) fn add_damaged(disk: &dyn Disk, entries: &[Entry], plan: &mut Plan) {
             }
             Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn) => {
                 if is_intact(name) {
-                    has_state |= lsn >= start_lsn;
+                    can_restore_state |= lsn >= start_lsn;
                 } else if open_intact(disk, lsn, log_id).is_some() {
-                    has_state |= lsn >= start_lsn;
+                    can_restore_state |= lsn >= start_lsn;
                     plan.repairable_checkpoints.push(RepairableFile { name: name.clone(), lsn });
                 } else {
                     unusable.push(name.clone());
                 }
             }
             // The next open finishes its installation.
-            Name::Transfer(lsn) => has_state |= lsn == plan.superblock.beginning.state_lsn,
+            Name::Transfer(lsn) => can_restore_state |= lsn == plan.superblock.beginning.state_lsn,
             _ => {}
         }
     }
-    plan.are_streams_lost = plan.level >= LEVEL_STREAMS && !has_state;
+    plan.are_streams_lost = plan.level >= LEVEL_STREAMS && !can_restore_state;
     // Without the streams, the files stay, so that `verify` and the server can report them.
     if !plan.are_streams_lost {
         plan.damaged_files.extend(unusable);
@@ -77,7 +77,8 @@ pub(super) fn mismatching(disk: &dyn Disk, plan: &Plan) -> io::Result<Vec<String
     Ok(names)
 }
 
-/// Replays the log from the first record, or else from the oldest usable checkpoint.
+/// The LSN of the first checkpoint that differs from a replay. The replay begins at the first
+/// record, or else at the oldest usable checkpoint.
 fn first_mismatch(disk: &dyn Disk, plan: &Plan) -> io::Result<Option<Lsn>> {
     let log_id = plan.superblock.log_id;
     let start_lsn = plan.superblock.first_lsn.max(plan.horizon_lsn);

@@ -1,4 +1,7 @@
 //! Checks the batches of producers that number their records, and recognizes their retries.
+//!
+//! Kafka's idempotent producers send such batches. A stream remembers the last batches of each
+//! producer. Those for which it has no capacity are in `overflow`.
 
 use std::collections::HashMap;
 

@@ -51,6 +51,7 @@ impl ReplicaStreams {
         Ok(true)
     }
 
+    /// Aborts the transaction that began at `first_lsn`. Returns false if the log has no capacity.
     fn submit_abort(&self, epoch: Epoch, id: &str, first_lsn: Lsn) -> Result<bool, StreamError> {
         let parts = [StreamAppend::to_transactional_id(id, TransactionRequest::Abort(first_lsn))];
         loop {
@@ -72,6 +73,8 @@ impl ReplicaStreams {
         }
     }
 
+    /// Checks an operation again, and appends it unless it is obsolete. Returns false if the log
+    /// has no capacity.
     fn admit_due(
         &self,
         live: &mut LiveTable,

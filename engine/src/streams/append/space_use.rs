@@ -1,6 +1,7 @@
-//! Decides how far a client's append may use the reserve of a full disk, by what it frees in the
-//! present table. So many small deletions never use up the space for a large one. The end of a
-//! transaction has space of its own.
+//! Decides how much of the last space on a full disk a client's append may use ([`SpaceUse`]).
+//!
+//! The more an append frees, the more it may use. So many small deletions never use up the space
+//! for a large one. The end of a transaction has space of its own.
 
 use super::plan::Plan;
 use crate::Lsn;
@@ -25,13 +26,14 @@ pub(super) fn space_use_of(plan: &Plan<'_>, table: &StreamTable, shared: &LogSha
     space_use
 }
 
+/// Corrects the plan's own rank by what its operations would free in the present table.
 fn by_freed_space(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> SpaceUse {
     let mut space_use = plan.space_use();
     if space_use < SpaceUse::Configures {
         return space_use;
     }
     let mut freed = Freed::default();
-    let mut removes_hold = false;
+    let mut unblocks_retention = false;
     for operation in plan.operations() {
         match operation {
             Operation::Trim { stream, first_sequence, .. } => {
@@ -44,16 +46,17 @@ fn by_freed_space(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> S
                     freed = freed.plus(Freed::by_deletion(stream));
                 }
             }
+            // A consumer of the whole log keeps the segments from its position on.
             Operation::Commit { consumer, stream: None, next, .. } => {
                 let position = table.log_positions().iter().find(|one| *one.name == **consumer);
                 let from = position.map(|consumer| consumer.position.next);
                 match next {
-                    None => removes_hold |= from.is_some(),
+                    None => unblocks_retention |= from.is_some(),
                     Some(next) if from.is_some_and(|from| leaves_segment(shared, from, *next)) => {}
                     Some(_) => space_use = SpaceUse::Positions,
                 }
             }
-            Operation::AcceptLoss { .. } => removes_hold |= table.first_lost_lsn().is_some(),
+            Operation::AcceptLoss { .. } => unblocks_retention |= table.first_lost_lsn().is_some(),
             _ => {}
         }
     }
@@ -63,7 +66,7 @@ fn by_freed_space(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> S
     let large_bytes = (config.segment_bytes / 2).min(shared.reads.segment_file_bytes() / 4);
     let frees_much = freed.bytes >= large_bytes.max(1)
         || freed.padded_bytes(config.block_bytes) >= PADDED_SEGMENTS_MIN * config.segment_bytes;
-    if frees_much || removes_hold { space_use.max(SpaceUse::Frees) } else { space_use }
+    if frees_much || unblocks_retention { space_use.max(SpaceUse::Frees) } else { space_use }
 }
 
 /// Whether a consumer of the log stops holding a segment when it moves between these LSNs.

@@ -1,5 +1,8 @@
-//! Compacts a full replica by its later checkpoint; see `log::later_checkpoint`. The replica need
-//! not have the record that turns compaction on.
+//! Frees the full disk of a follower with a checkpoint from beyond the end of its log.
+//!
+//! Such a follower cannot store the leader's deletions, so its own table does not show that records
+//! are dead. A checkpoint of another replica does: the later checkpoint (`log::later_checkpoint`).
+//! The follower compacts by that, even if it lacks the record that turns compaction on.
 //!
 //! The log lacks the records to check that checkpoint. It is trusted like that of a snapshot.
 //!

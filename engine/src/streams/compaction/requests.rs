@@ -1,4 +1,5 @@
-//! The calls by which the owner of a log feeds compaction, and runs it in its own thread.
+//! The calls by which the owner of a log tells the [`Compactor`] what it needs to know, asks it for
+//! a round, or runs it in the calling thread.
 
 use std::sync::atomic::Ordering;
 
@@ -12,8 +13,11 @@ const FREE_UNDO_WINDOWS_MIN: u64 = 8;
 
 /// The part of the [`Inputs`](super::Inputs) that comes from the table of streams.
 pub(in crate::streams) struct TableInputs {
+    /// What was dead at this LSN has to leave the files. `None` while compaction is off.
     pub(in crate::streams) erase_lsn: Option<Lsn>,
+    /// The log has lost records, and no operator has accepted that.
     pub(in crate::streams) has_loss: bool,
+    /// The name and the position of the slowest consumer of the whole log.
     pub(in crate::streams) slowest_consumer: Option<(String, Lsn)>,
 }
 

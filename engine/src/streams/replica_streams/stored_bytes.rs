@@ -17,6 +17,7 @@ use crate::streams::error::StreamError;
 use crate::streams::shared::Streams;
 use crate::{Lsn, LsnRange};
 
+/// One count reads about this much. Later counts read the remaining segments.
 const READ_BYTES_MAX: u64 = 16 << 20;
 
 /// The counts of the compacted segments, by their numbers.

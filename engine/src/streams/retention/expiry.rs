@@ -2,11 +2,17 @@
 //! deletes streams that have expired. Also tracks when clients use streams.
 //!
 //! Only the writer of the log decides, and it appends each decision as an operation. So all readers
-//! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
-//! is old enough, `measurement` what exceeds a new size limit, and `due` checks each operation
-//! again before it is appended. `proposal` lets the cleaner use that check. On a full disk,
-//! `batching` lets operations wait. `overdue` finds the transactions to abort, and `sparing`
-//! lets trims wait for the open ones.
+//! and replicas agree, whatever their clocks show.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `scan` | goes through the streams, and finds the operations |
+//! | `ages`, `measurement` | tell what is old enough, and what exceeds a new size limit |
+//! | `due` | checks each operation again before it is appended |
+//! | `proposal` | lets compaction by key use that check |
+//! | `batching` | lets operations wait on a full disk |
+//! | `overdue` | finds the transactions to abort |
+//! | `sparing` | lets trims wait for open transactions |
 //!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an

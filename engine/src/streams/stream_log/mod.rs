@@ -3,6 +3,7 @@
 //! It works like a cluster of one node that is always the leader. `replica_streams` implements the
 //! calls without blocking, and `background` runs the maintenance. `waiting` adds the blocking: it
 //! waits for capacity in the log, and until every record that a result depends on is durable.
+//! `fast_path` appends plain records without the planner.
 //!
 //! Invariants, with tests in tests/streams
 //!  STREAM-LOG-1. An append to several streams is atomic, also across a crash.

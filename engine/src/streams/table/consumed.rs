@@ -1,4 +1,6 @@
-//! The streams of each consumer, so that its positions are found without a scan of all streams.
+//! An index of the streams in which each consumer has a position, so that these are found without a
+//! scan of all streams. It refers to a stream by its slot: its index in the table's list of
+//! streams.
 //!
 //! The index is derived from the streams, so checkpoints do not store it. Deleted streams stay in
 //! it until their slots are freed.
@@ -12,6 +14,7 @@ use std::sync::Arc;
 use super::consumers::{ConsumerName, Position, Positions};
 use super::{Stream, StreamTable};
 
+/// A block is this many adjacent slots, one for each bit of an entry.
 const BLOCK_SLOTS: u32 = u64::BITS;
 
 /// For each consumer and block of slots, a bit for each slot in which it has a position.

@@ -1,4 +1,8 @@
-//! What one stream has of the open transactions: their records, and their pending offsets.
+//! What one stream has of the open transactions.
+//!
+//! A transaction can span streams. Its [`Share`] in one of them has the records that it has
+//! appended there, and the offsets that it will commit for the stream's consumers. An abort turns
+//! these records into holes.
 //!
 //! The *stable end* of a stream is its first record in an open transaction, or else its end.
 //!
@@ -15,7 +19,7 @@ use crate::Lsn;
 use crate::format::bytes::to_u64;
 use crate::streams::operation::transaction::{PendingOffset, SentLsn};
 
-/// An upper bound for a marker with its run.
+/// An upper bound for the record that marks the end of a transaction in a stream, with its run.
 const MARKER_BYTES: u64 = 96;
 /// An upper bound for the commit of an offset with its run, without the texts.
 const COMMIT_BYTES: u64 = 192;
@@ -26,6 +30,7 @@ const COMMIT_BYTES: u64 = 192;
 pub(in crate::streams) struct Share {
     /// The sequence numbers of its records. A trim may have passed them.
     pub(in crate::streams) ranges: Holes,
+    /// The length of these records.
     pub(in crate::streams) bytes: u64,
     /// At most one for each consumer.
     pub(in crate::streams) offsets: Vec<PendingOffset>,
@@ -101,8 +106,8 @@ impl Shares {
         before
     }
 
-    /// One entry for each offset whose consumer also has one in another share, in the order in
-    /// which they were sent. It has only that offset, without its metadata.
+    /// Rivals are offsets of one consumer in several shares. This lists them in the order in which
+    /// they were sent, each as a share that has only that offset, without its metadata.
     fn order_of_rivals(&self) -> Vec<(Lsn, Share)> {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for offset in self.offsets() {

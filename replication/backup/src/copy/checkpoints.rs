@@ -1,4 +1,8 @@
 //! Copies the checkpoints of a log to a backup, in parts of at most [`OBJECT_BYTES`].
+//!
+//! A restore begins at a checkpoint, so a recent one makes it faster. A compacted log also needs
+//! one: its objects lack the records that were dead at their horizon, and can only be restored from
+//! a checkpoint at or after that LSN.
 
 use std::io::Read;
 use std::time::Duration;
@@ -31,6 +35,7 @@ impl Copier {
         (horizon_lsn.get() > checkpoint_lsn).then_some(horizon_lsn)
     }
 
+    /// Whether the backup's newest checkpoint is missing, too old, or too far behind its records.
     pub(super) fn is_checkpoint_due(&mut self) -> bool {
         let interval = self.checkpoint_interval;
         let lacks_checkpoint = self.uncovered_horizon().is_some();

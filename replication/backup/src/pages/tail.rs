@@ -1,5 +1,8 @@
 //! Reads the entries of a manifest after a [`Cursor`], without the pages before it.
 //!
+//! A manifest has its newest entries in its head. Older ones are in pages: separate objects with
+//! one entry on each line.
+//!
 //! Pages that are lost or in cold storage are left out. So is the first object of the next page,
 //! because an entry does not have the start of its object. The scrub's listing reports such pages.
 
@@ -31,6 +34,7 @@ impl Cursor {
     pub(crate) const END: Cursor =
         Cursor { segment: u64::MAX, offset: u64::MAX, checkpoint_lsn: u64::MAX };
 
+    /// Whether the cursor is at or after this position of the log.
     pub(crate) fn has_reached(self, position: LogPosition) -> bool {
         (position.segment, position.offset) <= (self.segment, self.offset)
     }
@@ -45,7 +49,7 @@ pub(crate) struct Tail {
     pub(crate) last_segment: Option<u64>,
 }
 
-/// The objects that a tail has.
+/// Which objects are wanted: those between `cursor` and `end`, and about `objects_max` at most.
 #[derive(Clone, Copy)]
 struct Extent {
     cursor: Cursor,
@@ -182,6 +186,8 @@ impl PageCache {
         }
     }
 
+    /// Reads pages of checkpoints, the newest first, until one reaches back to the cursor. Returns
+    /// their entries, the oldest first.
     fn checkpoints_after(
         &mut self,
         store: &dyn Store,
@@ -203,6 +209,7 @@ impl PageCache {
         Ok(checkpoints)
     }
 
+    /// The text of a page; empty if it is lost or in cold storage.
     fn text_or_empty(&mut self, store: &dyn Store, id: PageId) -> Result<&str, BackupError> {
         match self.read(store, MANIFEST, id) {
             Err(BackupError::Damaged { .. }) => Ok(""),

@@ -1,4 +1,6 @@
-//! Converts a number of records into a position in a stream that may have holes.
+//! Converts a number of records into a position in a stream, as for "the last 10 records".
+//!
+//! That is a subtraction, unless the stream has holes: sequence numbers whose records were removed.
 //!
 //! Bounds: a node with a replica asks its table of streams. Any other node reads the records.
 

@@ -1,4 +1,7 @@
-//! [`LeaderNotes`]: state that a front end on the leader of log 1 leaves for the next leader.
+//! [`LeaderNotes`]: state that a front end on the leader of log 1 leaves for the next leader, such
+//! as the members of Kafka's groups.
+//!
+//! A note is a named text, which is stored in a hidden stream below `__cairnlog/`.
 //!
 //! Unlike other notes, these are never forwarded or retried. So a deposed leader cannot overwrite
 //! what its successor has read.

@@ -1,5 +1,7 @@
-//! Takes a checkpoint at the start of a segment retroactively. This is needed if retention is
-//! blocked on such a checkpoint, but the tables have already advanced past that LSN.
+//! Takes a checkpoint of an earlier state, so that retention can drop a segment.
+//!
+//! Retention may need a checkpoint at the start of a segment, while the tables of streams and
+//! producers have already advanced past that LSN. This rebuilds the tables as they were there.
 
 use cairnlog_engine::internals::{Job, Jobs};
 use cairnlog_engine::streams::StreamError;

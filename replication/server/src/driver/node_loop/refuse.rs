@@ -1,6 +1,9 @@
-//! What the event loop does while the log refuses records, for example because the disk is full: a
-//! leader starts a handover, and a follower delays its rejection of the leader's flow. The
-//! watcher remembers the reason.
+//! What the event loop does while the log refuses records, for example because the disk is full.
+//!
+//! - A leader starts to hand over to another node.
+//! - A follower has to reject the leader's flow of records. It delays that, because the leader
+//!   would at once send them again.
+//! - Both tell the watcher, which remembers the reason for the status.
 
 use cairnlog_engine::replica::LogPosition;
 

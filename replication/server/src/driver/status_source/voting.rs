@@ -1,4 +1,5 @@
-//! Measures the lag of each replica, and collects the [`Voters`] of a leader.
+//! Tells the status how safe the log is: measures how far each follower is behind its leader, and
+//! finds out which voters could form a quorum now ([`Voters`]).
 
 use std::collections::BTreeMap;
 
@@ -30,8 +31,9 @@ pub(super) struct Shared {
 impl StatusSource {
     /// Takes a sample of each flow. This node's log ends at `end`.
     pub(in crate::driver) fn measure_lags(&mut self, node: &Node, end: LogPosition, now_ms: u64) {
-        let follows_or_commits = node.role() == RoleKind::Follower || node.has_committed();
-        if follows_or_commits && node.members().count() > 1 {
+        // With several members, another voter has each committed record.
+        let knows_commit = node.role() == RoleKind::Follower || node.has_committed();
+        if knows_commit && node.members().count() > 1 {
             self.shared = Some(Shared { end_lsn: node.commit_lsn(), position: end, at_ms: now_ms });
         }
 
@@ -53,6 +55,8 @@ impl StatusSource {
             {
                 progress.last_caught_up_ms = progress.last_caught_up_ms.max(reached_ms);
             }
+            // A leader that is the only member commits alone, so only an acknowledgement shows
+            // that.
             if node.members().count() == 1
                 && node.intended_voters().contains(&peer.node)
                 && self.shared.is_none_or(|shared| shared.end_lsn <= acked.lsn)
