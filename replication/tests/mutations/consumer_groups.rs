@@ -30,8 +30,8 @@ pub(super) const CONSUMER_GROUPS: &[Mutation] = &[
         what: "consumer groups: a join frees the partitions of its member",
         edits: &[(
             HEARTBEAT,
-            "let epoch = self.renumber(id, context);",
-            "self.release(id, |_, _| true); let epoch = self.renumber(id, context);",
+            "let epoch = self.give_next_epoch(id, context);",
+            "self.release(id, |_, _| true); let epoch = self.give_next_epoch(id, context);",
         )],
         test: "unit::a_delayed_request_frees_nothing",
     },

@@ -1,5 +1,8 @@
-//! The calls of the coordinator that only groups of the new protocol need: heartbeats, and the work
-//! that the driver does for these groups.
+//! The calls of the coordinator that only groups of the new protocol need.
+//!
+//! Besides heartbeats, such a group needs slow work: its topics are looked up, its patterns
+//! matched, and its partitions assigned. The coordinator has no I/O, so it hands that work to its
+//! driver (`groups`), which returns the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +43,7 @@ pub enum PatternState {
 }
 
 impl Coordinator {
+    /// Converts a classic group if a member of the new protocol joins it.
     pub fn handle_consumer_heartbeat(
         &mut self,
         request: &Heartbeat,

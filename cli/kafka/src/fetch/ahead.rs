@@ -1,4 +1,5 @@
-//! Fills the next response of a replay while the consumer still processes the last one.
+//! Reads ahead for a consumer that is catching up: fills its next Fetch response while it still
+//! processes the last one.
 //!
 //! A consumer has one Fetch in flight for each broker, and one broker leads all its partitions. So
 //! without this, the two would take turns. A connection reads ahead only if its last request was
@@ -25,10 +26,12 @@ use crate::broker::Client;
 use crate::refusal::Refusal;
 use crate::wire::batch::Codec;
 
+/// A prepared response is dropped if its request does not arrive within this time.
 const KEEP_TIME: Duration = Duration::from_millis(500);
 /// A shorter response takes too little time to prepare the next one.
 const RESPONSE_BYTES_MIN: usize = 256 << 10;
-/// The expected partitions are outside the memory budget.
+/// Nothing is read ahead for a request with more partitions, because the list of the expected ones
+/// is outside the memory budget.
 const SOURCES_MAX: usize = 1024;
 
 /// Fills the responses of one connection.
@@ -45,6 +48,7 @@ struct Expected {
     reads: BTreeMap<(u32, Lsn), ExpectedRead>,
     bytes_max: usize,
     since: Instant,
+    /// Set if the response is being prepared.
     task: Option<Task>,
 }
 
@@ -64,6 +68,8 @@ struct Task {
 }
 
 impl Filler {
+    /// Returns the prepared response if this is the expected request, and else reads the records.
+    /// Then notes which request would come next, and may start to prepare its response.
     pub(super) async fn fill(
         &mut self,
         client: &Client,

@@ -1,4 +1,8 @@
-//! What the producers of a node know of their partitions, and when they look them up again.
+//! A cache of the descriptions of partitions, which all producers of a node share.
+//!
+//! Before a batch is stored, it is checked against the guards of its partition. Afterwards, its
+//! response needs the partition's first offset. A lookup for each batch would be slow, so a
+//! description is used for about a second.
 //!
 //! Bounds: [`DESCRIPTIONS_MAX`], within the memory for requests.
 
@@ -42,6 +46,7 @@ pub(super) struct Stored {
     pub(super) offset: u64,
     /// Set if the topic has the times of arrival.
     pub(super) time_ms: Option<u64>,
+    /// The oldest offset that the partition still has.
     pub(super) first_offset: u64,
 }
 
@@ -50,7 +55,8 @@ pub(super) struct Stored {
 pub(super) struct Description {
     pub(super) info: StreamInfo,
     guards: Limits,
-    /// These only cause a warning.
+    /// The guards that an older version has stored without enforcing them. They only cause a
+    /// warning.
     old_guards: Limits,
     /// When its lookup began.
     time: Instant,
@@ -75,6 +81,7 @@ struct Entry {
     description: Arc<Description>,
     /// When its lookup ended, or when it was last used during a pause.
     time: Instant,
+    /// Not renewed before this time: see [`RENEWAL_PAUSE`].
     paused_until: Instant,
 }
 

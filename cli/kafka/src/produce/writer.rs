@@ -22,6 +22,7 @@ use crate::wire::ErrorCode;
 /// A round looks at no more batches, so that its cost does not follow the length of the queue.
 const ROUND_BATCHES_MAX: usize = 2048;
 
+/// Takes the decoded batches of a connection, and sends a result for each.
 pub(super) struct Writer {
     broker: Arc<Broker>,
     arrived: mpsc::UnboundedReceiver<Delivery>,
@@ -91,6 +92,7 @@ impl Writer {
         }
     }
 
+    /// Queues one batch, or refuses it at once.
     fn take(&mut self, batch: Decoded, reply: Reply, described: Result<Arc<Description>, Refusal>) {
         let description = match self.retries.admit(&batch.stream, batch.checksum).and(described) {
             Ok(description) => description,

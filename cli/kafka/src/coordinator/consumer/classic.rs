@@ -1,4 +1,5 @@
-//! Serves the members of the classic protocol in a consumer group.
+//! Serves members of the classic protocol in a group that has the new one, as while an application
+//! is upgraded.
 //!
 //! Their generation is their epoch. A JoinGroup does what a heartbeat of the new protocol does, and
 //! a Heartbeat only tells them when to send one. None of them leads, and no request waits.
@@ -16,6 +17,7 @@ use crate::wire::{AssignedTopic, CONSUMER, ClassicSubscription, encode_assignmen
 /// What a classic member has said about its topics, in the metadata of its preferred protocol.
 pub(super) struct Metadata {
     pub(super) subscription: Subscription,
+    /// The partitions that it still reads.
     pub(super) owned: BTreeSet<Partition>,
     /// The generation in which it has got `owned`. Older clients do not say.
     generation: Option<i32>,
@@ -138,7 +140,7 @@ impl ConsumerGroup {
         for holding in member.held.values_mut().filter(|one| one.stage == Stage::Offered) {
             holding.stage = Stage::Owned;
         }
-        let epoch = self.common_epoch.unwrap_or_else(|| self.renumber(id, context));
+        let epoch = self.common_epoch.unwrap_or_else(|| self.give_next_epoch(id, context));
         self.member_mut(id).epoch = epoch;
         self.reconcile(id, epoch, context);
     }
@@ -158,7 +160,7 @@ impl ConsumerGroup {
 
     fn classic_member(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, GroupError> {
         let member = self.members.get(id).filter(|member| member.is_classic());
-        member.ok_or_else(|| self.stranger(instance_id))
+        member.ok_or_else(|| self.error_for_unknown_member(instance_id))
     }
 
     /// While the group returns to the classic protocol, it waits only for the common epoch.

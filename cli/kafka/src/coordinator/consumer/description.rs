@@ -12,6 +12,8 @@ use crate::coordinator::messages::{GroupDescription, GroupSummary, MemberDescrip
 use crate::wire::CONSUMER;
 
 impl ConsumerGroup {
+    /// Kafka's name for the state of the group: the assignors have work, partitions are moving, or
+    /// neither.
     fn state(&self) -> &'static str {
         let is_moving = |member: &Member| member.is_blocking() || member.awaited().next().is_some();
         if !self.has_members() {

@@ -163,7 +163,7 @@ impl ConsumerGroup {
     }
 
     /// The error for a sender that is no member.
-    pub(super) fn stranger(&self, instance_id: Option<&str>) -> GroupError {
+    pub(super) fn error_for_unknown_member(&self, instance_id: Option<&str>) -> GroupError {
         match self.holder_of(instance_id) {
             Some(_) => GroupError::FencedInstanceId,
             None => GroupError::UnknownMemberId,
@@ -247,7 +247,7 @@ impl ConsumerGroup {
     }
 
     /// Gives a member the next epoch.
-    pub(super) fn renumber(&mut self, id: &str, context: &Context<'_>) -> i32 {
+    pub(super) fn give_next_epoch(&mut self, id: &str, context: &Context<'_>) -> i32 {
         self.epoch += 1;
         self.common_epoch = None;
         self.member_mut(id).epoch = self.epoch;
@@ -343,7 +343,7 @@ impl ConsumerGroup {
         let id = match self.holder_of(sender.instance_id) {
             Some(holder) if sender.member_id.is_empty() => holder.clone(),
             _ if self.members.contains_key(sender.member_id) => sender.member_id.to_owned(),
-            _ => return Err(self.stranger(sender.instance_id)),
+            _ => return Err(self.error_for_unknown_member(sender.instance_id)),
         };
         self.remove(&id);
         Ok(())
@@ -355,7 +355,7 @@ impl ConsumerGroup {
         partitions: &[Partition],
     ) -> Result<(), GroupError> {
         match self.members.get(sender.member_id) {
-            None => Err(self.stranger(sender.instance_id)),
+            None => Err(self.error_for_unknown_member(sender.instance_id)),
             Some(member) if member.may_commit(sender.generation, partitions) => Ok(()),
             Some(member) if member.is_classic() => Err(GroupError::IllegalGeneration),
             Some(_) => Err(GroupError::StaleMemberEpoch),

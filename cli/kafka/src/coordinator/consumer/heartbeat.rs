@@ -1,6 +1,10 @@
 //! ConsumerGroupHeartbeat: how a member of the new protocol joins, takes and gives up partitions,
 //! and leaves.
 //!
+//! A response tells the member which partitions it should have. A later request lists those that it
+//! has: that accepts an offered partition, or releases a revoked one. The parent module shows these
+//! stages.
+//!
 //! Every check comes before the first change, so a refused request leaves its group as it was.
 
 use std::collections::BTreeSet;
@@ -16,7 +20,8 @@ use crate::coordinator::group::Context;
 use crate::coordinator::member::{Profile, REBALANCE_MS_MIN};
 use crate::coordinator::messages::GroupError;
 
-/// Two such intervals fit into the quarantine of a group.
+/// The time between two heartbeats of a member. Two such intervals fit into the quarantine of a
+/// group, in which forgotten members learn that they have to stop.
 const INTERVAL_MS: i32 = 3_000;
 /// How long a member may take to give up a partition that it has never acknowledged.
 const WITHDRAWAL_MS: u64 = 10_000;
@@ -63,7 +68,7 @@ impl ConsumerGroup {
         }
         match known {
             _ if request.epoch == JOIN_EPOCH => self.join(id, request, context)?,
-            None => return Err(self.stranger(request.instance_id.as_deref())),
+            None => return Err(self.error_for_unknown_member(request.instance_id.as_deref())),
             Some(_) if request.epoch < JOIN_EPOCH => return Ok(self.depart(id, request, context)),
             Some(member) if has_missed_offer(member, request, context.now_ms) => {
                 return Err(GroupError::FencedMemberEpoch);
@@ -75,7 +80,7 @@ impl ConsumerGroup {
         let has_released = self.acknowledge(id, request, context);
         let has_moved = self.reconcile(id, self.epoch + 1, context);
         if has_released || has_moved {
-            self.renumber(id, context);
+            self.give_next_epoch(id, context);
         }
         self.hear(id, context.now_ms);
         Ok(self.heard(id, request))
@@ -113,7 +118,7 @@ impl ConsumerGroup {
         self.check_memory(previous_id, member.bytes(id), &member.subscription, context)?;
 
         self.admit(id, member, previous_id);
-        let epoch = self.renumber(id, context);
+        let epoch = self.give_next_epoch(id, context);
         let member = self.member_mut(id);
         member.join_epoch = epoch;
         // A join frees nothing: it may be a delayed copy, while the member works.
@@ -161,7 +166,7 @@ impl ConsumerGroup {
     fn depart(&mut self, id: &str, request: &Heartbeat, context: &Context<'_>) -> Heard {
         if request.epoch == SUSPEND_EPOCH && self.members[id].instance_id.is_some() {
             self.release(id, |_, holding| holding.is_revoking());
-            self.renumber(id, context);
+            self.give_next_epoch(id, context);
             let member = self.member_mut(id);
             member.protocol = Protocol::Suspended;
             member.seen_ms = context.now_ms;

@@ -64,7 +64,7 @@ impl ConsumerGroup {
         let ids = if gone.is_empty() { Vec::new() } else { self.members.keys().cloned().collect() };
         for id in ids {
             if self.release(&id, |partition, _| gone.contains(&partition.topic)) {
-                self.renumber(&id, context);
+                self.give_next_epoch(&id, context);
             }
             self.member_mut(&id).target.retain(|partition| !gone.contains(&partition.topic));
         }
