@@ -1,4 +1,8 @@
-//! Erases in the backups of `--backup`, and reports the other backups that the nodes remember.
+//! The part of `stream erase` that concerns backups.
+//!
+//! It erases in the backups that `--backup` names. The nodes also remember each backup to which
+//! they have ever copied, and those still have the records. So it reports them, unless
+//! `--skip-backup` names them.
 
 use std::fs::canonicalize;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
-//! The period of `--since` and `--until`. It selects records by their arrival.
+//! The period of `--since` and `--until`. It selects records by the time of their arrival.
+//!
+//! That time comes from the clock of a server. If the clock was ahead, a record is dated later than
+//! it arrived, and a period may wrongly begin or end at it. The read then fails, and does not print
+//! a wrong selection.
 
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::utc;
@@ -84,6 +88,8 @@ impl Period {
         Ok(())
     }
 
+    /// Fails if this is the first record at or after a bound of the period, and its date is in
+    /// doubt.
     fn check_date(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
         let previous_ms = self.previous_ms.replace(record.time_ms);
         let is_first_since = |time_ms: u64| {

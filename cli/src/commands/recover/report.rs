@@ -12,9 +12,11 @@ use crate::commands::backup::local_time;
 use crate::exit::Failure;
 use crate::output::{self, escape_controls};
 
+/// The value of the line `expires`: what the recovered cluster deletes by itself.
 const EXPIRY: &str = "nothing by age until `cairnlog stream resume-expiry`. Limits by size apply \
                       at once, and so does `retain_seconds` in a log without streams";
 
+/// The plan in both formats, and what the run adds to it.
 pub(super) struct Report {
     format: Format,
     text: String,

@@ -1,4 +1,5 @@
-//! What is checked before a copy: its space on the servers, and what it does only with `--confirm`.
+//! The checks before `restore` copies streams to servers: whether the records fit on their disks,
+//! and whether the copy has effects that need `--confirm`.
 
 use std::collections::BTreeMap;
 

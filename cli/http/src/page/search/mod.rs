@@ -67,6 +67,8 @@ struct End {
     offset: u64,
 }
 
+/// Serves one request. The first step notes which offsets of each partition are to be searched.
+/// Each step then narrows them by the times, and scans some of them from the end.
 pub(super) async fn step(
     context: &Context<'_>,
     operator: &Operator,

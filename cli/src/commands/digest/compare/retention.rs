@@ -1,4 +1,6 @@
-//! Decides whether the retention of a stream or its log explains that records of a line are gone.
+//! Decides whether retention explains that records are gone, which `verify --against` would
+//! otherwise report as deleted. Each line of a digest file covers a range of records, and has the
+//! time when it was written.
 //!
 //! The times and lengths of removed records are unknown. So a removal is explained if retention
 //! could have made it, by the time of the previous line, and by the size that the stream has kept.
