@@ -23,6 +23,7 @@ use super::layout::Decoder;
 
 /// A chunk ends with the range that reaches this length.
 const CHUNK_BYTES: usize = 4096;
+/// A chunk has a [`Mark`] for this many ranges.
 const RANGES_PER_MARK: usize = 64;
 
 /// Ranges of sequence numbers, of which no two touch. A clone copies one pointer.

@@ -1,4 +1,5 @@
-//! The *outline* of a manifest: what a job holds of it, instead of all its entries.
+//! The *outline* of a manifest: what a job holds of it in memory, instead of all its entries. A
+//! large manifest keeps its older entries in pages, which are separate objects.
 //!
 //! An outline has all checkpoints and epochs. But a page of objects is *abridged*: only its
 //! *landmarks* stand in the list of objects (see `page`). They suffice to tell where a span ends,

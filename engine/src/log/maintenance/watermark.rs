@@ -1,5 +1,5 @@
-//! Keeps the watermark up to date: writes it soon after records have become durable, and syncs it
-//! when the log has become quiet.
+//! Keeps the watermark up to date, the file that says how far the log is durable and committed. It
+//! is written soon after records have become durable, and synced when the log has become quiet.
 //!
 //! Readers in other processes need the write. Only recovery after a power cut needs the sync, as
 //! evidence for the last batch: every earlier batch is proven by the header of a later one.

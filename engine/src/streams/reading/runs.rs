@@ -1,4 +1,5 @@
-//! Reads the runs of one stream from a segment, without the rest of their batch.
+//! Reads the records of one stream from a batch on disk, without those of other streams. The index
+//! has the place and the checksum of each run: consecutive records of that stream in the batch.
 //!
 //! The batch's header and each run are verified. Anything unexpected is left to a read of the whole
 //! batch, which reports and repairs damage.

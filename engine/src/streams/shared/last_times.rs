@@ -17,7 +17,7 @@ const ENTRIES_MAX: usize = 100_000;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::streams) struct LastRecord {
     pub(in crate::streams) lsn: Lsn,
-    /// Whether the stream is or was uncapped.
+    /// Whether the stream allows, or has allowed, a stream time after the record's arrival.
     pub(in crate::streams) was_uncapped: bool,
 }
 
@@ -26,8 +26,8 @@ pub(in crate::streams) struct LastRecord {
 pub(in crate::streams) struct LastTimes(HashMap<Lsn, StreamTime>);
 
 impl LastTimes {
-    /// The stream time of a record, or a time that is a few milliseconds later. It has a floor only
-    /// if the record is in the open batch.
+    /// The stream time of a record, or a time that is a few milliseconds later. Only for a record
+    /// in the open batch, whose time is not known yet, can the result still depend on that time.
     ///
     /// # Errors
     /// [`StreamError::Unprepared`] if the record has to be read first.

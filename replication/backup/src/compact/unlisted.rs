@@ -1,6 +1,9 @@
 //! Deletes the old objects that no manifest lists. An interrupted copy or prune leaves them, and
 //! they may have records that were erased everywhere else.
 //!
+//! A running copy also has objects that are not listed yet. So only those in the settled part are
+//! deleted: before the oldest checkpoint, where no copy adds anything.
+//!
 //! Invariants
 //!  UNLISTED-1. An object that another process may be about to list stays.
 //!              Test: `an_erasure_deletes_unlisted_objects` in tests/backup_compaction.rs.

@@ -7,14 +7,18 @@ use crate::manifest::{Checkpoint, Object, ObjectRef, digest};
 use crate::pages::{Cursor, Tail};
 use crate::store::OBJECT_BYTES_MAX;
 
+/// One object that the manifest lists.
 pub(super) struct Entry<'a> {
     pub(super) stored: ObjectRef<'a>,
     origin: Origin<'a>,
 }
 
+/// What the object contains.
 #[derive(Clone, Copy)]
 enum Origin<'a> {
+    /// Batches of a segment.
     Batches(&'a Object),
+    /// One part of a checkpoint.
     Part { checkpoint: &'a Checkpoint, index: usize },
 }
 
@@ -34,6 +38,7 @@ pub(super) fn entries_of(tail: &Tail) -> impl Iterator<Item = Entry<'_>> {
 }
 
 impl Entry<'_> {
+    /// Whether the cursor `end` has passed this entry.
     pub(super) fn is_before(&self, end: Cursor) -> bool {
         match self.origin {
             Origin::Batches(object) => end.has_reached(object.end),

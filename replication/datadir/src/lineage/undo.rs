@@ -1,4 +1,5 @@
-//! Undoes a rollback: appends the records of its fork again, at their old LSNs.
+//! Undoes a rollback. The rollback has saved the records that it removed in a fork file, and this
+//! appends them again, at their old LSNs.
 //!
 //! Crash: the log has some of these records. A second undo appends the others.
 
@@ -39,6 +40,7 @@ impl StoppedLog {
         }
         // A reader keeps the segments from being rewritten in place.
         drop(reader);
+        // An earlier call has appended all records.
         if end_lsn > lsn && end_lsn == restored.end {
             return Ok(restored);
         }
@@ -52,6 +54,7 @@ impl StoppedLog {
         }
 
         match self.open(config.clone()) {
+            // The log of a server accepts records only from a leader.
             Err(OpenError::Replica(_)) => {
                 let replica = self.open_replica(config)?;
                 if let Some(time_ms) = first_time_ms {
@@ -72,6 +75,7 @@ impl StoppedLog {
         Ok(restored)
     }
 
+    /// Starts a lineage without the nodes that have joined since the rollback.
     fn leave_other_members(&self, fork: &ForkReader, config: Config) -> Result<(), LineageError> {
         let replica = self.open_replica(config)?;
         let own_lineage = replica.identity().lineage_id;

@@ -1,5 +1,8 @@
 //! Plans the records and offsets that join an open transaction.
 //!
+//! What a transaction has in one stream is its [`Share`]. The end of the transaction appends
+//! records for each share, so their length (`end_bytes`) is counted as the shares grow.
+//!
 //! Invariants, with tests in tests/streams/transactions
 //!  STAGING-1. They are stored only while their id has an open transaction in their epoch, and the
 //!     same append adds them to it.
@@ -24,6 +27,7 @@ const SHARE_BYTES_MAX: u64 = 32 << 20;
 /// The transaction of an append, with the parts that are planned so far.
 pub(super) struct Staging<'a> {
     id: &'a str,
+    /// The key of its shares: the stream id of its transactional id.
     key: Lsn,
     stream_count: usize,
     end_bytes: u64,

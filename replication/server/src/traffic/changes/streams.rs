@@ -1,4 +1,5 @@
-//! Finds the changes to log in the parts of an append.
+//! Finds the changes in an append that operators should see as events, because they can remove
+//! data: trims, deletions, erasures and new limits.
 //!
 //! A part shows its changes only in its description, which is JSON and part of the protocol.
 
@@ -44,8 +45,8 @@ struct Streams {
 }
 
 impl StreamChanges {
-    /// Adds the changes of a part. `look` may return the present state of a stream, so that changes
-    /// without an effect are left out.
+    /// Adds the changes of a part. `describe` may return the present state of a stream, so that
+    /// changes without an effect are left out.
     ///
     /// If the part has records already, only its trims are found.
     pub(crate) fn add(
@@ -79,6 +80,7 @@ impl StreamChanges {
             if change["erase"].as_u64().is_some_and(|end_lsn| end_lsn > 0) {
                 self.insert(Effect::of(Action::Erase), None, None);
             }
+            // A commit without a position removes the consumer.
             if let (Json::String(name), Json::Null) = (&change["commit"][0], &change["commit"][1]) {
                 let consumer = Some(shortened(name));
                 self.insert(
