@@ -130,7 +130,7 @@ fn batches_are_replicated_before_they_are_durable() {
         loop {
             let end = follower.replica.end_place();
             match leader.replica.read_buffer((end.segment, end.offset), 10_000) {
-                BufferRead::Pieces(pieces) => {
+                BufferRead::Writes(pieces) => {
                     for piece in pieces {
                         follower
                             .replica
@@ -188,7 +188,7 @@ fn check_notifications() {
     assert!(placed.offset > before.offset && placed.lsn == leader.log().end_lsn(), "{placed:?}");
     assert!(matches!(
         leader.replica.read_buffer((before.segment, before.offset), 1),
-        BufferRead::Pieces(_)
+        BufferRead::Writes(_)
     ));
     let second = leader.log().submit(b"two").expect("the node is the leader");
     leader.replica.place_if_idle();

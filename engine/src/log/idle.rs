@@ -178,7 +178,7 @@ mod tests {
         shared.release_if_idle();
         assert!(shared.reads.tail_cache().find(first_lsn.plus(8)).is_some());
         assert_eq!(pool.idle_count(), 1);
-        assert!(matches!(read_buffered(), BufferRead::Pieces(_)));
+        assert!(matches!(read_buffered(), BufferRead::Writes(_)));
 
         disk.pass_ms(MEMORY_IDLE_MS);
         shared.release_if_idle();

@@ -37,7 +37,7 @@ pub struct BufferedPiece {
 #[derive(Debug)]
 pub enum BufferRead {
     /// The next writes.
-    Pieces(Vec<BufferedPiece>),
+    Writes(Vec<BufferedPiece>),
     /// Nothing yet: the position is the end of the log.
     AtEnd,
     /// No write in memory starts at the position: read the segments.
@@ -210,7 +210,7 @@ impl ReplicationBuffer {
         if let Some(last) = writes.last() {
             state.read_end = state.read_end.max(Address::of(last.end));
         }
-        BufferRead::Pieces(writes)
+        BufferRead::Writes(writes)
     }
 }
 
@@ -236,7 +236,7 @@ mod tests {
         assert!(matches!(newest.read((0, 0), 9000), BufferRead::Gone));
         assert!(matches!(newest.read((1, 700), 9000), BufferRead::Gone));
         assert!(matches!(newest.read((2, 1024), 9000), BufferRead::AtEnd));
-        let BufferRead::Pieces(writes) = newest.read((1, 1024), 1024) else {
+        let BufferRead::Writes(writes) = newest.read((1, 1024), 1024) else {
             panic!("they are there")
         };
         assert_eq!(writes.iter().map(|write| write.end.offset).collect::<Vec<_>>(), [1536, 512]);

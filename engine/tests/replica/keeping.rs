@@ -290,7 +290,7 @@ fn replicas_continue_when_the_disk_has_space_again() {
     let waiting = leader.log().submit(b"waits").expect("it leads");
     leader.replica.place_all().expect("there is a segment");
     let sent = leader.replica.read_buffer((end.segment, end.offset), 9000);
-    assert!(matches!(sent, BufferRead::Pieces(_)), "{sent:?}");
+    assert!(matches!(sent, BufferRead::Writes(_)), "{sent:?}");
     std::thread::scope(|scope| {
         let start_ms = leader.disk.elapsed_ms();
         let waited = scope.spawn(|| waiting.wait());

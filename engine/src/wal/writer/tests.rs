@@ -264,7 +264,7 @@ fn a_leader_repeats_a_write_that_others_have() {
     write_header(&mut writer, &mut durable);
     let first = writes(&mut writer);
     let (_, open) = push(&mut writer, 100);
-    assert!(matches!(buffer.read((1, u64::from(BLOCK)), 9000), BufferRead::Pieces(_)));
+    assert!(matches!(buffer.read((1, u64::from(BLOCK)), 9000), BufferRead::Writes(_)));
     writer.handle_completion(first[0].id, full(), &mut durable);
     writer.handle_completion(first[1].id, full(), &mut durable);
     assert!(matches!(writer.disk_full_error(), Some(AppendError::Full(_))));
@@ -293,7 +293,7 @@ fn a_leader_repeats_a_write_before_a_complete_one() {
     push(&mut writer, 100);
     write_header(&mut writer, &mut durable);
     let first = writes(&mut writer);
-    assert!(matches!(buffer.read((1, u64::from(BLOCK)), 9000), BufferRead::Pieces(_)));
+    assert!(matches!(buffer.read((1, u64::from(BLOCK)), 9000), BufferRead::Writes(_)));
     writer.handle_completion(first[0].id, full(), &mut durable);
     writer.handle_completion(first[1].id, Ok(()), &mut durable);
     assert!(writer.take_refused().is_none() && durable.len() == 1);

@@ -133,7 +133,7 @@ impl ClientConnection {
 
     /// The number of QUIC STREAM frames received on all lanes. It grows whenever data arrives.
     #[must_use]
-    pub fn received_pieces(&self) -> u64 {
+    pub fn received_quic_frames(&self) -> u64 {
         self.connection.stats().frame_rx.stream
     }
 

@@ -531,7 +531,7 @@ impl Client {
     ) -> Result<T, TransportError> {
         // Data on other lanes counts as activity only while a frame is incomplete.
         let received_frames =
-            || if holds == Holds::Frame { self.connection.received_pieces() } else { 0 };
+            || if holds == Holds::Frame { self.connection.received_quic_frames() } else { 0 };
         let mut transfer = pin!(transfer);
         // Most transfers end at once, and need neither a timer nor the connection's statistics.
         if let Some(result) = poll_once(&mut transfer) {

@@ -167,13 +167,13 @@ async fn wait_for_budget(client: &Client, frame_bytes: usize) -> Option<RequestB
     }
     let mut budget = pin!(client.request_budget(frame_bytes));
     loop {
-        let frames_before = client.connection.received_pieces();
+        let frames_before = client.connection.received_quic_frames();
         let stall_timeout = STALL_TIMEOUT_MIN.max(3 * client.connection.round_trip());
         if let Ok(budget) = timeout(stall_timeout, &mut budget).await {
             return Some(budget);
         }
 
-        let is_stalled = client.connection.received_pieces() == frames_before;
+        let is_stalled = client.connection.received_quic_frames() == frames_before;
         if is_stalled && client.has_incomplete_frame() {
             return None;
         }

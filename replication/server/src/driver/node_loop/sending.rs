@@ -37,7 +37,7 @@ impl NodeLoop {
         let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
         let from = request.from;
         match self.storage.replica().read_buffer((from.segment, from.offset), bytes_max) {
-            BufferRead::Pieces(writes) => {
+            BufferRead::Writes(writes) => {
                 let end = writes.last().map_or(from, |write| write.end);
                 let part_of = |write: BufferedPiece| Part {
                     compression: self.large_writes.compression_of(write.end, write.bytes.len()),

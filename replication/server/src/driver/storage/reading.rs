@@ -73,7 +73,7 @@ impl Storage {
         bytes_max: usize,
     ) -> Result<Option<Slice>, StorageError> {
         match self.replica.read_buffer((from.segment, from.offset), bytes_max) {
-            BufferRead::Pieces(writes) => {
+            BufferRead::Writes(writes) => {
                 let end = writes.last().map_or(from, |write| write.end);
                 let parts: Vec<&[u8]> = writes.iter().map(|write| &*write.bytes).collect();
                 return Ok(Some(Slice { end, bytes: parts.concat(), packed: None }));
