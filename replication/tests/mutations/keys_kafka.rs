@@ -32,9 +32,9 @@ pub(super) const KEYS_KAFKA: &[Mutation] = &[
         test: "all::the_option_keys_of_one_partition_is_reported_and_spreads_only_on_request",
     },
     Mutation {
-        what: "keys: a topic gets the option without the flag",
+        what: "keys: a topic gets the option although the server declines it",
         edits: &[(TOPICS, "if !broker.config.compacts {", "if false {")],
-        test: "all::an_existing_topic_gets_the_option_keys_only_with_the_flag_and_a_change",
+        test: "all::an_existing_topic_gets_the_option_keys_only_with_a_change",
     },
     Mutation {
         what: "keys: a compacted topic is refused below the format level",
