@@ -291,7 +291,7 @@ def main() -> None:
     options = parser.parse_args()
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.folder)))
-        certificates = [options.program, "cert", "dev", "--nodes=3", f"--out={folder}/tls"]
+        certificates = [options.program, "cert", "create", "--nodes=3", f"--out={folder}/tls"]
         subprocess.run(certificates, check=True, capture_output=True)
         aged, new = Cluster("aged", 27500), Cluster("new", 27600)
         print("preparing the nodes with the aged log", file=sys.stderr)

@@ -85,7 +85,7 @@ def running_node(name: str, number: int, folder: Path, options: argparse.Namespa
     """A cluster of one node, with both topics. It has the ports of node `number` in nodes.py."""
     server, broker = SERVERS.split(",")[number - 1], BROKERS.split(",")[number - 1]
     tls, output = folder / f"{name}-tls", folder / f"{name}.err"
-    subprocess.run([options.program, "cert", "dev", "--nodes", "1", "--out", tls], check=True, capture_output=True)
+    subprocess.run([options.program, "cert", "create", "--nodes", "1", "--out", tls], check=True, capture_output=True)
     command = [options.program, "serve", "--dir", folder / name, "--node-id", "1", "--tls-dir", tls / "node-1"]
     command += [f"--peer=1={server}", "--http", f"127.0.0.1:2748{number}", "--kafka", broker]
     with open(output, "wb") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:

@@ -101,7 +101,7 @@ def running_cluster(
 ) -> Iterator[Cluster]:
     with contextlib.ExitStack() as cleanup:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=parent)))
-        output_of([program, "cert", "dev", "--nodes", "3", "--out", f"{folder}/tls"])
+        output_of([program, "cert", "create", "--nodes", "3", "--out", f"{folder}/tls"])
         processes = {}
         for node in NODES:
             command = [*wrapper, program, "serve", *flags, "--node-id", str(node)]

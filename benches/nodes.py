@@ -74,7 +74,7 @@ def node_is_ready(node: int) -> bool:
 
 def running_nodes(program: str, folder: Path) -> contextlib.AbstractContextManager[list[int]]:
     """A new cluster with default settings. The certificates for its clients are in `folder`/tls/client."""
-    make_certificates = [program, "cert", "dev", "--nodes", "3", "--out", f"{folder}/tls"]
+    make_certificates = [program, "cert", "create", "--nodes", "3", "--out", f"{folder}/tls"]
     subprocess.run(make_certificates, check=True, capture_output=True)
     commands = []
     for node in NODES:

@@ -1,7 +1,7 @@
 //! A Cairnlog cluster: nodes started with `cairnlog serve`, and loads by `cairnlog bench`.
 //!
 //! Node 1 is the leader, unless the nodes elect one. All options have their defaults, except
-//! `--coordination` and `--retain-bytes`. Nodes talk QUIC with certificates of `cairnlog cert dev`.
+//! `--coordination` and `--retain-bytes`. Nodes talk QUIC with certificates of `cert create`.
 //! When a `Cluster` is dropped, its nodes are killed and their files removed.
 
 use std::fs;
@@ -102,7 +102,7 @@ impl Cluster {
     ) -> Result<Self> {
         let dir = supervisor.make_dir(config.name)?;
         let mut cert = command(program);
-        cert.args(["cert", "dev", "--nodes", &config.nodes.to_string(), "--out"]);
+        cert.args(["cert", "create", "--nodes", &config.nodes.to_string(), "--out"]);
         supervisor.run(cert.arg(dir.join("tls")))?;
         let mut nodes = Vec::new();
         for _ in 0..config.nodes {
@@ -239,7 +239,7 @@ impl Cluster {
         for log in 2..=logs {
             let folder = format!("log-{log}/");
             let number = log.to_string();
-            let add = ["log", "add", "--folder", &folder, "--confirm", &number];
+            let add = ["log", "add", "--prefix", &folder, "--confirm", &number];
             wait_until("another log", || Ok(!self.run(&add)?.contains("nothing was changed")))?;
         }
         Ok(())

@@ -44,7 +44,7 @@ pub(crate) struct StatusArgs {
     pub(crate) watch: bool,
     /// Print every status field of the servers in --server, one per line. On a terminal, the detailed
     /// tables come first.
-    #[arg(long, alias = "long")]
+    #[arg(long)]
     pub(crate) verbose: bool,
     /// Print only the verdict, unless the format is `json`. Exit with 1 if the cluster is at risk or
     /// down, or a leader does not respond, and with 2 if no server responds.
@@ -175,7 +175,7 @@ pub(crate) enum CertCommand {
     ///
     /// A client certificate grants all permissions: to read, append to and delete every stream, and
     /// to change the membership.
-    #[command(verbatim_doc_comment, alias = "dev", after_help = examples::CERT_CREATE)]
+    #[command(verbatim_doc_comment, after_help = examples::CERT_CREATE)]
     Create {
         /// Directory to write to.
         #[arg(long, value_name = "DIR")]
@@ -279,7 +279,6 @@ mod tests {
         };
         assert_eq!(servers(&[]), (vec![DEFAULT_ADDRESS.to_owned()], false));
         let named = vec!["a:1".to_owned(), "b:1".to_owned()];
-        assert_eq!(servers(&["--server", "a:1,b:1", "--verbose"]), (named.clone(), true));
-        assert_eq!(servers(&["--server", "a:1,b:1", "--long"]), (named, true));
+        assert_eq!(servers(&["--server", "a:1,b:1", "--verbose"]), (named, true));
     }
 }

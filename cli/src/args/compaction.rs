@@ -8,9 +8,7 @@ use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;
 use super::examples;
-use super::location::{
-    ChosenLog, Location, Servers, Target, default_to_local_server, prefer_directory_variable,
-};
+use super::location::{ChosenLog, Location, Servers, Target, default_to_local_server};
 use super::units::{retention_period, seconds};
 
 /// Free the disk space of deleted records anywhere in a log.
@@ -28,7 +26,7 @@ use super::units::{retention_period, seconds};
 /// There is no way back: compaction stays on for this log, older versions can no longer open or
 /// back up the log, and `rollback` cannot go back to the compacted records.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, after_help = examples::COMPACT, mut_args(prefer_directory_variable))]
+#[command(verbatim_doc_comment, after_help = examples::COMPACT)]
 pub(crate) struct CompactArgs {
     #[command(flatten)]
     pub(crate) target: Target,

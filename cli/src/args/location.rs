@@ -121,13 +121,6 @@ pub(super) fn servers_of_verify(arg: Arg) -> Arg {
     arg.default_value_if("against", ArgPredicate::IsPresent, DEFAULT_ADDRESS)
 }
 
-/// Lets `CAIRNLOG_DIR` win over `CAIRNLOG_SERVER`, for a command that was released without
-/// `--server`. For use with clap's `mut_args`.
-pub(super) fn prefer_directory_variable(arg: Arg) -> Arg {
-    let is_overruled = arg.get_id() == "servers" && std::env::var_os("CAIRNLOG_DIR").is_some();
-    if is_overruled { arg.env(None::<&'static str>) } else { arg }
-}
-
 /// The flags, before they are checked against each other.
 #[derive(Debug, ClapArgs)]
 struct Flags {

@@ -20,7 +20,7 @@ pub(crate) enum LogCommand {
     #[command(mut_args(default_to_local_server))]
     Add {
         /// Prefix of the stream names. It ends with `/`, for example debug/.
-        #[arg(long, alias = "folder", value_name = "PREFIX")]
+        #[arg(long, value_name = "PREFIX")]
         prefix: String,
         /// Number of logs across which the streams with this prefix are spread, 1 to 11.
         #[arg(long, value_name = "LOGS", default_value_t = 1,

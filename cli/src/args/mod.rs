@@ -335,19 +335,6 @@ mod tests {
     }
 
     #[test]
-    fn folder_is_a_hidden_alias_of_prefix() {
-        for flag in ["--prefix", "--folder"] {
-            let args = Args::try_parse_from(["cairnlog", "log", "add", flag, "a/"]).unwrap();
-            let Command::Log(LogCommand::Add { prefix, .. }) = args.command else {
-                panic!("{args:?}")
-            };
-            assert_eq!(prefix, "a/");
-        }
-        let help = Args::try_parse_from(["cairnlog", "log", "add", "--help"]).unwrap_err();
-        assert!(!help.to_string().contains("folder"), "{help}");
-    }
-
-    #[test]
     fn the_usual_words_are_aliases() {
         let parse = |line: &str| {
             let words = std::iter::once("cairnlog").chain(line.split(' '));
@@ -358,7 +345,6 @@ mod tests {
             ("compact", "vacuum", "compact --dir x"),
             ("unpack", "decompress", "unpack --dir x"),
             ("handover", "transfer-leadership", "handover --server a:1"),
-            ("dev", "create", "cert dev --out x --nodes 1"),
             ("--pack", "--compress", "serve --pack on"),
             ("--pack", "--compress", "backup --dir x --to y --pack"),
             ("--compact", "--gc", "serve --compact on"),

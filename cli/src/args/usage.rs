@@ -246,7 +246,7 @@ mod tests {
             (&["verify"], "cairnlog verify"),
             (&["member", "3", "add"], "cairnlog member"),
             (&["backup", "list"], "cairnlog backup list"),
-            (&["cert", "dev", "3"], "cairnlog cert create"),
+            (&["cert", "create", "3"], "cairnlog cert create"),
             (&["reed"], "cairnlog"),
         ] {
             let text = explained(arguments);

@@ -236,7 +236,7 @@ fn all_logs_of_a_server_have_one_backup() {
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
     let node = Node::start_ready(&mut serve_command(log));
-    let add = ["add", "--folder", "debug/", "--confirm", "2", "--server", &node.quic];
+    let add = ["add", "--prefix", "debug/", "--confirm", "2", "--server", &node.quic];
     stdout_of(bare("log").args(add));
     for (number, stream) in [("1", "orders"), ("2", "debug/api")] {
         let mut append = node.client("append");

@@ -93,7 +93,7 @@ fn curl_reaches_a_protected_server() {
     let scratch = Scratch::new();
     let tls = scratch.path().join("tls");
     let tokens = scratch.path().join("tokens.toml");
-    stdout_of(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
+    stdout_of(bare("cert").args(["create", "--nodes", "1", "--out"]).arg(&tls));
     let mut token = bare("token");
     token.args(["shop", "--manage", "orders/", "--append", "orders/", "--file"]).arg(&tokens);
     let secret = String::from_utf8(stdout_of(&mut token)).unwrap();

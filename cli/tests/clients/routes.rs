@@ -67,7 +67,7 @@ impl Deployment {
         let first = NEXT.fetch_add(6, Ordering::Relaxed);
         let addresses = [0, 1, 2, 3, 4, 5].map(|host| format!("127.{high}.{low}.{}", first + host));
         let mut certificates = bare("cert");
-        certificates.args(["dev", "--nodes", "1", "--host", "logs.example.com", "--out", "tls"]);
+        certificates.args(["create", "--nodes", "1", "--host", "logs.example.com", "--out", "tls"]);
         certificates.args(addresses.iter().flat_map(|address| ["--host", address]));
         stdout_of(certificates.current_dir(scratch.path()));
         let mut token = bare("token");

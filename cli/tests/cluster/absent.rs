@@ -39,7 +39,7 @@ fn start(cluster: &mut Cluster<Loopback>, numbers: &[usize], flags: &[&str]) {
 
 /// Starts node 4 as a standby. The nodes that start later have it in `peer`.
 fn start_fourth(cluster: &mut Cluster<Loopback>) {
-    stdout_of(bare("cert").args(["dev", "--nodes", "4", "--out"]).arg(cluster.certificates("")));
+    stdout_of(bare("cert").args(["create", "--nodes", "4", "--out"]).arg(cluster.certificates("")));
     cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
     cluster.start(4);
     cluster.nodes[&4].wait_until_ready();

@@ -602,7 +602,7 @@ fn streams_of_three_logs_survive_each_node() {
     };
     let places = [("1", "orders"), ("2", "eu/orders"), ("3", "us/orders")];
     for (log, folder) in [("2", "eu/"), ("3", "us/")] {
-        repeat(&cluster, "log", &["add", "--folder", folder, "--confirm", log]);
+        repeat(&cluster, "log", &["add", "--prefix", folder, "--confirm", log]);
     }
     for (log, _) in places {
         repeat(&cluster, "handover", &["--log", log, "--to", log]);

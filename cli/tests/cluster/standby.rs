@@ -15,7 +15,7 @@ fn new_cluster(flags: &[&str]) -> Cluster<Loopback> {
 
 /// Starts node 4, which the running nodes do not have in `peer`.
 fn start_standby(cluster: &mut Cluster<Loopback>) {
-    stdout_of(bare("cert").args(["dev", "--nodes", "4", "--out"]).arg(cluster.certificates("")));
+    stdout_of(bare("cert").args(["create", "--nodes", "4", "--out"]).arg(cluster.certificates("")));
     cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
     cluster.start(4);
 }

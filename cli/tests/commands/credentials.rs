@@ -39,8 +39,8 @@ fn a_new_ca_is_reported_with_a_similar_one() {
     let scratch = Scratch::new();
     let first = remarks(scratch.path(), "cert create --nodes 1 --out setup/tls");
     assert!(first.contains("new CA") && !first.contains("warning"), "{first}");
-    assert!(!remarks(scratch.path(), "cert dev --nodes 2 --out setup/tls").contains("new CA"));
-    let said = remarks(scratch.path(), "cert dev --nodes 1 --out tls");
+    assert!(!remarks(scratch.path(), "cert create --nodes 2 --out setup/tls").contains("new CA"));
+    let said = remarks(scratch.path(), "cert create --nodes 1 --out tls");
     assert_has(&said, &["new CA", "/setup/tls already has a CA"]);
 }
 

@@ -585,7 +585,7 @@ fn a_folder_gets_a_log_of_its_own() {
     };
     append("debug/old", &[], b"before\n");
 
-    let add = ["add", "--folder", "debug/", "--retain-seconds", "30d"];
+    let add = ["add", "--prefix", "debug/", "--retain-seconds", "30d"];
     let told = text(log(&node, &add).output().unwrap());
     let first = "log 2 would get all new streams below debug/, and keep them for 30 days\n";
     let stay = "\n  stay        1 existing streams";

@@ -84,7 +84,7 @@ impl<G: Placement> Cluster<G> {
         let scratch = Scratch::new();
         let certificates = scratch.path().join("certificates");
         let mut command = bare("cert");
-        stdout_of(command.args(["dev", "--nodes", "3", "--out"]).arg(&certificates));
+        stdout_of(command.args(["create", "--nodes", "3", "--out"]).arg(&certificates));
         let addresses = placement.addresses();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let nodes = BTreeMap::new();
@@ -174,7 +174,7 @@ impl<G: Placement> Cluster<G> {
     pub(crate) fn add_log(&self, log: usize, folder: &str) {
         eventually("another log", || {
             let mut add = self.client("log add", &[1, 2, 3]);
-            add.args(["--folder", folder, "--confirm", &log.to_string()]);
+            add.args(["--prefix", folder, "--confirm", &log.to_string()]);
             let added = self.placement.at_node(1, || add.output()).unwrap();
             if added.status.success() { Ok(()) } else { Err(format!("{added:?}")) }
         });

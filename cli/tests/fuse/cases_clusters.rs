@@ -212,7 +212,7 @@ fn a_second_disk_doubles_the_rate() {
             client
         };
         let mut add = client("log add");
-        stdout_of(add.args(["--folder", "two/", "--retain-bytes", "64MiB", "--confirm", "2"]));
+        stdout_of(add.args(["--prefix", "two/", "--retain-bytes", "64MiB", "--confirm", "2"]));
         for disk in &disks {
             disk.device.faults(|faults| faults.bytes_per_second = Some(20e6));
         }

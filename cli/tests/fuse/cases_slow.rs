@@ -291,7 +291,7 @@ fn d19_a_hung_second_disk_stops_one_log() {
             command.args(args).args(["--server", &node.quic]);
             command
         };
-        let add = ["add", "--folder", "media/", "--confirm", "2"];
+        let add = ["add", "--prefix", "media/", "--confirm", "2"];
         assert_code(&ask("log", &add).output().unwrap(), 0);
         let place = ["--log", "2", "--stream", "media/a", "--create"];
         assert_code(&feed(&mut ask("append", &place), b"one\n"), 0);

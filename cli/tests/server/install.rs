@@ -151,7 +151,7 @@ fn ready_needs_no_certificate() {
 
     // Two of three nodes are missing.
     let tls = scratch.path().join("tls");
-    stdout_of(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
+    stdout_of(bare("cert").args(["create", "--nodes", "1", "--out"]).arg(&tls));
     let mut command = cairnlog("serve", &scratch.path().join("node-1"));
     command.args(ANY_PORTS).arg("--tls-dir").arg(tls.join("node-1"));
     let waits = Node::start(command.args(["--peer", "1=127.0.0.1:1 2=127.0.0.1:2 3=127.0.0.1:3"]));

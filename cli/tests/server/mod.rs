@@ -361,7 +361,7 @@ fn the_environment_takes_precedence_over_the_file() {
 fn wrong_certificates_are_reported() {
     let scratch = Scratch::new();
     let made = scratch.path().join("tls");
-    stdout_of(bare("cert").args(["dev", "--nodes", "2", "--out"]).arg(&made));
+    stdout_of(bare("cert").args(["create", "--nodes", "2", "--out"]).arg(&made));
     let serve = |folder: &str| {
         let mut command = cairnlog("serve", &scratch.log());
         command.args(ANY_PORTS).arg("--tls-dir").arg(made.join(folder));
@@ -491,7 +491,7 @@ fn usage_is_checked() {
         &["promote", "--server", "127.0.0.1:1,127.0.0.1:2"],
         // No server listens there.
         &["status", "--server", "127.0.0.1:1"],
-        &["cert", "dev", "--out", "x", "--nodes", "0"],
+        &["cert", "create", "--out", "x", "--nodes", "0"],
     ] {
         let mut command = bare(args[0]);
         let output = command.args(&args[1..]).current_dir(scratch.path()).output().unwrap();

@@ -286,7 +286,7 @@ fn an_old_node_refuses_further_logs() {
         command.arg("--tls-dir").arg(cluster.certificates("client"));
         command
     };
-    let add = ["add", "--folder", "eu/", "--confirm", "2"];
+    let add = ["add", "--prefix", "eu/", "--confirm", "2"];
     let refused = on_all(&cluster, "log", &add).output().unwrap();
     assert!(!refused.status.success(), "{refused:?}");
     // Which sentence comes depends on the leader: the old node does not know the request.

@@ -171,7 +171,7 @@ fn a_closed_log_does_not_stop_other_claims() {
     stdout_of(bare("log add").args([
         "--server",
         &node.quic,
-        "--folder",
+        "--prefix",
         "orders/eu/",
         "--confirm",
         "2",

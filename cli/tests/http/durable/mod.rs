@@ -247,7 +247,7 @@ fn a_certificate_protects_streams() {
     let tls = scratch.path().join("tls");
     let make = || {
         let mut cert = bare("cert");
-        cert.args(["dev", "--nodes", "1", "--out"]).arg(&tls);
+        cert.args(["create", "--nodes", "1", "--out"]).arg(&tls);
         stdout_of(&mut cert);
     };
     make();

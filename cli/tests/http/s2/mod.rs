@@ -573,7 +573,7 @@ fn live_readers_of_two_logs_are_apart() {
     let node = serve(&scratch, &[]);
     let ids = |folder: &str, log: &str| {
         stdout_of(bare("log add").args([
-            "--folder",
+            "--prefix",
             folder,
             "--confirm",
             log,

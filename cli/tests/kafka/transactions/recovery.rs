@@ -345,7 +345,7 @@ fn a_repair_that_drops_the_end_fences_the_producers() {
 #[ignore = "slow"]
 fn a_transaction_survives_a_failover_but_not_the_promotion_of_a_standby() {
     let mut cluster = Cluster::manual(Loopback, &KAFKA);
-    stdout_of(bare("cert dev --nodes 4 --out").arg(cluster.certificates("")));
+    stdout_of(bare("cert create --nodes 4 --out").arg(cluster.certificates("")));
     cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
     cluster.start(4);
     cluster.nodes[&4].wait_until_ready();

@@ -116,7 +116,7 @@ class Node:
 class Cluster:
     def __init__(self, disk_mib: int, segment_bytes: str = "default") -> None:
         self.segment_bytes = segment_bytes
-        run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", 3)
+        run("cairnlog", "cert", "create", "--out", "tls", "--nodes", 3)
         rights = ["--append", "", "--read", "", "--manage", "", "--group", "", "--transactions", ""]
         self.token = run("cairnlog", "token", "shop", "--file", "tokens.toml", *rights).strip()
         self.tls = ssl.create_default_context(cafile=AUTHORITY)

@@ -146,7 +146,7 @@ join_cluster() {
 start_cluster() {
     local nodes=$1 node peers=() servers=()
     shift
-    [[ -d tls/node-$nodes ]] || cairnlog cert dev --out tls --nodes "$nodes"
+    [[ -d tls/node-$nodes ]] || cairnlog cert create --out tls --nodes "$nodes"
     for node in $(seq "$nodes"); do
         peers+=("\"$node=10.0.0.$node:7400\"")
         servers+=("10.0.0.$node:7400")

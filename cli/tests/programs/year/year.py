@@ -66,7 +66,7 @@ class Year:
         # For each of the next nights, the node whose scrub it waits for.
         self.scrubs: list[Node] = []
         Path("serve.toml").write_text(WITHOUT_COMPACTION if options.old_log else production_settings())
-        run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", "3")
+        run("cairnlog", "cert", "create", "--out", "tls", "--nodes", "3")
         self.nodes = [Node(n, self.clock, ["--node-id", str(n), "--tls-dir", f"tls/node-{n}"]) for n in DISK_BYTES]
         peers = " ".join(f"{node.number}={node.address}" for node in self.nodes)
         for node in self.nodes:

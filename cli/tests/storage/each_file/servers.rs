@@ -41,7 +41,7 @@ impl Servers {
     pub(super) fn filled(nodes: usize) -> Servers {
         let addresses = Loopback.addresses()[..nodes].to_vec();
         let mut servers = Servers { scratch: Scratch::new(), addresses, has_backup: false };
-        stdout_of(bare("cert dev --nodes 3 --out").arg(servers.path("tls")));
+        stdout_of(bare("cert create --nodes 3 --out").arg(servers.path("tls")));
         fs::create_dir_all(servers.path("live/backup")).unwrap();
         let directory = servers.directory(VICTIM);
 
