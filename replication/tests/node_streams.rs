@@ -3,7 +3,6 @@
 
 mod basins;
 mod many;
-mod ordered;
 mod receipts;
 mod replays;
 mod responses;

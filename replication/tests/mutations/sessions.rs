@@ -46,8 +46,8 @@ pub(super) const SESSIONS: &[Mutation] = &[
         what: "sessions: a writer continues in a new stream of the same name",
         edits: &[(
             ORDERED,
-            "Some(id) => StreamAppend::to(name).identified(id)",
-            "Some(_) => StreamAppend::to(name)",
+            "StreamAppend::to(&name).identified(id)",
+            "{ let _ = id; StreamAppend::to(&name) }",
         )],
         test: "all::sessions_belong_to_one_stream",
     },

@@ -21,7 +21,7 @@
 //!   [`NodeStreams::look_in_copy`].
 //! - **A description identifies one stream.** An operation that is given a
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
-//!   committed deletion or trim makes it fail. The exception is [`OrderedWriter::following_name`].
+//!   committed deletion or trim makes it fail.
 //! - **The server's own state is hidden.** No name, list, prefix, claim or branch reaches the
 //!   streams below `__cairnlog/` that hold basins, tokens and Kafka's groups.
 //! - **A waiting reader is woken only by its own stream.**

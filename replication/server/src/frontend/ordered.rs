@@ -4,9 +4,8 @@
 //!
 //! Invariants
 //!  ORDERED-1. No piece is stored after an earlier one has failed: one append is in flight, and the
-//!      writer ends at its first error. Exception: with [`OrderedWriter::outliving_refusals`], a
-//!      refused or invalid piece is dropped, and the writer continues with the next one. Test:
-//!      `nothing_is_stored_behind_a_refused_frame` in cli/tests/http/s2/sessions.rs.
+//!      writer ends at its first error. Test: `nothing_is_stored_behind_a_refused_frame` in
+//!      cli/tests/http/s2/sessions.rs.
 //!  ORDERED-2. Joining changes no result: a piece is stored if it would have been stored alone, and
 //!      gets the same kind of receipt. Tests: `joined_frames_get_their_own_times` there, and
 //!      `pieces_are_joined_only_if_their_conditions_agree`.
@@ -20,10 +19,10 @@ use std::ops::Range;
 use std::pin::Pin;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{Envelope, ProducerBatch, StreamAppend, StreamError, StreamInfo};
+use cairnlog_engine::streams::{Envelope, StreamAppend, StreamInfo};
 
 use super::{MemoryBudget, MemoryExhausted, NodeStreams, PartReceipt, Reservation, Tail};
-use crate::client::error::{ClientError, ErrorKind};
+use crate::client::error::ClientError;
 use crate::client::options::Ack;
 use crate::wire::request::Outcome;
 
@@ -41,7 +40,6 @@ pub struct Piece {
     highest_timestamp: u64,
     expected_sequence: Option<u64>,
     fencing_token: Option<String>,
-    batch: Option<ProducerBatch>,
     _reservation: Reservation,
 }
 
@@ -114,7 +112,6 @@ impl Piece {
             highest_timestamp,
             expected_sequence: None,
             fencing_token: None,
-            batch: None,
             _reservation: reservation,
         })
     }
@@ -129,13 +126,6 @@ impl Piece {
     #[must_use]
     pub fn with_fencing_token(self, fencing_token: Option<String>) -> Piece {
         Piece { fencing_token, ..self }
-    }
-
-    /// With `Some`, the piece is this batch of an idempotent producer: see
-    /// [`StreamAppend::with_batch`].
-    #[must_use]
-    pub fn with_batch(self, batch: Option<ProducerBatch>) -> Piece {
-        Piece { batch, ..self }
     }
 
     fn memory_bytes(&self) -> usize {
@@ -159,7 +149,6 @@ impl Piece {
         self.kind == first.kind
             && self.kind != Kind::Alone
             && self.fencing_token == first.fencing_token
-            && self.batch.is_some() == first.batch.is_some()
             && (self.expected_sequence.is_none() || self.expected_sequence == next_sequence)
     }
 }
@@ -195,8 +184,7 @@ type GroupResult = Result<Vec<PieceReceipt>, ClientError>;
 pub struct OrderedWriter {
     streams: NodeStreams,
     name: String,
-    /// `None` if any stream of that name takes the pieces.
-    id: Option<Lsn>,
+    id: Lsn,
     ack: Ack,
     waiting: VecDeque<Piece>,
     waiting_bytes: usize,
@@ -204,7 +192,6 @@ pub struct OrderedWriter {
     pieces_to_retry: usize,
     in_flight: Option<GroupAppend>,
     has_failed: bool,
-    outlives_refusals: bool,
 }
 
 impl fmt::Debug for OrderedWriter {
@@ -220,34 +207,14 @@ impl OrderedWriter {
         OrderedWriter {
             streams: streams.clone(),
             name: info.name.clone(),
-            id: Some(info.id),
+            id: info.id,
             ack,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             pieces_to_retry: 0,
             in_flight: None,
             has_failed: false,
-            outlives_refusals: false,
         }
-    }
-
-    /// Lets the writer continue after a stream has refused a piece, or the piece was invalid. Only
-    /// that piece is dropped. Use it if the client sends no piece again after such an error.
-    #[must_use]
-    pub fn outliving_refusals(self) -> OrderedWriter {
-        OrderedWriter { outlives_refusals: true, ..self }
-    }
-
-    /// Lets the writer continue in a later stream of the same name.
-    #[must_use]
-    pub fn following_name(self) -> OrderedWriter {
-        OrderedWriter { id: None, ..self }
-    }
-
-    /// Whether the writer has ended with an error, and has dropped all pieces.
-    #[must_use]
-    pub fn has_failed(&self) -> bool {
-        self.has_failed
     }
 
     /// Whether less than 2 MiB are waiting. If not, stop reading from the client.
@@ -275,9 +242,8 @@ impl OrderedWriter {
     /// continues the same append, so it can be used in `select!`.
     ///
     /// # Errors
-    /// The oldest piece has failed. The writer has dropped all pieces, unless it
-    /// [outlives](Self::outliving_refusals) this error. If the [outcome](ClientError::outcome) is
-    /// unknown, some of the oldest may have been stored.
+    /// The oldest piece has failed. The writer has dropped all pieces. If the
+    /// [outcome](ClientError::outcome) is unknown, some of the oldest may have been stored.
     pub async fn next_receipts(&mut self) -> Result<Vec<PieceReceipt>, ClientError> {
         loop {
             if self.in_flight.is_none() && !self.waiting.is_empty() {
@@ -294,7 +260,6 @@ impl OrderedWriter {
                     self.pieces_to_retry = group.len();
                     self.put_back(group);
                 }
-                Err(error) if self.outlives_refusals && is_refusal(&error) => return Err(error),
                 Err(error) => {
                     self.fail();
                     return Err(error);
@@ -335,31 +300,12 @@ impl OrderedWriter {
         let id = self.id;
         let ack = self.ack;
         Box::pin(async move {
-            let append = join(empty_part(&name, id), &group);
+            let append = join(StreamAppend::to(&name).identified(id), &group);
             let result = streams.append_with_receipt(&[append], ack).await.map(|receipt| {
                 receipt.parts.iter().flat_map(|part| split_receipt(part, &group)).collect()
             });
             (group, result)
         })
-    }
-}
-
-fn empty_part(name: &str, id: Option<Lsn>) -> StreamAppend<'_> {
-    match id {
-        Some(id) => StreamAppend::to(name).identified(id),
-        None => StreamAppend::to(name),
-    }
-}
-
-/// Whether the piece itself was at fault, so that no retry of it can succeed.
-fn is_refusal(error: &ClientError) -> bool {
-    match error {
-        // These end without a change of the piece.
-        ClientError::Stream(
-            StreamError::TooManyBatchProducers(_) | StreamError::LevelMax { .. },
-        ) => false,
-        ClientError::Stream(_) => true,
-        _ => error.outcome() == Outcome::Final && error.kind() == ErrorKind::Invalid,
     }
 }
 
@@ -387,9 +333,6 @@ fn join<'a>(mut append: StreamAppend<'a>, group: &'a [Piece]) -> StreamAppend<'a
     }
     if let Some(token) = &first.fencing_token {
         append = append.with_fencing_token(token);
-    }
-    for batch in group.iter().filter_map(|piece| piece.batch) {
-        append = append.with_batch(batch);
     }
     for (encoded, body) in group.iter().flat_map(Piece::records) {
         // Only a piece that is alone can have a command.
