@@ -23,9 +23,9 @@ const OWNERS: &str = "read_state health space packing_queue segment_pool rate_li
 
 /// Modules of a folder, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
-const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_lengths error
-    events jobs directory wal record segment checkpoint epoch_history recovery log read consumer
-    state_log replica streams offline engine_error raft_log sim";
+const ENGINE: &str = "setters clock_jumps sync lsn epoch stats disk format config segment_lengths
+    error events jobs directory wal record segment checkpoint epoch_history recovery log read
+    consumer state_log replica streams offline engine_error raft_log sim";
 const CLIENT: &str = "boxed text_file wire transport client";
 const DATADIR: &str = "wall_clock storage_error checked_file cluster_state lineage_file producers dates_ahead lineage";
 const SERVER: &str = "setters ticks coordination events driver admission tables traffic status node

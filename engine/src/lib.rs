@@ -99,6 +99,7 @@ pub mod sim;
 pub mod streams;
 
 mod checkpoint;
+mod clock_jumps;
 mod config;
 mod consumer;
 mod directory;

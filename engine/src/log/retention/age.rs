@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::Retention;
-use super::trusted_clock::CLOCK_JUMP_MAX_MS;
 use crate::Lsn;
+use crate::clock_jumps::CLOCK_JUMP_MAX_MS;
 use crate::format::SegmentHeader;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;

@@ -7,12 +7,11 @@
 //! Threads: the holder of the lock `LogShared::maintenance`.
 
 use crate::IoFailure;
+use crate::clock_jumps::{CLOCK_JUMP_MAX_MS, trusted_time_ms};
 use crate::directory::superblock::SuperblockStore;
 use crate::format::Superblock;
 use crate::log::shared::LogShared;
 
-/// The largest forward jump of the wall clock that time-based retention accepts.
-pub(super) const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
 /// The trusted time is stored each time it has advanced by this much.
 const STORE_STEP_MS: u64 = 5 * 60 * 1000;
 
@@ -44,9 +43,8 @@ impl TrustedClock {
         TrustedClock::new(self.stored_at_ms)
     }
 
-    /// The time up to which retention by age trusts the wall clock: at most the stored time,
-    /// plus twice the time that has really passed, plus one hour. After a jump ahead, no record is
-    /// dropped early, and this clock catches up at double speed.
+    /// The time up to which retention by age trusts the wall clock. It counts from the stored
+    /// time, so a restart excuses no jump.
     pub(in crate::log) fn now_ms(&self, log: &LogShared, store: &SuperblockStore) -> u64 {
         let passed_ms = log.disk.elapsed_ms().saturating_sub(self.stored_at_ms);
         // A stored time of 0 means that none was stored yet. One that this log no longer
@@ -57,8 +55,7 @@ impl TrustedClock {
             }
             _ => initial_time_ms(log),
         };
-        let limit_ms = base_ms.saturating_add(passed_ms.saturating_mul(2));
-        log.clock.now_ms().min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
+        trusted_time_ms(log.clock.now_ms(), base_ms, passed_ms)
     }
 
     /// Estimates the current time on the leader's clock: the timestamp of the newest batch, plus

@@ -1,19 +1,16 @@
 //! Decides how far the wall clock is trusted when streams and their records expire.
 //!
-//! A state machine without I/O: the caller reads the clocks. When the wall clock jumps ahead,
-//! either the clock is wrong or the machine was suspended, and the two cases are indistinguishable.
-//! To avoid expiring data early, the measured length of an interval is therefore capped: at twice
-//! the time that has passed on the monotonic clock, plus one hour. An interval that began before a
-//! jump is measured by a clock that catches up slowly. An interval that begins after the jump is
-//! measured by a new clock, so that a lease still ends on time.
+//! A state machine without I/O: the caller reads the clocks. Each interval is capped by the rule of
+//! `clock_jumps`. An interval that began before a jump is measured by a clock that catches up
+//! slowly. An interval that begins after the jump is measured by a new clock, so that a lease still
+//! ends on time.
 //!
 //! Bounds: [`JUMPS_MAX`] jumps are remembered. An interval that began after a forgotten jump is
 //! measured as if it began before that jump.
 
 use crate::Lsn;
+use crate::clock_jumps::{CLOCK_JUMP_MAX_MS, catch_up_limit_ms, trusted_time_ms};
 
-/// The largest forward jump of the wall clock that is still trusted.
-pub(in crate::streams) const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
 /// The maximum number of jumps that are remembered.
 const JUMPS_MAX: usize = 32;
 /// The margin for the error of a reading. The wall clock and the monotonic clock are read one after
@@ -40,8 +37,7 @@ struct SteadyClock {
 
 impl SteadyClock {
     fn advance(&mut self, wall_ms: u64, delta_ms: u64) {
-        let limit_ms = self.time_ms.saturating_add(delta_ms.saturating_mul(2));
-        self.time_ms = wall_ms.clamp(self.time_ms, limit_ms);
+        self.time_ms = wall_ms.clamp(self.time_ms, catch_up_limit_ms(self.time_ms, delta_ms));
     }
 
     /// The latest wall-clock time that is still trusted. A later time counts as a jump.
@@ -163,13 +159,12 @@ impl TrustedClock {
         periods
     }
 
-    /// The wall clock, but at most the timestamp of the newest record, plus twice the time that has
-    /// passed since, plus one hour. Unlike the steady clocks, this limit outlasts a restart.
+    /// The trusted time, counted from the timestamp of the newest record. Unlike the steady clocks,
+    /// this limit outlasts a restart.
     fn now_ms(&self) -> u64 {
         let last = self.last.unwrap_or_default();
         let delta_ms = last.elapsed_ms.saturating_sub(self.newest_seen_ms);
-        let limit_ms = last.newest_ms.saturating_add(delta_ms.saturating_mul(2));
-        last.wall_ms.min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
+        trusted_time_ms(last.wall_ms, last.newest_ms, delta_ms)
     }
 }
 

@@ -4,7 +4,7 @@
 //! the `clock`. `reclaim` drops the oldest segments once all their records are dead. `freed`
 //! estimates what an operation frees.
 
-pub(super) mod clock;
+mod clock;
 pub(super) mod expiry;
 pub(super) mod freed;
 pub(super) mod reclaim;

@@ -2,12 +2,12 @@
 
 use super::StreamLog;
 use crate::Lsn;
+use crate::clock_jumps::CLOCK_JUMP_MAX_MS;
 use crate::log::Placement;
 use crate::streams::append::StreamAppend;
 use crate::streams::compaction::{CompactionStatus, CompactionWait, Erasure};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
-use crate::streams::retention::clock::CLOCK_JUMP_MAX_MS;
 use crate::streams::retention::expiry::AllDue;
 
 /// How often an erasure tries to end the active segment. On a full disk, the first attempt only
