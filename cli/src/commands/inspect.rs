@@ -84,7 +84,7 @@ fn as_text(item: &Inspected) -> String {
         }),
         Inspected::Parity { name, content } => line(name, content, |header| {
             let segment = header.segment;
-            let digest = hex_digest(&header.digest);
+            let digest = hex::encode(header.digest);
             let first = header.base_lsn;
             let end = header.end_lsn;
             format!("parity of segment {segment}, LSN {first}..{end}, digest {digest}")
@@ -183,9 +183,4 @@ fn compacted_text(header: &BatchHeader) -> String {
             &format!(", gap {gap_lsn}..{} up to offset {}", header.end_lsn(), header.end_offset());
     }
     text
-}
-
-/// A digest in hexadecimal.
-pub(super) fn hex_digest(digest: &[u8]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }

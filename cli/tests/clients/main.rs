@@ -163,10 +163,7 @@ fn every_client_reads_20_mb() {
     }
     json += "]";
     assert!(text.len() > 20_000_000 && json.len() > 20_000_000);
-    let expected = [text, json].map(|content| {
-        let digest = digest(&SHA256, content.as_bytes());
-        digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>()
-    });
+    let expected = [text, json].map(|content| hex::encode(digest(&SHA256, content.as_bytes())));
     let visits = visits(&deployment, &scratch, &programs);
     let read = |client: usize, visits: &[Visit]| {
         for (way, visit) in visits.iter().enumerate() {

@@ -309,9 +309,7 @@ fn only_a_digest_of_version_2_covers_the_envelope() {
         }
         hashed.extend([envelope, b"50"].concat());
         let expected = ring::digest::digest(&ring::digest::SHA256, &hashed);
-        let expected: Vec<String> =
-            expected.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(digest, expected.concat());
+        assert_eq!(digest, hex::encode(expected));
 
         // The next run finds a file of version 1 that has no digest yet.
         let header = printed.lines().next().unwrap().replace("digests 2", "digests 1");

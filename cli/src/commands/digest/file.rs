@@ -11,7 +11,6 @@ use cairnlog_replication::internals::decode_text;
 use chrono::{DateTime, Utc};
 use ring::digest::SHA256;
 
-use crate::commands::inspect::hex_digest;
 use crate::commands::read::format::OutputRecord;
 use crate::exit::{Context, Failure};
 use crate::output::escape_controls;
@@ -229,6 +228,6 @@ impl LineHasher {
 
     /// Returns the digest in hexadecimal.
     pub(super) fn finish(self) -> String {
-        hex_digest(self.context.finish().as_ref())
+        hex::encode(self.context.finish())
     }
 }

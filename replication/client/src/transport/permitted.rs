@@ -214,7 +214,7 @@ impl PermittedNames {
 /// Identifies some bytes in a few hexadecimal digits.
 pub(super) fn short_digest(bytes: &[u8]) -> String {
     let hash = digest(&SHA256, bytes);
-    hash.as_ref()[..DIGEST_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&hash.as_ref()[..DIGEST_BYTES])
 }
 
 /// The name by which a draft lists the node with this certificate. The usual name comes first, so

@@ -30,7 +30,7 @@ impl Filter {
         if let Some(key) = key {
             filter.keys.push(key.as_bytes().to_vec());
             // The web UI shows a binary key in this form.
-            filter.keys.extend(key.strip_prefix("0x").and_then(decode_hex));
+            filter.keys.extend(key.strip_prefix("0x").and_then(|digits| hex::decode(digits).ok()));
         }
         if let Some(text) = text.filter(|text| !text.is_empty()) {
             if text.len() > TEXT_BYTES_MAX {
@@ -104,11 +104,6 @@ fn fold_case(text: &str) -> String {
     let lower = text.to_lowercase();
     // The lower case of a sigma depends on its place in the word.
     if lower.is_ascii() { lower } else { lower.replace('ς', "σ") }
-}
-
-fn decode_hex(digits: &str) -> Option<Vec<u8>> {
-    let byte_at = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(byte_at).collect()
 }
 
 /// Also works for JSON that is cut off, or is a part of a longer line.

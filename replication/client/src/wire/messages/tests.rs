@@ -21,11 +21,6 @@ fn known_kinds() -> BTreeSet<u8> {
     (0..=u8::MAX).filter(is_known).collect()
 }
 
-fn from_hex(digits: &str) -> Bytes {
-    let byte_at = |index: usize| u8::from_str_radix(&digits[index..index + 2], 16).unwrap();
-    (0..digits.len()).step_by(2).map(byte_at).collect()
-}
-
 fn parse(text: &str) -> Result<JsonRequest, Failure> {
     JsonBody::parse(text.to_owned()).into_request()
 }
@@ -56,7 +51,7 @@ fn every_kind_has_golden_bytes() {
     for line in text.lines().filter(|line| !line.contains('{')) {
         let (name, digits) = line.split_once(' ').unwrap();
         let (variant, _) = name.split_once('/').unwrap();
-        let frame = from_hex(digits);
+        let frame = Bytes::from(hex::decode(digits).unwrap());
         let body = frame.slice(LENGTH_BYTES..);
         if let Ok(request) = Request::decode(&body) {
             assert!(format!("{request:?}").starts_with(variant), "{name}: {request:?}");

@@ -169,8 +169,7 @@ pub(super) fn hashes_are_equal(first: &str, second: &str) -> bool {
 }
 
 pub(super) fn hash_of(secret: &str) -> String {
-    let hash = digest(&SHA256, secret.as_bytes());
-    hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, secret.as_bytes()))
 }
 
 /// Accepts a time as a string, or as a TOML date or time.
