@@ -31,7 +31,7 @@ const DATADIR: &str = "wall_clock storage_error checked_file cluster_state linea
 const SERVER: &str = "setters ticks coordination events driver admission tables traffic status node
     server frontend internals sim";
 const STREAMS: &str =
-    "error names logs operation batch index table replay shared reading compaction
+    "duration_text error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries cleaning
     key_erasure stream_log stream_reader test_random";
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route

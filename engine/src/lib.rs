@@ -200,8 +200,8 @@ pub mod internals {
         ReplicaStreams, SavedStreams, StreamChange, StreamHistory, StreamPage, StreamSubmission,
         StreamTime, StreamUse, TOPIC_NOTE, TransactionFault, TransactionInfo, TransactionOutcome,
         TransactionQuery, TransactionRequest, Unseen, UnseenCause, UsageEntry, UsageKind,
-        UsageQuery, has_deletion, is_server_stream, list_deletions, read_merged,
-        read_merged_batches, skip_streams,
+        UsageQuery, format_ms, format_seconds, has_deletion, is_server_stream, list_deletions,
+        read_merged, read_merged_batches, skip_streams,
     };
 }
 

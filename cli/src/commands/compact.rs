@@ -14,7 +14,7 @@ use super::open;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use crate::args::{CompactArgs, Location};
 use crate::exit::Failure;
-use crate::output::human::duration;
+use crate::output::human::seconds;
 use crate::output::{self, escape_controls, print_message};
 use crate::progress::Progress;
 
@@ -38,7 +38,7 @@ fn explain(args: &CompactArgs, directory: &Path) -> Result<(), Failure> {
     if !open::log_reader(directory)?.has_streams() {
         return Err(Failure::no(NO_STREAMS));
     }
-    let undo_window = duration(args.undo_seconds.saturating_mul(1000));
+    let undo_window = seconds(args.undo_seconds);
     let text = format!(
         "This removes the records that are dead for {undo_window}, and leaves compaction on.
   - Streams with --keep-last-per-key first lose their superseded records.

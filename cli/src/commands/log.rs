@@ -19,7 +19,7 @@ use super::status::query_cluster;
 use super::streams::PAGE_STREAMS;
 use crate::args::{Cluster, Format, LogCommand, LogLimitArgs, Servers};
 use crate::exit::{Exit, Failure};
-use crate::output::{self, escape_controls};
+use crate::output::{self, escape_controls, human};
 
 const HEADER: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keeps", "state"];
 
@@ -173,32 +173,14 @@ fn print_change(
 fn describe_limits(limits: &LogLimitArgs) -> Option<String> {
     let age = limits.retain_seconds.map(|age| match age {
         0 => "for ever".to_owned(),
-        age => format!("for {}", format_duration(age)),
+        age => format!("for {}", human::seconds(age)),
     });
     let size = limits.retain_bytes.map(|bytes| match bytes {
         0 => "of any size".to_owned(),
-        bytes => format!("up to {}", format_size(bytes)),
+        bytes => format!("up to {}", human::size(bytes)),
     });
     let parts: Vec<String> = age.into_iter().chain(size).collect();
     if parts.is_empty() { None } else { Some(parts.join(", ")) }
-}
-
-/// Formats a duration in the largest unit that divides it evenly, for example `90 minutes`.
-fn format_duration(seconds: u64) -> String {
-    let units = [(86_400, "day"), (3600, "hour"), (60, "minute"), (1, "second")];
-    let unit = units.into_iter().find(|(unit_size, _)| seconds.is_multiple_of(*unit_size));
-    let (unit_size, name) = unit.unwrap_or((1, "second"));
-    let count = seconds / unit_size;
-    format!("{count} {name}{}", if count == 1 { "" } else { "s" })
-}
-
-/// The size in a decimal unit, for example `41.2 GB`.
-fn format_size(bytes: u64) -> String {
-    let bytes = bytes as f64;
-    let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")];
-    let unit = units.into_iter().find(|(unit_size, _)| bytes >= *unit_size);
-    let (unit_size, name) = unit.unwrap_or((1.0, "B"));
-    format!("{} {name}", (bytes / unit_size * 10.0).round() / 10.0)
 }
 
 /// A problem of a log, and the node that reports it.
@@ -257,7 +239,7 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
             plain(&json!(status.leader.value())),
             folder,
             count_streams(status).to_string(),
-            format_size(status.file_bytes().unwrap_or(0)),
+            human::size(status.file_bytes().unwrap_or(0)),
             format_retention(log, status),
             summarize_state(&problems_of(health, log)),
         ]);
@@ -274,8 +256,8 @@ fn format_retention(log: u32, status: &ParsedStatus) -> String {
     if log == 1 {
         return "as configured".to_owned();
     }
-    let age = status.retain_seconds.map(format_duration);
-    let bytes = status.retain_bytes.map(format_size);
+    let age = status.retain_seconds.map(human::seconds);
+    let bytes = status.retain_bytes.map(human::size);
     let limits: Vec<String> = age.into_iter().chain(bytes).collect();
     if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
 }
@@ -312,11 +294,11 @@ mod tests {
         let mut status = json!({"node_id": 3, "leader": null, "log_bytes": 41_234_000_000_u64,
             "ready": false, "not_ready_because": "there is no leader", "logs": logs});
         let expected = "\
-            log  leader  folders          streams  bytes    keeps             state\n\
-            1    -       everything else  0        41.2 GB  as configured     on node 3: there is no leader\n\
-            2    3       debug/           3120     210 MB   30 days           ready\n\
-            3    3       s/               3120     210 MB   90 minutes, 8 GB  ready\n\
-            4    3       s/               3120     210 MB   all               ready\n";
+            log  leader  folders          streams  bytes       keeps            state\n\
+            1    -       everything else  0        38.40 GiB   as configured    on node 3: there is no leader\n\
+            2    3       debug/           3120     200.27 MiB  30d              ready\n\
+            3    3       s/               3120     200.27 MiB  1h30m, 7.45 GiB  ready\n\
+            4    3       s/               3120     200.27 MiB  all              ready\n";
         assert_eq!(to_text(&ClusterHealth::of([&status.clone().into()])), expected);
         let second = to_json(&ClusterHealth::of([&status.clone().into()]), 2);
         assert_eq!(second["bytes"], 900_000_000);
@@ -331,6 +313,6 @@ mod tests {
             "{text}"
         );
         let limits = LogLimitArgs { retain_seconds: Some(3600), retain_bytes: Some(0) };
-        assert_eq!(describe_limits(&limits).unwrap(), "for 1 hour, of any size");
+        assert_eq!(describe_limits(&limits).unwrap(), "for 1h, of any size");
     }
 }

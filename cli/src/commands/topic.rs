@@ -14,7 +14,7 @@ use super::{erase, transaction};
 use crate::args::{Format, NamedTopic, Servers, TopicCommand};
 use crate::completeness::Completeness;
 use crate::exit::Failure;
-use crate::output::human::{duration, or_dash, size};
+use crate::output::human::{or_dash, seconds, size};
 use crate::output::{print, print_as, print_json, print_message, table};
 
 pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result<(), Failure> {
@@ -143,7 +143,7 @@ fn summary_table(topics: &[TopicSummary]) -> String {
             partitions,
             record_count(topic),
             size(topic.bytes),
-            age_limit(topic.retain_seconds),
+            or_dash(topic.retain_seconds.map(seconds)),
             or_dash(topic.retain_bytes.map(size)),
             topic.log.to_string(),
         ]);
@@ -165,7 +165,7 @@ fn partition_table(topic: &TopicDescription) -> String {
             found.first.to_string(),
             found.next.to_string(),
             size(found.bytes),
-            age_limit(found.retain_seconds),
+            or_dash(found.retain_seconds.map(seconds)),
             or_dash(found.retain_bytes.map(size)),
         ];
         by_index.insert(found.partition, row);
@@ -174,8 +174,4 @@ fn partition_table(topic: &TopicDescription) -> String {
     let mut rows = vec![heads.map(str::to_owned)];
     rows.extend(by_index.into_values());
     table(&rows)
-}
-
-fn age_limit(seconds: Option<u64>) -> String {
-    or_dash(seconds.map(|seconds| duration(seconds.saturating_mul(1000))))
 }

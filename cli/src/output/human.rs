@@ -1,28 +1,13 @@
 //! Sizes, durations and times for people. Flags accept the durations and times as they are printed.
 
+pub(crate) use cairnlog_engine::internals::{format_ms as duration, format_seconds as seconds};
 use indicatif::BinaryBytes;
 
 use crate::args::Moment;
 
-const UNITS_MS: [(&str, u64); 5] =
-    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
-
 /// A size such as `7.00 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     BinaryBytes(bytes).to_string()
-}
-
-/// An exact duration such as `90d` or `2h30m`.
-pub(crate) fn duration(ms: u64) -> String {
-    let mut parts = Vec::new();
-    let mut rest_ms = ms;
-    for (unit, unit_ms) in UNITS_MS {
-        if rest_ms >= unit_ms {
-            parts.push(format!("{}{unit}", rest_ms / unit_ms));
-            rest_ms %= unit_ms;
-        }
-    }
-    if parts.is_empty() { "0s".to_owned() } else { parts.concat() }
 }
 
 /// Milliseconds since 1970 as local time, to the second: `2026-12-22 14:03:00+01:00`. A number
@@ -44,11 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_and_times_are_readable() {
-        assert_eq!(
-            [0, 1500, 9_000_000, 7_776_000_000].map(duration),
-            ["0s", "1s500ms", "2h30m", "90d"]
-        );
+    fn times_are_readable() {
         let text = time(1_718_452_807_123);
         assert!(text.starts_with("2024-06-1") && !text.contains(['.', 'T']), "{text}");
         assert_eq!(time(u64::MAX), u64::MAX.to_string());

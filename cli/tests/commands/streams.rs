@@ -382,10 +382,10 @@ fn a_server_warns_of_records_that_are_removed_early() {
     let lines = lines_of(0..99_999);
     text(feed(on("append", &place).args(["--stream", "bulk", "--create"]), lines.as_bytes()));
     let warnings = [
-        "warning: the log's retain_seconds (1 min) deletes records of stream books, although the \
-         stream's own retention is 2 d",
+        "warning: the log's retain_seconds (1m) deletes records of stream books, although the \
+         stream's own retention is 2d",
         "warning: the log's retain_bytes (262144) deletes records of stream short, although the \
-         stream's own retention is 59 s",
+         stream's own retention is 59s",
         "records 1 to 2 of stream short were removed before consumer slow had processed them",
         "of the log were removed before consumer archive had processed them",
     ];
@@ -398,10 +398,10 @@ fn a_server_warns_of_records_that_are_removed_early() {
         Err((*missing).to_owned())
     });
     let is_wrong =
-        |line: &String| line.contains("retain_seconds (1 min) deletes records of stream short");
+        |line: &String| line.contains("retain_seconds (1m) deletes records of stream short");
     assert!(!node.log_lines().iter().any(is_wrong));
-    let warning = "retain_seconds (1 min) deletes records of stream books, although the stream's \
-                   own retention is 3 d";
+    let warning = "retain_seconds (1m) deletes records of stream books, although the stream's \
+                   own retention is 3d";
     let keep = [&place[..], &["--keep-for", "3d"]].concat();
     assert!(said(&mut stream("set", "books", &keep)).contains(warning));
     eventually("a warning in the status", || {
@@ -587,7 +587,7 @@ fn a_folder_gets_a_log_of_its_own() {
 
     let add = ["add", "--prefix", "debug/", "--retain-seconds", "30d"];
     let told = text(log(&node, &add).output().unwrap());
-    let first = "log 2 would get all new streams below debug/, and keep them for 30 days\n";
+    let first = "log 2 would get all new streams below debug/, and keep them for 30d\n";
     let stay = "\n  stay        1 existing streams";
     assert!(told.starts_with(first) && told.contains(stay), "{told}");
     assert!(told.ends_with("run the command again with --confirm 2\n"), "{told}");
@@ -598,14 +598,14 @@ fn a_folder_gets_a_log_of_its_own() {
         assert_eq!(stdout_of(&mut log(&node, &[&add[..], &["--confirm", "2"]].concat())), b"");
     }
     let lines = listed(&node);
-    assert!(lines.contains("everything else") && lines.contains("30 days"), "{lines}");
+    assert!(lines.contains("everything else") && lines.contains("30d"), "{lines}");
     let said = refused(&mut log(&node, &["set", "1", "--retain-bytes", "1GB"]), 2);
     assert!(said.contains("configuration"), "{said}");
     let set = ["set", "2", "--retain-seconds", "7d", "--retain-bytes", "8GB"];
     let told = text(log(&node, &set).output().unwrap());
-    assert!(told.starts_with("log 2 would keep its records for 7 days, up to 8 GB\n"), "{told}");
+    assert!(told.starts_with("log 2 would keep its records for 7d, up to 7.45 GiB\n"), "{told}");
     stdout_of(&mut log(&node, &[&set[..], &["--confirm"]].concat()));
-    assert!(listed(&node).contains("7 days, 8 GB"), "{}", listed(&node));
+    assert!(listed(&node).contains("7d, 7.45 GiB"), "{}", listed(&node));
 
     append("debug/new", &[], b"after\n");
     append("debug/old", &[], b"still here\n");
@@ -636,7 +636,7 @@ fn a_folder_gets_a_log_of_its_own() {
     let node = start();
     eventually("the limits of log 2", || {
         let lines = listed(&node);
-        if lines.contains("7 days, 8 GB") { Ok(()) } else { Err(lines) }
+        if lines.contains("7d, 7.45 GiB") { Ok(()) } else { Err(lines) }
     });
     node.stop();
 }

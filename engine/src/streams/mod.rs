@@ -42,6 +42,7 @@
 //! index finds the records of one stream (`index`). It is derived from the log.
 
 // The modules import downward, in this order (`cli/tests/tidy.rs` checks it):
+// - `duration_text`: durations in warnings.
 // - `error`, `names`, `logs`, `operation`, `batch`: plain data, and its form in the log.
 // - `index`, `table`, `replay`: what is derived from the log. `shared` has their locks.
 // - `reading`: the records of one stream.
@@ -59,6 +60,7 @@ mod batch;
 mod checkpoint;
 mod cleaning;
 mod compaction;
+mod duration_text;
 mod error;
 mod index;
 mod key_erasure;
@@ -109,6 +111,7 @@ pub(crate) mod server {
     pub use super::compaction::live::LivingStreams;
     pub use super::compaction::live_check::{LivingCheck, MissingRecords};
     pub use super::compaction::replayed_table::ReplayedTable;
+    pub use super::duration_text::{format_ms, format_seconds};
     pub use super::error::{Prerequisite, TransactionFault};
     pub use super::key_erasure::{KeyFinder, KeyRemoval, KeySearch, KeyStep};
     pub use super::names::is_server_stream;

@@ -97,7 +97,7 @@ fn format_value(key: &str, value: &Value) -> String {
         Some(0) if is_time => "-".to_owned(),
         Some(time_ms) if is_time => human::time(time_ms),
         Some(ms) if key.ends_with("_ms") => human::duration(ms),
-        Some(seconds) if key.ends_with("_seconds") => human::duration(seconds.saturating_mul(1000)),
+        Some(seconds) if key.ends_with("_seconds") => human::seconds(seconds),
         Some(bytes) if key.ends_with("bytes") || key.ends_with("bytes_max") => human::size(bytes),
         // A fraction, or a negative number.
         None if value.is_number() && key.ends_with("_ms") => format!("{value}ms"),

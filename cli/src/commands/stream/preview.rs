@@ -11,7 +11,7 @@ use crate::commands::removal::{
 };
 use crate::commands::streams::Streams;
 use crate::exit::Failure;
-use crate::output::human::{duration, time};
+use crate::output::human::{seconds, time};
 use crate::output::{print_as, print_message};
 
 /// Prints what the command would remove from the stream `name`.
@@ -87,10 +87,10 @@ fn check_settings(
 
 /// `verb` tells a dry run from a change.
 fn warn_of_expiry(before: &StreamSettings, after: &StreamSettings, verb: &str) {
-    if let Some(seconds) = after.expire_idle_seconds
+    if let Some(idle_seconds) = after.expire_idle_seconds
         && after.expire_idle_seconds != before.expire_idle_seconds
     {
-        let idle = duration(seconds.saturating_mul(1000));
+        let idle = seconds(idle_seconds);
         print_message(format_args!(
             "warning: the whole stream {verb} be deleted once it has been idle for {idle}"
         ));

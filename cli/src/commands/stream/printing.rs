@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::args::Format;
 use crate::commands::facts::{self, plain};
 use crate::exit::Failure;
-use crate::output::human::{duration, size, time};
+use crate::output::human::{seconds, size, time};
 use crate::output::{Columns, escape_controls, is_terminal, print, table};
 
 const LIST_HEADS: [&str; 7] = ["name", "first", "next", "size", "keeps", "created", "state"];
@@ -66,10 +66,6 @@ fn list_row(info: &StreamInfo) -> [String; 7] {
 
 fn state(info: &StreamInfo) -> String {
     String::from(if info.is_closed { "closed" } else { "open" })
-}
-
-fn seconds(count: u64) -> String {
-    duration(count.saturating_mul(1000))
 }
 
 /// On a terminal, the settings have the names of their flags.

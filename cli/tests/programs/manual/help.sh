@@ -134,9 +134,9 @@ run cairnlog-log-add
 prints cairnlog-log-add 'nothing was changed'
 eventually cairnlog ready --all-logs
 run cairnlog-log-list
-prints cairnlog-log-list '^2 .* debug/ .* 30 days'
+prints cairnlog-log-list '^2 .* debug/ .* 30d'
 run cairnlog-log-set
-eventually bash -c "cairnlog log list | grep '^2 .* 7 days'"
+eventually bash -c "cairnlog log list | grep '^2 .* 7d'"
 
 run cairnlog-bench
 equal "$(stream_field bench '.bytes > 0')" true

@@ -13,6 +13,7 @@ use std::ops::{ControlFlow, Range};
 use super::ReplicaStreams;
 use crate::segment_lengths::SegmentLengths;
 use crate::streams::compaction::CompactionWait;
+use crate::streams::duration_text::format_seconds;
 use crate::streams::names::RESERVED_PREFIX;
 use crate::streams::shared::Streams;
 use crate::streams::table::{Positions, Stream, StreamTable, transaction_info};
@@ -561,16 +562,6 @@ fn describe_overruling_setting(
         ));
     }
     None
-}
-
-/// Formats a duration in the largest unit that divides it.
-fn format_seconds(seconds: u64) -> String {
-    for (unit_seconds, unit) in [(86_400, "d"), (3600, "h"), (60, "min")] {
-        if seconds.is_multiple_of(unit_seconds) {
-            return format!("{} {unit}", seconds / unit_seconds);
-        }
-    }
-    format!("{seconds} s")
 }
 
 #[cfg(test)]
