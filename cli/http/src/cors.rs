@@ -1,5 +1,8 @@
 //! CORS: the headers that tell a browser which web pages may read a response, and what those pages
 //! may send.
+//!
+//! tower-http's layer would answer every `OPTIONS` with 200, also for the routes of the web UI,
+//! which must refuse a preflight.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_SECURITY_POLICY, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS};

@@ -1,4 +1,7 @@
 //! The fields of which snapshots are made. Each number is a little-endian `u64`.
+//!
+//! So are lengths, flags and the marks of options. The codecs of `layout!` give these 1 or 4 bytes,
+//! so none of them reads a stored snapshot.
 
 use bytes::{BufMut, Bytes};
 

@@ -1,5 +1,8 @@
 //! Appends lines to a stream or a topic, one batch at a time: in a directory, or to servers with
 //! `--buffer`, `--key` or `--topic`. Other appends to a stream on servers use `pipeline`.
+//!
+//! A batch is stored before the next one is read. A buffer depends on that, because its bookmark
+//! passes skipped lines at once. The appender of `pipeline` also reaches only one stream.
 
 use std::sync::mpsc::{self, channel};
 

@@ -1,7 +1,8 @@
 //! Notifies systemd of the state of the server, for a service with `Type=notify`.
 //!
 //! A notification is a datagram to the socket in `NOTIFY_SOCKET`. Errors are ignored, because the
-//! server also works without systemd.
+//! server also works without systemd. The crate `sd-notify` does not reach abstract sockets, and
+//! blocks while the receiver is full.
 
 use std::ffi::OsStr;
 use std::io;
