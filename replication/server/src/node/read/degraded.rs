@@ -1,11 +1,14 @@
-//! Describes streams on a leader in degraded mode, which acknowledges records without a quorum.
+//! Hides uncommitted records from readers while a leader is in degraded mode.
 //!
-//! Readers get only committed records, so a description ends with those. Writers depend on the
-//! streams, settings and consumer offsets that were acknowledged, so it has the newest of these. A
-//! stream whose creation is not committed is empty.
+//! Such a leader acknowledges records without a quorum, so its table of streams is ahead of what is
+//! committed. The description of a stream then has two sources:
+//!
+//! | part | source | because |
+//! | --- | --- | --- |
+//! | the records | the table at the commit LSN | readers get only committed records |
+//! | existence, start, settings, consumers | the newest table | writers rely on acknowledgements |
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{ConsumerFilter, StreamPage};
@@ -15,8 +18,7 @@ use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo};
 use super::visibility::visible_lsn;
 use crate::driver::ack_progress::AckProgress;
 use crate::node::Log;
-use crate::node::error::RequestError;
-use crate::wire::request::{Failure, Outcome, Visibility};
+use crate::wire::request::Visibility;
 
 impl Log {
     /// Whether this leader acknowledges records that it cannot commit. A single node that waits for
@@ -34,50 +36,21 @@ impl Log {
             && has_every_commit(&progress, self.replica(), self.protocol_status().members.len())
     }
 
-    /// Whether a [`Log::leader_view`] of the records before `lsn` must be cut to committed records.
-    pub(super) fn leaves_out(&self, lsn: Lsn) -> bool {
+    /// Whether a [`Log::leader_view`] of the records before `view_lsn` includes uncommitted ones,
+    /// which a reader must not see.
+    pub(super) fn must_hide_uncommitted(&self, view_lsn: Lsn) -> bool {
         let is_on_majority = {
             let progress = self.ack_progress();
             let progress = progress.borrow();
-            progress.awaits_members || progress.is_on_quorum(lsn)
+            progress.awaits_members || progress.is_on_quorum(view_lsn)
         };
-        !is_on_majority && self.committed_lsn() < lsn && self.knows_commit_lsn()
-    }
-
-    fn knows_commit_lsn(&self) -> bool {
+        if is_on_majority || self.committed_lsn() >= view_lsn {
+            return false;
+        }
+        // A reader may have seen records that an earlier leader has committed. If this leader
+        // cannot tell which those are, it hides none.
         let progress = self.ack_progress().borrow().clone();
         knows_commit_lsn(&progress, self.replica())
-    }
-
-    /// A description without the records that are not committed.
-    pub(super) async fn committed_part(
-        self: &Arc<Self>,
-        newest: StreamInfo,
-    ) -> Result<StreamInfo, RequestError> {
-        self.with_streams(move |streams| cut(streams, newest, None)).await
-    }
-
-    /// [`Log::committed_part`] for a page that lists the streams of `prefix` that follow `after`.
-    pub(super) async fn committed_parts(
-        self: &Arc<Self>,
-        mut page: StreamPage,
-        prefix: String,
-        after: Option<String>,
-    ) -> Result<StreamPage, Failure> {
-        let page = self.with_streams(move |streams| {
-            // Each query passes over all uncommitted changes, so one serves the whole page.
-            let (found, _) =
-                streams.committed_page(&prefix, after.as_deref(), page.streams.len())?;
-            let mut by_id: HashMap<Lsn, StreamInfo> =
-                found.streams.into_iter().map(|info| (info.id, info)).collect();
-            for newest in std::mem::take(&mut page.streams) {
-                let committed = by_id.remove(&newest.id);
-                page.streams.push(cut(streams, newest, committed)?);
-            }
-            Ok(page)
-        });
-        // A stream may have been deleted since it was listed.
-        page.await.map_err(|error| Failure { outcome: Outcome::Retryable, ..error.into() })
     }
 }
 
@@ -91,42 +64,77 @@ pub(crate) fn has_every_commit(progress: &AckProgress, replica: &Replica, member
 }
 
 /// False for a leader that has begun without a quorum, and has records that an earlier leader may
-/// have committed. A reader may have seen them, so no stream may seem to end before them.
+/// have committed.
 fn knows_commit_lsn(progress: &AckProgress, replica: &Replica) -> bool {
-    let Some(epoch) = progress.led.filter(|_| !progress.has_committed) else { return true };
+    let Some(led_epoch) = progress.led else { return true };
+    if progress.has_committed {
+        return true;
+    }
+    // No record is in doubt if all those of earlier epochs are committed.
     let committed_lsn = visible_lsn(replica, Visibility::Committed);
-    replica.log().epochs().last().is_some_and(|own| own.epoch == epoch && own.lsn <= committed_lsn)
+    let epochs = replica.log().epochs();
+    epochs.last().is_some_and(|newest| newest.epoch == led_epoch && newest.lsn <= committed_lsn)
 }
 
-/// Gives `newest` the records that its stream has at the commit LSN. `committed` is the description
-/// at that LSN, if the caller has it.
-fn cut(
+/// Takes the `newest` description of a stream, and returns it with the committed records only.
+pub(super) fn hide_uncommitted(
     streams: &ReplicaStreams,
-    mut newest: StreamInfo,
-    committed: Option<StreamInfo>,
+    newest: StreamInfo,
 ) -> Result<StreamInfo, StreamError> {
-    let mut committed = match committed {
-        Some(committed) => committed,
-        None if newest.id >= streams.committed_lsn() => {
-            newest.sequences.end = newest.sequences.start;
-            newest.last_lsn = Lsn::NONE;
-            newest.bytes = 0;
-            newest.removed_records = 0;
-            newest.stable_sequence = None;
-            newest.is_closed = false;
-            return Ok(newest);
-        }
-        None => streams.committed_info(&newest.name, &ConsumerFilter::None).0?,
-    };
+    // The id of a stream is the LSN of the record that has created it.
+    let is_creation_committed = newest.id < streams.committed_lsn();
+    if !is_creation_committed {
+        return Ok(without_records(newest));
+    }
+    let (committed, _) = streams.committed_info(&newest.name, &ConsumerFilter::None);
+    Ok(with_committed_records(newest, committed?))
+}
+
+/// [`hide_uncommitted`] for each stream of a page that lists the streams of `prefix` after `after`.
+pub(super) fn hide_uncommitted_in_page(
+    streams: &ReplicaStreams,
+    mut page: StreamPage,
+    prefix: &str,
+    after: Option<&str>,
+) -> Result<StreamPage, StreamError> {
+    // Each query passes over all uncommitted changes, so one serves the whole page.
+    let (committed_page, _) = streams.committed_page(prefix, after, page.streams.len())?;
+    let mut committed_by_id: HashMap<Lsn, StreamInfo> =
+        committed_page.streams.into_iter().map(|info| (info.id, info)).collect();
+
+    for newest in std::mem::take(&mut page.streams) {
+        let described = match committed_by_id.remove(&newest.id) {
+            Some(committed) => with_committed_records(newest, committed),
+            // The stream is new, or the committed page has ended before it.
+            None => hide_uncommitted(streams, newest)?,
+        };
+        page.streams.push(described);
+    }
+    Ok(page)
+}
+
+fn without_records(mut info: StreamInfo) -> StreamInfo {
+    info.sequences.end = info.sequences.start;
+    info.last_lsn = Lsn::NONE;
+    info.bytes = 0;
+    info.removed_records = 0;
+    info.stable_sequence = None;
+    info.is_closed = false;
+    info
+}
+
+/// Combines two descriptions of one stream, as the table at the top of this file says.
+fn with_committed_records(newest: StreamInfo, committed: StreamInfo) -> StreamInfo {
+    let mut combined = committed;
     // A trim takes effect before it is committed.
-    committed.sequences.start = newest.sequences.start.min(committed.sequences.end);
-    committed.stable_sequence =
-        committed.stable_sequence.map(|sequence| sequence.max(committed.sequences.start));
-    committed.settings = newest.settings;
-    committed.options = newest.options;
-    committed.fencing_token = newest.fencing_token;
-    committed.overruled = newest.overruled;
-    committed.consumers = newest.consumers;
-    committed.pending_consumers = newest.pending_consumers;
-    Ok(committed)
+    let start = newest.sequences.start.min(combined.sequences.end);
+    combined.sequences.start = start;
+    combined.stable_sequence = combined.stable_sequence.map(|sequence| sequence.max(start));
+    combined.settings = newest.settings;
+    combined.options = newest.options;
+    combined.fencing_token = newest.fencing_token;
+    combined.overruled = newest.overruled;
+    combined.consumers = newest.consumers;
+    combined.pending_consumers = newest.pending_consumers;
+    combined
 }

@@ -13,6 +13,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::StreamPage;
 use cairnlog_engine::streams::StreamOptions;
 
+use super::degraded::hide_uncommitted_in_page;
 use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::wire::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
@@ -44,10 +45,14 @@ impl Log {
         });
         let Some(listed) = listed.await? else { return Ok(StreamPage::default()) };
         let (page, lsn) = listed.map_err(|error| self.stream_failure(&error))?;
-        if self.leaves_out(lsn) {
-            return self.committed_parts(page, listed_prefix, listed_after).await;
+        if !self.must_hide_uncommitted(lsn) {
+            return Ok(page);
         }
-        Ok(page)
+        let committed = self.with_streams(move |streams| {
+            hide_uncommitted_in_page(streams, page, &listed_prefix, listed_after.as_deref())
+        });
+        // A stream may have been deleted since it was listed.
+        committed.await.map_err(|error| Failure { outcome: Outcome::Retryable, ..error.into() })
     }
 
     /// Returns the JSON array for a client that does not support pages. Such a client may take a

@@ -19,6 +19,7 @@ use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
 use tokio::time::timeout;
 
+use super::degraded::hide_uncommitted;
 use crate::admission::AckTarget;
 use crate::boxed::BoxFuture;
 use crate::node::error::RequestError;
@@ -81,8 +82,10 @@ impl Log {
                 (info.map(|info| (info, lsn)), lsn)
             });
             let error = match described.await? {
-                Some(Ok((info, lsn))) if extent == Extent::Committed && self.leaves_out(lsn) => {
-                    return self.committed_part(info).await;
+                Some(Ok((info, lsn)))
+                    if extent == Extent::Committed && self.must_hide_uncommitted(lsn) =>
+                {
+                    return self.with_streams(move |streams| hide_uncommitted(streams, info)).await;
                 }
                 Some(Ok((info, _))) => return Ok(info),
                 Some(Err(error)) => error,
@@ -280,7 +283,7 @@ impl Log {
             match viewed.await {
                 // This node lost the leadership while it waited.
                 Err(_) if !self.leads() => None,
-                Ok(Some((_, lsn))) if self.leaves_out(lsn) => None,
+                Ok(Some((_, lsn))) if self.must_hide_uncommitted(lsn) => None,
                 viewed => viewed?.map(|(result, _)| result),
             }
         } else if self.has_streams() {
