@@ -17,6 +17,8 @@ const COLUMNS_MAX: usize = 100;
 const PROMISED_HIDDEN_NAMES: usize = 110;
 /// The methods of `LogShared`. This number may only fall: a new job belongs to an owner.
 const LOG_SHARED_METHODS_MAX: usize = 133;
+/// The methods of `node::Log`, under the same rule.
+const NODE_LOG_METHODS_MAX: usize = 139;
 /// The folders of the owners in `engine/src/log`, lowest first.
 const OWNERS: &str = "read_state health space packing_queue segment_pool rate_limiter checkpoints
     scrubber compressor background_jobs";
@@ -341,17 +343,30 @@ fn imports_point_downward() {
     }
 }
 
-#[test]
-fn log_shared_does_not_grow() {
+/// The functions in all blocks `impl NAME` of the files whose path contains `folder`.
+fn count_methods(type_name: &str, folder: &str) -> usize {
+    let block_start = format!("\nimpl {type_name} {{\n");
     let mut count = 0;
-    for (_, text) in all().iter().filter(|(name, _)| !is_test(name)) {
-        for rest in text.split("\nimpl LogShared {\n").skip(1) {
+    for (_, text) in all().iter().filter(|(name, _)| name.contains(folder) && !is_test(name)) {
+        for rest in text.split(&block_start).skip(1) {
             let block = rest.split("\n}").next().unwrap_or_default();
             count += names_after(block, " fn ").len();
         }
     }
-    assert!(count > 50, "the methods were found");
+    assert!(count > 50, "the methods of `{type_name}` were found");
+    count
+}
+
+#[test]
+fn log_shared_does_not_grow() {
+    let count = count_methods("LogShared", "engine/src/");
     assert!(count <= LOG_SHARED_METHODS_MAX, "`LogShared` has {count} methods; use an owner");
+}
+
+#[test]
+fn the_log_of_a_node_does_not_grow() {
+    let count = count_methods("Log", "/src/node/");
+    assert!(count <= NODE_LOG_METHODS_MAX, "`node::Log` has {count} methods; use an owner");
 }
 
 /// Through `LogShared`, an owner could reach the state of all others.

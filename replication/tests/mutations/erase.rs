@@ -25,7 +25,7 @@ pub(super) const ERASE: &[Mutation] = &[
     },
     Mutation {
         what: "erase: copies are deleted without an erasure",
-        edits: &[(NODE, "if !self.knows_erasure(end_lsn) {", "if false {")],
+        edits: &[(NODE, "if !self.is_committed_here() {", "if false {")],
         test: "all::copies_stay_without_an_erasure",
     },
     Mutation {

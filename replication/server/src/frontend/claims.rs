@@ -322,7 +322,7 @@ impl LogHandle {
                 Route::Remote(client) => break client.clone(),
             };
             let _permit = request_permit(&node)?;
-            let attempt = log.claim(wanted.clone(), wait, copy_permits).await;
+            let attempt = log.work_queues.claim(log, wanted.clone(), wait, copy_permits).await;
             if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
@@ -341,7 +341,7 @@ impl LogHandle {
                 Route::Remote(client) => break client.clone(),
             };
             let _permit = request_permit(&node)?;
-            let attempt = log.keep_claim(claim.clone(), seconds).await;
+            let attempt = log.work_queues.keep_claim(log, claim.clone(), seconds).await;
             if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
@@ -360,7 +360,7 @@ impl LogHandle {
                 Route::Remote(client) => break client.clone(),
             };
             let _permit = request_permit(&node)?;
-            let attempt = log.open_claims(stream.to_owned()).await;
+            let attempt = log.work_queues.open_claims(log, stream.to_owned()).await;
             if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }

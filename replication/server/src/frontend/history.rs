@@ -192,7 +192,7 @@ impl LogHandle {
 
     fn history_of_replica(&self, need: Need<'_>) -> Option<Arc<History>> {
         let node = self.node_even_if_stopping().ok()?;
-        local_log(&node, need)?.whole_history(self.lineage_digest())
+        local_log(&node, need)?.history_cache.whole_history(self.lineage_digest())
     }
 
     /// The last response of a leader, if it still holds.

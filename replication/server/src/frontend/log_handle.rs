@@ -169,7 +169,7 @@ impl LogHandle {
         }
         let Some(node) = self.node.upgrade() else { return 0 };
         let Some(log) = node.log() else { return 0 };
-        *self.lineage_digest.get_or_init(|| log.lineage())
+        *self.lineage_digest.get_or_init(|| log.history_cache.lineage())
     }
 
     /// Requests the commit LSN from the leader, and waits for the local replica to reach that LSN,
@@ -250,7 +250,7 @@ fn upgrade_if_running(node: &Weak<LocalNode>) -> Option<Arc<LocalNode>> {
 fn report_leader_commit(replica: &Log, committed: Committed) {
     // The node id comes from the wire as a plain integer. Ignore a report with an invalid id.
     if let Some(leader) = NodeId::new(committed.node) {
-        replica.report_leader_commit(leader, Epoch::new(committed.epoch), committed.lsn);
+        replica.following.report_leader_commit(leader, Epoch::new(committed.epoch), committed.lsn);
     }
 }
 

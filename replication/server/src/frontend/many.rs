@@ -319,7 +319,7 @@ impl LogHandle {
 
         let mut is_replay = false;
         let failed = loop {
-            let replay_permit = replica.replay_permit_if(is_replay).await;
+            let replay_permit = replica.replay_permits.take_if(is_replay).await;
             let read_permit = self.read_permit().await;
             let read = replica.with_streams(move |streams: &ReplicaStreams| {
                 let _read_permit = read_permit;

@@ -339,7 +339,8 @@ impl PrefixReader {
         let need = Need::RecordsBefore(self.read_index.lsn_of(number));
         let scanned = async {
             if let Some(replica) = local_log(&node, need) {
-                let replay_permit = replica.permit_for_scan(scan.from).await;
+                let replay_permit =
+                    replica.replay_permits.take_for_scan(replica.engine(), scan.from).await;
                 let permit =
                     Arc::clone(&log.read_permits).acquire_many_owned(READ_PERMITS_PER_SCAN).await;
                 let permits = (replay_permit, permit);

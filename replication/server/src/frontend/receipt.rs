@@ -191,7 +191,7 @@ impl NodeStreams {
         // RECEIPT-1.
         let Ok(node) = node else { return appended.ack };
         let voters = match node.log() {
-            Some(log) => log.intended_voter_count(),
+            Some(log) => log.membership.intended_voter_count(),
             None => node.context.config.replicas().count(),
         };
         appended.ack.in_cluster(&appended.replicas, voters)
@@ -352,7 +352,7 @@ impl LogHandle {
         if let Some((epoch, leader)) = replica.known_leader()
             && epoch == appended.epoch
         {
-            replica.report_leader_commit(leader, epoch, end_lsn);
+            replica.following.report_leader_commit(leader, epoch, end_lsn);
         }
         let visible = replica.wait_until_visible(end_lsn, Visibility::Committed);
         let suspend_pacing = async {

@@ -1,16 +1,18 @@
 //! [`Log`]: the open replicated log of a node.
 //!
 //! This file defines its state, and gives access to its storage and to the event loop that runs the
-//! replication protocol. Its operations are in these modules:
+//! replication protocol. Its other methods are in these modules:
 //!
 //! | where | what |
 //! | --- | --- |
 //! | `append/` | admits appends, and responds when they have reached their ack level |
 //! | `read/` | reads records, describes streams, and wakes readers |
-//! | `work/` | shares the records of streams among workers |
-//! | `operator/` | status, membership changes, promotion and backup |
 //! | `streams.rs` | the table of streams and the list of logs, for all of these |
 //! | `requests.rs` | maps the requests of clients about streams to these operations |
+//! | `operator/status.rs` | collects the status |
+//!
+//! Every other job has an owner: a field of `Log` whose state is private. A new job gets an owner
+//! too, and `cli/tests/tidy.rs` limits the methods of `Log`.
 //!
 //! All operations work on the replica of this node. An operation that needs the leader fails with
 //! [`Log::not_leading`] on other nodes: it is never forwarded from here.
@@ -18,24 +20,23 @@
 //! Threads: any runtime may call a `Log`. Work that may block on the disk runs in
 //! [`Log::run_blocking`].
 
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::internals::Jobs;
 use cairnlog_engine::streams::ReplicaStreams;
-use cairnlog_engine::{Epoch, Lsn, Replica};
-use parking_lot::Mutex;
+use cairnlog_engine::{Epoch, Replica};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::append::Appends;
 use super::context::NO_LEADER;
-use super::operator::backup::BackupState;
+use super::operator::backup::ServerBackup;
+use super::operator::enable_compaction::CompactionSwitch;
+use super::operator::{Membership, Promotion, Readiness, UsageMeter};
 use super::read::following::Following;
+use super::read::history::HistoryCache;
 use super::read::replays::ReplayPermits;
-use super::work::LeaderClaims;
-use super::work::idle::IdleWorkers;
-use super::work::locks::WorkerLocks;
+use super::work::WorkQueues;
 use super::{NodeContext, failure};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::event::Event;
@@ -43,13 +44,24 @@ use crate::driver::handle::Handle;
 use crate::driver::node_status::NodeStatus;
 use crate::driver::storage::Storage;
 use crate::events::{self, EventKind};
-use crate::protocol::history::History;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The open log of a node. It closes when the last reference is dropped.
 pub(crate) struct Log {
+    // The owners. None of them refers to the `Log`. They are dropped first, so that their clones of
+    // `storage` do not delay its closing.
+    pub(super) backup: ServerBackup,
+    pub(crate) work_queues: Arc<WorkQueues>,
+    pub(crate) membership: Membership,
+    pub(crate) promotion: Promotion,
+    pub(super) compaction_switch: CompactionSwitch,
+    pub(crate) usage_meter: UsageMeter,
+    pub(crate) following: Following,
+    pub(crate) history_cache: HistoryCache,
+    pub(crate) replay_permits: ReplayPermits,
+
     pub(crate) context: Arc<NodeContext>,
     pub(super) storage: Arc<Storage>,
     /// Read at the start, because a status must not wait for the disk.
@@ -62,24 +74,6 @@ pub(crate) struct Log {
     pub(super) streams: OnceLock<ReplicaStreams>,
     /// Notified when the log gets its first stream.
     pub(super) streams_enabled: Notify,
-    /// See [`Log::whole_history`].
-    pub(super) history: OnceLock<Arc<History>>,
-    /// Whether this replica keeps up with its leader.
-    pub(super) following: Mutex<Following>,
-    pub(super) replay_permits: ReplayPermits,
-    /// The claims of workers. A thread may block on the disk while it holds this lock.
-    pub(super) claims: Mutex<LeaderClaims>,
-    pub(super) worker_locks: WorkerLocks,
-    pub(super) idle_workers: IdleWorkers,
-    pub(super) backup: Mutex<BackupState>,
-    /// Why this leader cannot turn compaction on, although its settings ask for it.
-    pub(super) compaction_refusal: Mutex<Option<String>>,
-    /// Held while the disk usage is measured.
-    pub(super) usage_lock: Arc<tokio::sync::Mutex<()>>,
-    /// The number of the newest request for a membership change.
-    pub(super) newest_member_request: AtomicU64,
-    /// The last epoch that this node won because an operator promoted it. 0 if that never happened.
-    pub(super) promoted_epoch: AtomicU64,
 }
 
 impl Log {
@@ -91,6 +85,15 @@ impl Log {
     ) -> (Arc<Log>, JoinHandle<()>) {
         let (appends, responder_task) = Appends::new(&context.config.engine);
         let log = Arc::new(Log {
+            backup: ServerBackup::new(Arc::clone(context), Arc::clone(&storage), handle.clone()),
+            work_queues: Arc::new(WorkQueues::new(Arc::clone(context), handle.clone())),
+            membership: Membership::new(Arc::clone(context), handle.clone()),
+            promotion: Promotion::new(Arc::clone(context), handle.clone()),
+            compaction_switch: CompactionSwitch::new(Arc::clone(context), Arc::clone(&storage)),
+            usage_meter: UsageMeter::default(),
+            following: Following::new(Arc::clone(&storage), handle.clone()),
+            history_cache: HistoryCache::new(Arc::clone(&storage)),
+            replay_permits: ReplayPermits::new(),
             context: Arc::clone(context),
             storage,
             disk_id: super::disk_id(&context.config.directory),
@@ -98,17 +101,6 @@ impl Log {
             appends,
             streams: OnceLock::new(),
             streams_enabled: Notify::new(),
-            history: OnceLock::new(),
-            following: Mutex::default(),
-            claims: Mutex::default(),
-            worker_locks: WorkerLocks::default(),
-            idle_workers: IdleWorkers::default(),
-            backup: Mutex::default(),
-            compaction_refusal: Mutex::default(),
-            usage_lock: Arc::default(),
-            replay_permits: ReplayPermits::new(),
-            newest_member_request: AtomicU64::new(0),
-            promoted_epoch: AtomicU64::new(0),
         });
         if let Some(reason) = log.replica().small_disk_warning() {
             context.event_sink.emit(events::Event::new(EventKind::Warning).text("reason", reason));
@@ -184,12 +176,6 @@ impl Log {
         self.handle.notify_followers_awaited();
     }
 
-    /// Notifies a follower that the leader of `epoch` has committed the records before `lsn`.
-    pub(crate) fn report_leader_commit(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
-        self.following.lock().reported_lsn = lsn;
-        self.handle.send(Event::LeaderCommitted { leader, epoch, commit_lsn: lsn });
-    }
-
     /// Passes the lineages that a client knows to the event loop, and returns those that this node
     /// knows. `None` if the event loop has ended.
     pub(crate) async fn exchange_lineages(&self, lineages: Lineages) -> Option<Lineages> {
@@ -232,7 +218,7 @@ impl Log {
             {
                 self.context.redirect(Some(leader), || NO_LEADER.to_owned())
             }
-            _ => self.context.redirect(None, || self.explain_no_leader(&status)),
+            _ => self.context.redirect(None, || Readiness::new(self, &status).explain_no_leader()),
         }
     }
 

@@ -43,3 +43,4 @@ pub use error::{ServerError, rejoin_advice};
 pub(crate) use local_node::{Host, LocalNode, UNKNOWN_BYTES};
 pub(crate) use log::Log;
 pub(crate) use operator::backup::LastCopies;
+pub(crate) use operator::{Compaction, Erasure, KeyErasure};

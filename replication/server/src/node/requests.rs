@@ -12,6 +12,7 @@ use super::Log;
 use super::error::RequestError;
 use super::read::cursor::check_id;
 use crate::wire::claims::HeldClaim;
+use crate::wire::erasure::NAMES_MAX;
 use crate::wire::request::Failure;
 use crate::wire::streams::{Claim, ClaimOptions};
 
@@ -57,13 +58,26 @@ impl Log {
         }
     }
 
+    /// On the leader: the branches that keep this deleted stream, or any deleted stream.
+    pub(crate) async fn branches_keeping(
+        self: &Arc<Self>,
+        stream: Option<String>,
+    ) -> Result<Vec<String>, Failure> {
+        let names = self.leader_view(move |streams| match &stream {
+            Some(stream) => streams.branches_keeping(stream, NAMES_MAX),
+            None => streams.branches_keeping_any(NAMES_MAX),
+        });
+        Ok(names.await?.unwrap_or_default())
+    }
+
     /// Grants a claim without its records. The client reads the records itself, from any node.
     pub(crate) async fn claim_for_client(
         self: &Arc<Self>,
         wanted: ClaimOptions,
         wait_ms: u64,
     ) -> Result<Option<Claim>, RequestError> {
-        let grant = self.claim(wanted, Duration::from_millis(wait_ms), None).await?;
+        let grant =
+            self.work_queues.claim(self, wanted, Duration::from_millis(wait_ms), None).await?;
         Ok(grant.map(|grant| grant.claim))
     }
 

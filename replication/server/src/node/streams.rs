@@ -16,7 +16,9 @@ use cairnlog_engine::format::version::{
     LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS, LEVEL_TRANSACTIONS,
 };
 use cairnlog_engine::internals::{ConsumerFilter, DueOperation, Prerequisite};
-use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError, StreamInfo};
+use cairnlog_engine::streams::{
+    CompactionStatus, LogList, ReplicaStreams, StreamAppend, StreamError, StreamInfo,
+};
 
 use super::error::RequestError;
 use super::other_nodes::RemoteError;
@@ -63,6 +65,10 @@ impl Log {
     /// See [`ReplicaStreams::has_transactional_ids`]. True if the streams are not open.
     pub(crate) fn may_have_transactional_ids(&self) -> bool {
         self.streams.get().is_none_or(|streams| streams.has_transactional_ids())
+    }
+
+    pub(crate) fn compaction_status(&self) -> CompactionStatus {
+        self.streams.get().map(ReplicaStreams::compaction).unwrap_or_default()
     }
 
     /// The stream as the next append will find it, without its consumers. `None` unless this node

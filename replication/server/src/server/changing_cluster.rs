@@ -13,7 +13,7 @@ impl Process {
     pub(super) async fn serve_promotion(&self, log: &Log, client: &Client) -> Response {
         let change = Change::of_log(Action::Promote, log.context.log_number());
         let pending = self.begin_change(client, change.with_node(log.context.config.node));
-        let report = match log.campaign().await {
+        let report = match log.promotion.campaign().await {
             Ok(report) => report,
             Err(failure) => {
                 pending.fail(failure.outcome);

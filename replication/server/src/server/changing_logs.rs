@@ -260,10 +260,10 @@ impl Process {
         let has_other_logs =
             !self.logs.list().logs.is_empty() || !self.node.context.directories().is_empty();
         if log.context.log_number() != 1 || !has_other_logs {
-            return log.change_member(change).await;
+            return log.membership.change(log, change).await;
         }
 
-        if let Err(failure) = log.check_membership_change(change) {
+        if let Err(failure) = log.membership.check_change(log, change) {
             return Response::Failed(failure);
         }
         // Hold the lock, so that no log is added until log 1 has changed its members, too.
@@ -271,7 +271,7 @@ impl Process {
         if let Err(failure) = self.change_member_of_other_logs(change).await {
             return Response::Failed(failure);
         }
-        log.change_member(change).await
+        log.membership.change(log, change).await
     }
 
     async fn change_member_of_other_logs(&self, change: MembershipChange) -> Result<(), Failure> {

@@ -8,8 +8,8 @@ use cairnlog_engine::internals::KeySearch;
 
 use super::Process;
 use super::memory::Client;
-use crate::node::Log;
 use crate::node::error::RequestError;
+use crate::node::{Compaction, Erasure, KeyErasure, Log};
 use crate::traffic::changes::{Action, Change, PendingChanges};
 use crate::wire::compaction::CompactionStart;
 use crate::wire::request::Failure;
@@ -22,7 +22,7 @@ impl Process {
         backup_lsn: Option<Lsn>,
     ) -> Result<CompactionStart, Failure> {
         let pending = self.begin_change(client, Change::of_log(Action::Compact, log.number()));
-        let result = log.start_compaction(backup_lsn).await;
+        let result = Compaction::start(log, backup_lsn).await;
         match &result {
             Ok(CompactionStart::Started { .. }) => pending.succeed(),
             Ok(_) => pending.discard(),
@@ -40,7 +40,7 @@ impl Process {
         let change = Change::of_log(Action::Erase, log.number())
             .with_limits(&[("dead_for_ms", (dead_for_ms > 0).then_some(dead_for_ms))]);
         let dead_for = Duration::from_millis(dead_for_ms);
-        log.start_erasure(dead_for, || self.begin_change(client, change)).await
+        Erasure::start(log, dead_for, || self.begin_change(client, change)).await
     }
 
     /// The event omits the key, which may be the very data that has to be erased.
@@ -52,7 +52,7 @@ impl Process {
         key: Vec<u8>,
     ) -> Result<KeySearch, RequestError> {
         let change = Change::of_stream(Action::EraseKey, search.stream());
-        log.search_key(search, key, || self.begin_change(client, change)).await
+        KeyErasure::new(log, key).step(search, || self.begin_change(client, change)).await
     }
 
     pub(super) fn begin_change(&self, client: &Client, change: Change) -> PendingChanges {

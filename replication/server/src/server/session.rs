@@ -21,7 +21,7 @@ use crate::events::{Event, EventKind};
 use crate::node::error::RequestError;
 use crate::node::peers::dial::lifetime;
 use crate::node::requests::json;
-use crate::node::{Log, failure};
+use crate::node::{Compaction, Erasure, Log, failure};
 use crate::protocol::lineages::Lineages;
 use crate::traffic::{RequestKind, StartedRequests};
 use crate::transport::{
@@ -254,7 +254,7 @@ async fn serve_lane(
         Request::Status => status(process),
         Request::Lineages(lineages) => exchange_lineages(log, lineages).await,
         Request::ChangeMember(change) => process.serve_member_change(log, client, change).await,
-        Request::Promote { dry_run: true } => log.predict_promotion(),
+        Request::Promote { dry_run: true } => log.promotion.predict(&log.status()),
         Request::Promote { dry_run: false } => process.serve_promotion(log, client).await,
     };
     respond(client, started, &mut sender, &response).await
@@ -319,6 +319,7 @@ async fn serve_json(
     form: RecordForm,
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
+    let work_queues = &log.work_queues;
     match request {
         JsonRequest::Read(read) => reading::up_to_hole(log, client, read, form, sender).await,
         JsonRequest::ReadWithHoles(read) => reading::across_holes(log, client, read, sender).await,
@@ -355,32 +356,34 @@ async fn serve_json(
             run(sender, log.claim_for_client(wanted, wait_ms)).await
         }
         JsonRequest::TakeClaim(request) => take_claim(log, &request, sender).await,
-        JsonRequest::KeepClaim(claim, seconds) => run(sender, log.keep_claim(claim, seconds)).await,
-        JsonRequest::RenewClaim(RenewClaim { held, seconds }) => {
-            run(sender, log.keep_claim(held.into(), seconds)).await
+        JsonRequest::KeepClaim(claim, seconds) => {
+            run(sender, work_queues.keep_claim(log, claim, seconds)).await
         }
-        JsonRequest::OpenClaims(stream) => run(sender, log.open_claims(stream)).await,
+        JsonRequest::RenewClaim(RenewClaim { held, seconds }) => {
+            run(sender, work_queues.keep_claim(log, held.into(), seconds)).await
+        }
+        JsonRequest::OpenClaims(stream) => run(sender, work_queues.open_claims(log, stream)).await,
         JsonRequest::PassClaims(PassClaims { epoch, skip }) => {
-            run(sender, log.pass_claims(Epoch::new(epoch), skip)).await
+            run(sender, work_queues.pass_claims(Epoch::new(epoch), skip)).await
         }
 
         JsonRequest::StartCompaction { backup_lsn } => {
             run(sender, process.start_compaction(log, client, backup_lsn)).await
         }
         JsonRequest::LogCompaction { end_lsn } => {
-            run(sender, log.log_compaction(&process.node, end_lsn)).await
+            run(sender, Compaction::new(log, end_lsn).progress_of_all(&process.node)).await
         }
         JsonRequest::NodeCompaction { node_id, end_lsn } => {
-            Ok(json_response(log.check_node_id(node_id).map(|()| log.own_compaction(end_lsn))))
+            Ok(json_response(Compaction::new(log, end_lsn).respond_as(node_id)))
         }
         JsonRequest::StartErasure { dead_for_ms } => {
             run(sender, process.start_erasure(log, client, dead_for_ms)).await
         }
         JsonRequest::LogErasure { end_lsn, copies } => {
-            run(sender, log.log_erasure(&process.node, end_lsn, copies)).await
+            run(sender, Erasure::new(log, end_lsn, copies).progress_of_all(&process.node)).await
         }
         JsonRequest::NodeErasure { node_id, end_lsn, copies } => {
-            run(sender, log.erasure_for_client(node_id, end_lsn, copies)).await
+            run(sender, Erasure::new(log, end_lsn, copies).respond_as(node_id)).await
         }
         JsonRequest::SearchKey { search, key } => {
             run(sender, process.search_key(log, client, search, key)).await

@@ -125,7 +125,7 @@ impl Server {
         let mut tasks = JoinSet::new();
         for slot in self.node_slots() {
             if let Some(log) = slot.node.log().cloned() {
-                tasks.spawn(async move { log.wait_until_claims_are_passed().await });
+                tasks.spawn(async move { log.work_queues.wait_until_claims_are_passed().await });
             }
         }
         tasks.join_all().await;

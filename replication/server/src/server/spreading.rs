@@ -82,7 +82,7 @@ impl LocalNode {
         let Some(log) = self.log() else { return };
         let context = &self.context;
         let led_epoch = log.led();
-        let is_promoted = log.is_promoted();
+        let is_promoted = log.promotion.is_promoted();
         let priorities = context.peers.priorities().borrow().clone();
 
         let next_leader = spreading.next_leader(&Observation {

@@ -41,7 +41,7 @@ impl Process {
                 continue;
             };
             let commit_lsn = log.committed_lsn();
-            match log.usage(query.clone()).await {
+            match log.usage_meter.measure(log, query.clone()).await {
                 Ok((usage, largest)) => {
                     all.largest.merge(largest);
                     all.progress = all.progress.saturating_add(commit_lsn.get());

@@ -27,7 +27,7 @@ const TOLERATED_BYTES_ON_SHORT_DISK: u64 = 128 << 20;
 const USUAL_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The backpressure of one log.
-pub(super) struct Backlogs {
+pub(in crate::node) struct Backlogs {
     backpressure: Mutex<Backpressure>,
     /// Spares an append the lock.
     has_limit: AtomicBool,
@@ -69,18 +69,19 @@ pub(in crate::node) async fn watch(log: Weak<Log>) {
     loop {
         tokio::time::sleep_until(ticks::next(SAMPLE_INTERVAL)).await;
         let Some(log) = log.upgrade().filter(|log| !log.context.is_shutting_down()) else { return };
-        let was_behind = log.falls_behind_because().is_some();
-        log.sample_backlogs();
-        if !was_behind && let Some(reason) = log.falls_behind_because() {
+        let backlogs = &log.appends.backlogs;
+        let was_behind = backlogs.falls_behind_because().is_some();
+        backlogs.sample(&log);
+        if !was_behind && let Some(reason) = backlogs.falls_behind_because() {
             log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
         }
     }
 }
 
-impl Log {
-    fn sample_backlogs(&self) {
-        let jobs = self.engine().backlogs();
-        let config = &self.context.config;
+impl Backlogs {
+    fn sample(&self, log: &Log) {
+        let jobs = log.engine().backlogs();
+        let config = &log.context.config;
         // An operator who limits a rate has accepted its backlog.
         let of_job = |work, job: JobBacklog, tolerated_bytes: u64, is_risk: bool| Backlog {
             work,
@@ -88,7 +89,7 @@ impl Log {
             done_bytes: job.done_bytes,
             tolerated_bytes: tolerated_bytes
                 * config.engine.segment_bytes.div_ceil(USUAL_SEGMENT_BYTES),
-            is_risk: is_risk && !jobs.is_rate_chosen && self.leads(),
+            is_risk: is_risk && !jobs.is_rate_chosen && log.leads(),
         };
         let mut backlogs = Vec::new();
         if config.engine.scrub_bytes_per_second > 0 {
@@ -104,7 +105,7 @@ impl Log {
         }
 
         // A new node is a learner until it has caught up, and the log lacks its copy meanwhile.
-        let status = self.protocol_status();
+        let status = log.protocol_status();
         let followers = status.followers.values().filter(|follower| follower.connected);
         let voters = followers.map(|follower| (follower.node_id, follower.behind_bytes));
         let awaited = status.learners_behind_bytes.iter().map(|(id, bytes)| (*id, *bytes));
@@ -119,20 +120,19 @@ impl Log {
             });
         }
 
-        let state = &self.appends.backlogs;
-        let mut backpressure = state.backpressure.lock();
-        backpressure.handle_sample(state.now_us() / 1000, jobs.appended_bytes, &backlogs);
-        state.has_limit.store(backpressure.limit_bytes_per_second().is_some(), Ordering::Relaxed);
+        let mut backpressure = self.backpressure.lock();
+        backpressure.handle_sample(self.now_us() / 1000, jobs.appended_bytes, &backlogs);
+        self.has_limit.store(backpressure.limit_bytes_per_second().is_some(), Ordering::Relaxed);
     }
 
     /// The bytes of records that clients may append in a second, if a backlog limits that.
     pub(in crate::node) fn append_limit(&self) -> Option<u64> {
-        self.appends.backlogs.backpressure.lock().limit_bytes_per_second()
+        self.backpressure.lock().limit_bytes_per_second()
     }
 
     /// Names the backlogs that have grown.
     pub(in crate::node) fn falls_behind_because(&self) -> Option<String> {
-        let backpressure = self.appends.backlogs.backpressure.lock();
+        let backpressure = self.backpressure.lock();
         let grown: Vec<String> = backpressure.grown().map(describe).collect();
         let effect = match backpressure.limit_bytes_per_second() {
             Some(bytes) => format!("Appends are slowed to {} MiB/s", bytes >> 20),

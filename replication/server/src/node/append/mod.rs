@@ -79,7 +79,7 @@ pub(super) struct Appends {
     /// Allows one search of the whole log for a producer at a time.
     producer_search: Arc<Semaphore>,
     latencies: Latencies,
-    backlogs: Backlogs,
+    pub(super) backlogs: Backlogs,
     /// The end of the records that were acknowledged below the level `quorum`.
     unreplicated_ack_lsn: AtomicU64,
 }

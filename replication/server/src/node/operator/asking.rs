@@ -1,4 +1,4 @@
-//! Lets a leader ask every node that has records of its log about that node's own files.
+//! [`Survey`]: a leader asks every node that has records of its log about that node's own files.
 //!
 //! Bounds: the leader waits [`RESPONSE_TIMEOUT`] and ten round trips for another node.
 
@@ -9,40 +9,51 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::node::{LocalNode, Log, failure};
+use crate::node::{LocalNode, Log, NodeContext, failure};
 use crate::protocol::node_id::NodeId;
 use crate::wire::json::JsonRequest;
 use crate::wire::request::{Failure, Outcome, Reason};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Log {
+/// The questions of one request to the other nodes. Each task that asks a node has a clone.
+#[derive(Clone)]
+pub(super) struct Survey {
+    log: Arc<Log>,
+    /// This node, which sends the questions.
+    own: Arc<LocalNode>,
+}
+
+impl Survey {
+    pub(super) fn new(log: &Arc<Log>, own: &Arc<LocalNode>) -> Survey {
+        Survey { log: Arc::clone(log), own: Arc::clone(own) }
+    }
+
     /// This node, the members, and all standbys that it knows (ERASURE-1).
     pub(super) fn nodes_with_records(&self) -> BTreeSet<NodeId> {
-        let config = &self.context.config;
-        let status = self.protocol_status();
+        let config = &self.log.context.config;
+        let status = self.log.protocol_status();
         let mut nodes = BTreeSet::from([config.node]);
-        nodes.extend(self.standbys(&status));
+        nodes.extend(self.log.standbys(&status));
         nodes.extend(status.members);
-        nodes.extend(self.current_peers().into_keys());
+        nodes.extend(self.log.current_peers().into_keys());
         nodes.extend(status.connected);
         nodes.retain(|node| Some(*node) != config.witness);
         nodes
     }
 
     /// The response of another node, or why there is none.
-    pub(super) async fn ask_node<T: DeserializeOwned>(
+    pub(super) async fn ask<T: DeserializeOwned>(
         &self,
-        own: &Arc<LocalNode>,
         node: NodeId,
         request: JsonRequest,
     ) -> Result<T, String> {
-        if self.protocol_status().foreign.contains(&node) {
+        if self.log.protocol_status().foreign.contains(&node) {
             // Its LSNs are those of other records.
             return Err("it has another log, or another history of this log".to_owned());
         }
-        if !self.context.is_connected(node) {
-            let reason = if self.protocol_status().members.contains(&node) {
+        if !self.log.context.is_connected(node) {
+            let reason = if self.log.protocol_status().members.contains(&node) {
                 "not connected".to_owned()
             } else {
                 format!(
@@ -52,19 +63,21 @@ impl Log {
             };
             return Err(reason);
         }
-        let address = self.context.address_of(node).ok_or("its address is unknown")?;
-        let response = own.other_nodes().request(own, &address, request);
-        match timeout(RESPONSE_TIMEOUT + 10 * self.context.config.round_trip, response).await {
+        let address = self.log.context.address_of(node).ok_or("its address is unknown")?;
+        let response = self.own.other_nodes().request(&self.own, &address, request);
+        match timeout(RESPONSE_TIMEOUT + 10 * self.log.context.config.round_trip, response).await {
             Ok(Ok(response)) => serde_json::from_value(response)
                 .map_err(|error| format!("its response is invalid: {error}")),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_elapsed) => Err(format!("no response from {address}")),
         }
     }
+}
 
+impl NodeContext {
     /// Fails if a request is meant for another node.
-    pub(crate) fn check_node_id(&self, node_id: u64) -> Result<(), Failure> {
-        let own_id = self.context.config.node.get();
+    pub(super) fn check_node_id(&self, node_id: u64) -> Result<(), Failure> {
+        let own_id = self.config.node.get();
         if node_id != own_id {
             let text = format!("node {own_id} has the address of node {node_id}");
             return Err(failure(Outcome::Final, Reason::Invalid, text));

@@ -1,4 +1,4 @@
-//! Copies the log to a backup continuously.
+//! [`ServerBackup`]: copies the log to a backup continuously.
 //!
 //! Only the leader writes to the backup. The other nodes read the manifest, so that each node knows
 //! how old the backup is, and which records the backup still needs. A new leader continues where
@@ -41,7 +41,9 @@ use std::sync::{Arc, Weak};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::Job;
+use parking_lot::Mutex;
 
 use self::divergence::Divergence;
 use self::erasing::Erasure;
@@ -58,9 +60,11 @@ use crate::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, PeerWriters,
     ScrubState, Store, UploadSlots, has_log, open_store, repair_known_backups, url_of_lineage,
 };
+use crate::driver::handle::Handle;
+use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
-use crate::node::Log;
 use crate::node::config::in_ms;
+use crate::node::{Log, NodeContext};
 
 /// A node that does not lead pauses for this many intervals.
 const FOLLOWER_PAUSE_FACTOR: u32 = 5;
@@ -81,9 +85,17 @@ const NICE: i32 = 10;
 /// The number of uploads that all logs of a server share.
 const UPLOADS_MAX: usize = 8;
 
+/// The backup of one log. The backup's threads report to it, and operators' requests ask it.
+pub(in crate::node) struct ServerBackup {
+    context: Arc<NodeContext>,
+    storage: Arc<Storage>,
+    handle: Handle,
+    state: Mutex<BackupState>,
+}
+
 /// What this node knows of the backup.
 #[derive(Debug, Default)]
-pub(in crate::node) struct BackupState {
+struct BackupState {
     copied: Copied,
     head: HeadInfo,
     /// When this server began to back up.
@@ -137,11 +149,11 @@ impl BackupState {
 pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let config = &log.context.config;
     let Some(url) = config.backup.clone() else { return Ok(()) };
-    log.backup.lock().started_ms = now_ms();
-    let stalls = log.backup.lock().stalls.clone();
+    log.backup.state.lock().started_ms = now_ms();
+    let stalls = log.backup.state.lock().stalls.clone();
     let writer = writer_id(&config.directory)?;
     log.context.peers.announce_backup_writer(&writer);
-    log.backup.lock().writer.clone_from(&writer);
+    log.backup.state.lock().writer.clone_from(&writer);
 
     let watcher = Watcher::resume(log, BackupPlace::new(log.storage.identity().lineage_id, &url));
 
@@ -221,7 +233,7 @@ impl BackupThread {
             sleep(self.interval.min(CHECK_INTERVAL_MAX));
             let Some(log) = self.source.open_log() else { return };
             if log.context.is_shutting_down() {
-                let request = log.backup.lock().last_copy_request.take();
+                let request = log.backup.state.lock().last_copy_request.take();
                 drop(log);
                 match request {
                     Some(request) => return self.make_last_copy(request),
@@ -235,8 +247,8 @@ impl BackupThread {
             let is_new_leader = leads && !led_at_last_step;
             // A prune or a verification stops when it sees the request.
             let is_busy = self.is_pruning() || self.verifier.is_running();
-            let erase_lsn = log.requested_backup_erasure().filter(|_| !is_busy);
-            if let Some(requested_at) = log.backup.lock().requested_step_at.take() {
+            let erase_lsn = log.backup.requested_erasure().filter(|_| !is_busy);
+            if let Some(requested_at) = log.backup.state.lock().requested_step_at.take() {
                 due = due.min(requested_at);
             }
             if Instant::now() < due && !is_new_leader && erase_lsn.is_none() {
@@ -260,7 +272,7 @@ impl BackupThread {
                     (Ok(_), Some(store)) if leads => Ok(Arc::clone(store)),
                     (Ok(_), _) => Err("this node is no longer the leader".to_owned()),
                 };
-                log.start_backup_erasure(store, end_lsn);
+                log.backup.start_erasure(Arc::downgrade(&log), store, end_lsn);
             }
             let prune_error = self.maintain(&log, leads, &result);
             if erase_lsn.is_some() || self.is_pruning() {
@@ -268,9 +280,9 @@ impl BackupThread {
             }
             log.jobs().set_pause(Job::Backup, in_ms(pause));
             if self.is_waiting(&result) {
-                log.record_backup_wait();
+                log.backup.record_wait();
             } else {
-                log.record_backup_result(result, prune_error);
+                log.backup.record_result(result, prune_error);
             }
             self.watcher.note_extent(&log, false);
         }
@@ -347,7 +359,7 @@ impl BackupThread {
         // A local file lists the addresses that have had a backup. If that file cannot be read,
         // assume that it lists this address.
         let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
-        self.source.required_log()?.backup.lock().is_expected = expects_backup;
+        self.source.required_log()?.backup.state.lock().is_expected = expects_backup;
         let result = self.copy_or_look(input, expects_backup);
         // The list of folders may have been on a disk that was not mounted.
         if matches!(result, Err(BackupError::Gone | BackupError::AnotherLineage))
@@ -359,7 +371,7 @@ impl BackupThread {
         let log = self.source.required_log()?;
         self.divergence = self.divergence.after(&log, &result);
         if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
-            log.remember_backup(&address);
+            log.backup.remember(&address);
         }
         // Each node remembers them, so that an erasure reports them whichever disk is replaced.
         self.older_backups.retain(|url| {
@@ -369,11 +381,11 @@ impl BackupThread {
             self.watcher.set_place(address);
         }
         if let Some(copier) = &mut self.copier {
-            log.backup.lock().found_complete_ms = copier.found_complete_ms();
+            log.backup.state.lock().found_complete_ms = copier.found_complete_ms();
             for note in copier.take_notes() {
                 log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
             }
-            log.backup.lock().head = copier.head_info();
+            log.backup.state.lock().head = copier.head_info();
         }
         result
     }
@@ -401,7 +413,7 @@ impl BackupThread {
             self.verifier.follow(&self.source.log, &*copier.store());
             return Ok(copied);
         }
-        copier.set_peers(self.source.required_log()?.peer_writers());
+        copier.set_peers(peer_writers(&*self.source.required_log()?));
         if self.is_stopping {
             copier.prepare_stop();
         }
@@ -443,7 +455,7 @@ impl BackupThread {
             // reports the other writer, or replaces its lease.
             if !expects_backup
                 && let Some(writer) = first_log.stored_writer(&mut source)?
-                && !source.required_log()?.is_writer_of_cluster(&writer)
+                && !source.required_log()?.backup.is_writer_of_cluster(&writer)
             {
                 return Err(BackupError::Missing);
             }
@@ -453,7 +465,7 @@ impl BackupThread {
         let copier = Copier::new(Arc::new(LogStore::new(watched, self.log_number)))
             .with_checkpoint_interval(checkpoint_interval)
             .with_packing(self.is_packed)
-            .with_upload_slots(self.first_log()?.upload_slots())
+            .with_upload_slots(self.first_log()?.backup.upload_slots())
             .with_unhurried_nice(NICE)
             .with_lease(self.writer.clone(), self.interval);
         let store = open_store(&self.folder, STORE_RETRY_MAX)?;
@@ -469,15 +481,33 @@ fn record_progress(log: &Weak<Log>, job: Job) {
     }
 }
 
-impl Log {
+fn peer_writers(log: &Log) -> PeerWriters {
+    let is_complete = log.all_nodes_are_connected();
+    PeerWriters { ids: log.context.peers.backup_writers(), is_complete }
+}
+
+impl ServerBackup {
+    pub(in crate::node) fn new(
+        context: Arc<NodeContext>,
+        storage: Arc<Storage>,
+        handle: Handle,
+    ) -> ServerBackup {
+        ServerBackup { context, storage, handle, state: Mutex::default() }
+    }
+
+    /// The LSN after the last record in the backup. `None` if no backup is configured.
+    pub(super) fn copied_lsn(&self) -> Option<Lsn> {
+        self.context.config.backup.is_some().then(|| self.state.lock().copied.end_lsn)
+    }
+
     /// Makes the next step due soon, however long the interval is.
-    pub(super) fn request_backup_step(&self) {
-        self.backup.lock().requested_step_at = Some(Instant::now() + REQUESTED_PAUSE);
+    pub(super) fn request_step(&self) {
+        self.state.lock().requested_step_at = Some(Instant::now() + REQUESTED_PAUSE);
     }
 
     /// Reports to the other nodes, and records in a file next to the log, that this address has a
     /// backup.
-    fn remember_backup(&self, address: &BackupPlace) {
+    fn remember(&self, address: &BackupPlace) {
         self.context.peers.announce_backup(&address.fingerprint());
         let directory = &self.context.config.directory;
         // If the directory was emptied or its disk unmounted, do not create a file in it.
@@ -493,16 +523,11 @@ impl Log {
     }
 
     fn upload_slots(&self) -> UploadSlots {
-        self.backup.lock().upload_slots.get_or_insert_with(|| UploadSlots::new(UPLOADS_MAX)).clone()
-    }
-
-    fn peer_writers(&self) -> PeerWriters {
-        let is_complete = self.all_nodes_are_connected();
-        PeerWriters { ids: self.context.peers.backup_writers(), is_complete }
+        self.state.lock().upload_slots.get_or_insert_with(|| UploadSlots::new(UPLOADS_MAX)).clone()
     }
 
     fn is_writer_of_cluster(&self, writer: &str) -> bool {
-        let is_own = self.backup.lock().writer == writer;
+        let is_own = self.state.lock().writer == writer;
         is_own || self.context.peers.backup_writers().iter().any(|id| id == writer)
     }
 }

@@ -1,4 +1,4 @@
-//! Compacts on request: turns compaction on, and makes every node free its dead records now.
+//! [`Compaction`]: on request, turns compaction on, and makes every node free its dead records now.
 //!
 //! Only turning it on is an operation in the log. The request to hurry is not stored: each question
 //! about the progress repeats it, also to a node that has restarted.
@@ -6,72 +6,86 @@
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{CompactionStatus, CompactionWait, ReplicaStreams, StreamAppend};
+use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamAppend};
 use tokio::task::JoinSet;
 
-use crate::node::{LocalNode, Log, failure};
+use super::asking::Survey;
+use super::due::DueAppender;
+use crate::node::{LocalNode, Log, NodeContext, failure};
 use crate::protocol::node_id::NodeId;
 use crate::transport::COMPACT_NOW_VERSION;
 use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
 use crate::wire::json::JsonRequest;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
-impl Log {
+/// An operator's request to free what was dead at `end_lsn`.
+#[derive(Clone, Copy)]
+pub(crate) struct Compaction<'a> {
+    log: &'a Arc<Log>,
+    end_lsn: Lsn,
+}
+
+impl<'a> Compaction<'a> {
+    /// `end_lsn` is the result of [`Compaction::start`].
+    pub(crate) fn new(log: &'a Arc<Log>, end_lsn: Lsn) -> Compaction<'a> {
+        Compaction { log, end_lsn }
+    }
+
     /// On the leader: turns compaction on, and applies the limits of streams that are due.
-    pub(crate) async fn start_compaction(
-        self: &Arc<Self>,
+    pub(crate) async fn start(
+        log: &Arc<Log>,
         backup_lsn: Option<Lsn>,
     ) -> Result<CompactionStart, Failure> {
-        self.confirm_leadership().await?;
-        if self.number() != 1 && !self.has_streams() {
+        log.confirm_leadership().await?;
+        if log.number() != 1 && !log.has_streams() {
             // An additional log has to begin with the list of logs.
             let text = "`cairnlog log add` has not finished this log: run that command again";
             return Err(failure(Outcome::Final, Reason::Invalid, text.to_owned()));
         }
-        if !self.compaction_status().is_on {
+        if !log.compaction_status().is_on {
             // Once compaction is on, a full disk does not wait for the backup.
-            let backup_lsn = backup_lsn.unwrap_or_else(|| self.replica().newest_segment_lsn());
-            let copied_lsn =
-                self.backup_status().map_or(Lsn::MAX, |backup| Lsn::new(backup.end_lsn));
+            let backup_lsn = backup_lsn.unwrap_or_else(|| log.replica().newest_segment_lsn());
+            let copied_lsn = log.backup.copied_lsn().unwrap_or(Lsn::MAX);
             if copied_lsn.max(Lsn::FIRST) < backup_lsn {
-                self.request_backup_step();
+                log.backup.request_step();
                 return Ok(CompactionStart::WaitsForBackup { copied_lsn, backup_lsn });
             }
-            self.append_operation(StreamAppend::to_log().compacting(), Ack::Quorum).await?;
+            log.append_operation(StreamAppend::to_log().compacting(), Ack::Quorum).await?;
         }
         // A full disk may have no space for all trims. Retention appends the rest later.
-        let _ = self.enforce_all_limits().await;
-        Ok(CompactionStart::Started { end_lsn: self.wait_until_all_committed().await? })
+        let _ = DueAppender::enforce_all_limits(log).await;
+        Ok(CompactionStart::Started { end_lsn: log.wait_until_all_committed().await? })
     }
 
     /// On the leader: passes the request to all nodes, and returns their progress.
-    pub(crate) async fn log_compaction(
-        self: &Arc<Self>,
+    pub(crate) async fn progress_of_all(
+        self,
         own: &Arc<LocalNode>,
-        end_lsn: Lsn,
     ) -> Result<Vec<NodeCompaction>, Failure> {
+        let Compaction { log, end_lsn } = self;
         // A deposed leader may not know all members.
-        self.confirm_leadership().await?;
+        log.confirm_leadership().await?;
         self.release_segment_held_for_backup().await;
-        let mut others = self.nodes_with_records();
-        others.remove(&self.context.config.node);
+        let survey = Survey::new(log, own);
+        let mut others = survey.nodes_with_records();
+        others.remove(&log.context.config.node);
         let mut responses = JoinSet::new();
         for node in others {
-            let log = Arc::clone(self);
-            let own = Arc::clone(own);
+            let survey = survey.clone();
+            let context = Arc::clone(&log.context);
             responses.spawn(async move {
                 let node_id = node.get();
                 let request = JsonRequest::NodeCompaction { node_id, end_lsn };
-                log.ask_node(&own, node, request).await.unwrap_or_else(|reason| NodeCompaction {
+                survey.ask(node, request).await.unwrap_or_else(|reason| NodeCompaction {
                     node_id,
-                    state: log.state_without_response(node),
+                    state: state_without_response(&context, node),
                     reason: Some(reason),
                     ..NodeCompaction::default()
                 })
             });
         }
         let mut nodes: Vec<NodeCompaction> = responses.join_all().await;
-        nodes.push(self.own_compaction(end_lsn));
+        nodes.push(self.own_progress());
         nodes.sort_unstable_by_key(|node| node.node_id);
         Ok(nodes)
     }
@@ -79,46 +93,47 @@ impl Log {
     /// A backup copies the start of an epoch only when a record follows it. So if the starts of
     /// epochs have begun a new segment, the backup of an idle log would need the previous one
     /// forever. An empty erasure is such a record, and removes nothing.
-    async fn release_segment_held_for_backup(self: &Arc<Self>) {
-        let has_no_record = self.replica().newest_segment_lsn() >= self.engine().end_lsn();
-        if has_no_record && self.compaction_status().waits_for == Some(CompactionWait::Backup) {
+    async fn release_segment_held_for_backup(self) {
+        let log = self.log;
+        let has_no_record = log.replica().newest_segment_lsn() >= log.engine().end_lsn();
+        if has_no_record && log.compaction_status().waits_for == Some(CompactionWait::Backup) {
             // After a failure, the next question about the progress tries again.
             let erasure = StreamAppend::to_log().erasing(Lsn::FIRST);
-            let _ = self.append_operation(erasure, Ack::Local).await;
+            let _ = log.append_operation(erasure, Ack::Local).await;
         }
     }
 
-    /// A node that is down may return, but an older version needs an upgrade.
-    fn state_without_response(&self, node: NodeId) -> CompactionState {
-        let is_older = self.context.is_connected(node)
-            && !self.context.peers.nodes_lacking_version(COMPACT_NOW_VERSION, [node]).is_empty();
-        if is_older { CompactionState::Blocked } else { CompactionState::Waiting }
+    /// [`Compaction::own_progress`] for the leader. Fails if `node_id` is that of another node.
+    pub(crate) fn respond_as(self, node_id: u64) -> Result<NodeCompaction, Failure> {
+        self.log.context.check_node_id(node_id)?;
+        Ok(self.own_progress())
     }
 
     /// Makes this node free what was dead at `end_lsn`, and returns its progress.
-    pub(crate) fn own_compaction(&self, end_lsn: Lsn) -> NodeCompaction {
-        if let Some(streams) = self.streams.get() {
+    fn own_progress(self) -> NodeCompaction {
+        let Compaction { log, end_lsn } = self;
+        if let Some(streams) = log.streams.get() {
             streams.request_compaction(end_lsn);
         }
-        let status = self.compaction_status();
+        let status = log.compaction_status();
         // Also on a leader that has finished: other nodes may wait for its copy.
-        let backup_lags = self.backup_status().is_some_and(|backup| backup.end_lsn < end_lsn.get());
+        let backup_lags = log.backup.copied_lsn().is_some_and(|lsn| lsn < end_lsn);
         if backup_lags || status.waits_for == Some(CompactionWait::Backup) {
-            self.request_backup_step();
+            log.backup.request_step();
         }
-        let archive = self.engine().archive();
-        let plain_bytes = self.engine().stats().segment_bytes.saturating_sub(archive.plain_bytes);
+        let archive = log.engine().archive();
+        let plain_bytes = log.engine().stats().segment_bytes.saturating_sub(archive.plain_bytes);
         let mut node = NodeCompaction {
-            node_id: self.context.config.node.get(),
+            node_id: log.context.config.node.get(),
             file_bytes: Some(plain_bytes + archive.bytes),
             freed_bytes: status.freed_bytes,
             ..NodeCompaction::default()
         };
-        let is_behind = !status.is_on || self.committed_lsn() < end_lsn;
+        let is_behind = !status.is_on || log.committed_lsn() < end_lsn;
         // A full follower compacts before it can catch up.
         if is_behind && status.segments_total == 0 {
             node.reason = Some(reason_while_behind(status.waits_for.as_ref()));
-            node.done = self.committed_lsn().min(end_lsn).get();
+            node.done = log.committed_lsn().min(end_lsn).get();
             node.total = end_lsn.get();
         } else if !is_behind && status.compacted_lsn >= end_lsn {
             node.state = CompactionState::Done;
@@ -130,10 +145,13 @@ impl Log {
         }
         node
     }
+}
 
-    pub(crate) fn compaction_status(&self) -> CompactionStatus {
-        self.streams.get().map(ReplicaStreams::compaction).unwrap_or_default()
-    }
+/// A node that is down may return, but an older version needs an upgrade.
+fn state_without_response(context: &NodeContext, node: NodeId) -> CompactionState {
+    let is_older = context.is_connected(node)
+        && !context.peers.nodes_lacking_version(COMPACT_NOW_VERSION, [node]).is_empty();
+    if is_older { CompactionState::Blocked } else { CompactionState::Waiting }
 }
 
 /// A full follower that has no space to compact cannot catch up either.

@@ -9,10 +9,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_engine::streams::{CompactionStatus, ReplicaStreams, StreamAppend};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind};
-use crate::node::Log;
+use crate::node::{Log, NodeContext};
 use crate::wire::request::{Ack, Failure, Outcome};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,7 +23,7 @@ const REFUSALS_BEFORE_WARNING: u32 = 6;
 
 /// Starts the task, if the log is to have compaction.
 pub(in crate::node) fn spawn(log: &Arc<Log>) {
-    if log.is_asked_to_compact() || log.compacts_by_default() {
+    if log.compaction_switch.is_asked_for() || log.compaction_switch.is_default() {
         tokio::spawn(run(Arc::downgrade(log)));
     }
 }
@@ -34,12 +36,13 @@ async fn run(log: Weak<Log>) {
         let result = tokio::select! {
             biased;
             _ = ending.wait_for(|ending| *ending) => return,
-            result = log.enable_compaction() => result,
+            result = log.compaction_switch.turn_on_if_needed(&log) => result,
         };
         // Other failures are those of every append, and are reported as such.
         let refusal = result.err().filter(|failure| failure.outcome == Outcome::Final);
         let refusal = refusal.map(|failure| failure.text);
-        let previous = std::mem::replace(&mut *log.compaction_refusal.lock(), refusal.clone());
+        let previous =
+            std::mem::replace(&mut *log.compaction_switch.refusal.lock(), refusal.clone());
         equal_refusals = if refusal == previous { equal_refusals.saturating_add(1) } else { 1 };
         if let Some(reason) = refusal
             && equal_refusals == REFUSALS_BEFORE_WARNING
@@ -52,24 +55,63 @@ async fn run(log: Weak<Log>) {
     }
 }
 
-impl Log {
-    fn is_asked_to_compact(&self) -> bool {
+/// Decides whether a leader turns compaction on by itself.
+pub(in crate::node) struct CompactionSwitch {
+    context: Arc<NodeContext>,
+    storage: Arc<Storage>,
+    /// Why this leader cannot turn compaction on, although its settings ask for it.
+    refusal: Mutex<Option<String>>,
+}
+
+impl CompactionSwitch {
+    pub(in crate::node) fn new(
+        context: Arc<NodeContext>,
+        storage: Arc<Storage>,
+    ) -> CompactionSwitch {
+        CompactionSwitch { context, storage, refusal: Mutex::default() }
+    }
+
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.refusal.lock().clone()
+    }
+
+    fn is_asked_for(&self) -> bool {
         self.context.config.engine.compact == Some(true)
     }
 
-    fn compacts_by_default(&self) -> bool {
+    fn is_default(&self) -> bool {
         self.context.config.engine.compacts_by_default(self.storage.identity().lineage_id)
     }
 
     /// What operators see. For them, a log that compacts by default has compaction from its start.
-    pub(super) fn reported_compaction(&self) -> Option<CompactionStatus> {
-        let mut status = self.streams.get().map(ReplicaStreams::compaction);
-        if self.compacts_by_default() && self.compaction_refusal.lock().is_none() {
+    pub(super) fn reported_status(
+        &self,
+        streams: Option<&ReplicaStreams>,
+    ) -> Option<CompactionStatus> {
+        let mut status = streams.map(ReplicaStreams::compaction);
+        if self.is_default() && self.refusal.lock().is_none() {
             status.get_or_insert_default().is_on = true;
         }
         status
     }
 
+    /// Appends the operation that turns compaction on, if this node leads a log without it.
+    async fn turn_on_if_needed(&self, log: &Arc<Log>) -> Result<(), Failure> {
+        let is_needed = match log.streams.get() {
+            Some(streams) => {
+                streams.lacks_compaction() && (self.is_asked_for() || streams.may_have_garbage())
+            }
+            // An additional log begins with the list of logs.
+            None => self.is_asked_for() && log.number() == 1 && !log.has_streams(),
+        };
+        if !is_needed || !log.leads() {
+            return Ok(());
+        }
+        log.append_operation(StreamAppend::to_log().compacting(), Ack::Local).await
+    }
+}
+
+impl Log {
     /// The lineage of log 1, which tells how the cluster was created. `None` until log 1 is open.
     pub(super) fn first_log_lineage_id(&self) -> Option<u128> {
         if self.number() <= 1 {
@@ -77,21 +119,5 @@ impl Log {
         }
         let first_node = self.context.sibling(1)?;
         first_node.log().map(|first_log| first_log.storage.identity().lineage_id)
-    }
-
-    /// Appends the operation that turns compaction on, if this node leads a log without it.
-    async fn enable_compaction(self: &Arc<Self>) -> Result<(), Failure> {
-        let is_needed = match self.streams.get() {
-            Some(streams) => {
-                streams.lacks_compaction()
-                    && (self.is_asked_to_compact() || streams.may_have_garbage())
-            }
-            // An additional log begins with the list of logs.
-            None => self.is_asked_to_compact() && self.number() == 1 && !self.has_streams(),
-        };
-        if !is_needed || !self.leads() {
-            return Ok(());
-        }
-        self.append_operation(StreamAppend::to_log().compacting(), Ack::Local).await
     }
 }

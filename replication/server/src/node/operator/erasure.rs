@@ -1,4 +1,4 @@
-//! Starts an erasure, and collects from the nodes how far they have come.
+//! [`Erasure`]: starts an erasure, and collects from the nodes how far they have come.
 //!
 //! The leader only appends the operation. Each node acts on it when it is committed, also a node
 //! that returns later. Fork files and replaced files, which the log no longer uses, may hold erased
@@ -11,97 +11,57 @@
 //!  ERASURE-2. A node deletes copies only for an erasure that it knows to be committed. Test:
 //!      `copies_stay_without_an_erasure` in cli/tests/erasure/mod.rs.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use cairnlog_engine::internals::{AllDue, DueOperation};
-use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError};
-use cairnlog_engine::{Epoch, Lsn, OrderedAppender};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{StreamAppend, StreamError};
 use tokio::task::JoinSet;
 
+use super::asking::Survey;
+use super::due::DueAppender;
 use crate::backup::{BackupPlace, StoreError};
-use crate::node::append::WAIT_MAX;
-use crate::node::streams::DueAppend;
-use crate::node::{LocalNode, Log, failure};
+use crate::node::{LocalNode, Log, NodeContext, failure};
 use crate::protocol::node_id::NodeId;
 use crate::traffic::changes::PendingChanges;
 use crate::wire::erasure::ErasureState::{Blocked, Waiting};
-use crate::wire::erasure::{
-    BackupErasure, Copies, ErasureProgress, LogErasure, NAMES_MAX, NodeErasure,
-};
+use crate::wire::erasure::{BackupErasure, Copies, ErasureProgress, LogErasure, NodeErasure};
 use crate::wire::json::JsonRequest;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
-/// The result of [`Log::enforce_all_limits`].
-pub(super) struct EnforcedLimits {
-    /// A commit LSN after all trims and deletions.
+/// An operator's request to erase what was dead at `end_lsn`. Each task that asks a node has a
+/// clone.
+#[derive(Clone)]
+pub(crate) struct Erasure {
+    log: Arc<Log>,
     end_lsn: Lsn,
-    /// The error of a stream that was left out.
-    search_error: Option<StreamError>,
+    copies: Copies,
 }
 
-impl Log {
-    /// The progress of this node. Fails if `node_id` is that of another node.
-    pub(crate) async fn erasure_for_client(
-        self: &Arc<Self>,
-        node_id: Option<u64>,
-        end_lsn: Lsn,
-        copies: Copies,
-    ) -> Result<NodeErasure, Failure> {
-        if let Some(node_id) = node_id {
-            self.check_node_id(node_id)?;
-        }
-        self.own_erasure(end_lsn, copies).await
-    }
-
-    /// On the leader: the branches that keep this deleted stream, or any deleted stream.
-    pub(crate) async fn branches_keeping(
-        self: &Arc<Self>,
-        stream: Option<String>,
-    ) -> Result<Vec<String>, Failure> {
-        let names = self.leader_view(move |streams| match &stream {
-            Some(stream) => streams.branches_keeping(stream, NAMES_MAX),
-            None => streams.branches_keeping_any(NAMES_MAX),
-        });
-        Ok(names.await?.unwrap_or_default())
-    }
-
-    /// Fails if records that are dated ahead may have this age.
-    async fn check_age_is_known(self: &Arc<Self>, age: Duration) -> Result<(), Failure> {
-        let now_ms = self.context.peers.clocks.now_ms();
-        let time_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let search = self.run_blocking(move |log| {
-            let noted = log.context.peers.clocks.noted_dates();
-            noted.doubt(time_ms, now_ms, |ms| log.engine().lsn_at_time(ms))
-        });
-        match search.await?.map_err(|error| self.stream_failure(&error.into()))? {
-            Some(doubt) => {
-                let text = format!("{doubt}. Erase all dead records, without an age");
-                Err(failure(Outcome::Final, Reason::Invalid, text))
-            }
-            None => Ok(()),
-        }
+impl Erasure {
+    /// `end_lsn` is the result of [`Erasure::start`].
+    pub(crate) fn new(log: &Arc<Log>, end_lsn: Lsn, copies: Copies) -> Erasure {
+        Erasure { log: Arc::clone(log), end_lsn, copies }
     }
 
     /// On the leader: appends the operation, and returns its `end_lsn`. That LSN is committed, so
     /// it means the same under later leaders.
-    pub(crate) async fn start_erasure(
-        self: &Arc<Self>,
+    pub(crate) async fn start(
+        log: &Arc<Log>,
         dead_for: Duration,
         begin_change: impl FnOnce() -> PendingChanges,
     ) -> Result<Option<Lsn>, Failure> {
-        let mut end_lsn = self.wait_until_all_committed().await?;
+        let mut end_lsn = log.wait_until_all_committed().await?;
         let mut search_error = None;
-        if dead_for.is_zero() && self.has_streams() {
-            let enforced = self.enforce_all_limits().await?;
+        if dead_for.is_zero() && log.has_streams() {
+            let enforced = DueAppender::enforce_all_limits(log).await?;
             end_lsn = enforced.end_lsn;
             search_error = enforced.search_error;
         }
         if !dead_for.is_zero() {
-            self.check_age_is_known(dead_for).await?;
-            let search = self.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
-            let Some(lsn) = search.map_err(|error| self.stream_failure(&error.into()))? else {
+            check_age_is_known(log, dead_for).await?;
+            let search = log.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
+            let Some(lsn) = search.map_err(|error| log.stream_failure(&error.into()))? else {
                 let text = "cannot tell what has been dead for that long: the leader was down, or \
                             its clock has jumped ahead. Try again after the same time has passed, \
                             or erase all dead records";
@@ -114,7 +74,7 @@ impl Log {
         }
         let change = begin_change();
         let erasure = StreamAppend::to_log().erasing(end_lsn);
-        change.finish(self.append_operation(erasure, Ack::Quorum).await)?;
+        change.finish(log.append_operation(erasure, Ack::Quorum).await)?;
         if let Some(error) = search_error {
             let text = format!(
                 "the erasure has started, but misses the expired records of a stream that cannot \
@@ -125,98 +85,33 @@ impl Log {
         Ok(Some(end_lsn))
     }
 
-    /// On the leader: appends all trims and deletions that are due, and waits for their commit.
-    pub(super) async fn enforce_all_limits(self: &Arc<Self>) -> Result<EnforcedLimits, Failure> {
-        let (epoch, _) = self.wait_for_leader_streams().await?;
-        let lane = self.new_lane();
-        let search = self.with_streams(|streams| Ok::<_, StreamError>(streams.all_due()));
-        let AllDue { operations, search_error } = search.await?;
-        let end_lsn = self.commit_due(epoch, &lane, operations).await?;
-        Ok(EnforcedLimits { end_lsn, search_error })
-    }
-
-    /// Appends the operations that are not obsolete, and returns a commit LSN after them. Fails if
-    /// the log has discarded records since `lane` was made.
-    pub(super) async fn commit_due(
-        self: &Arc<Self>,
-        epoch: Epoch,
-        lane: &OrderedAppender,
-        operations: Vec<DueOperation>,
-    ) -> Result<Lsn, Failure> {
-        let mut pending = VecDeque::from(operations);
-        let mut deadline = Instant::now() + WAIT_MAX;
-        loop {
-            let count_before = pending.len();
-            let log = Arc::clone(self);
-            let left = self.with_streams(move |streams| log.submit_some(streams, epoch, pending));
-            pending = left.await?;
-            let end_lsn = self.wait_until_all_committed().await?;
-            if self.led() != Some(epoch) {
-                // Another leader may have discarded the operations.
-                return Err(self.not_leading());
-            }
-            // A failed write discards them too.
-            lane.check_refusals().map_err(|error| self.stream_failure(&error.into()))?;
-            if pending.is_empty() {
-                return Ok(end_lsn);
-            }
-            if pending.len() < count_before {
-                deadline = Instant::now() + WAIT_MAX;
-            } else if self.replica().is_quorum_room_used_up() {
-                self.wait_for_quorum_capacity(deadline).await?;
-            } else {
-                // This fails if a full disk has no space left for the operations.
-                let waited = self.storage.wait_for_room().await;
-                waited.map_err(|error| self.stream_failure(&error.into()))?;
-            }
-        }
-    }
-
-    /// Appends operations until the log has no capacity, and returns the rest.
-    fn submit_some(
-        &self,
-        streams: &ReplicaStreams,
-        epoch: Epoch,
-        mut pending: VecDeque<DueOperation>,
-    ) -> Result<VecDeque<DueOperation>, StreamError> {
-        while let Some(due) = pending.front() {
-            if self.append_due(streams, epoch, due)? != DueAppend::Done {
-                break;
-            }
-            pending.pop_front();
-        }
-        Ok(pending)
-    }
-
     /// On the leader: the progress of all nodes and of the backup.
-    pub(crate) async fn log_erasure(
-        self: &Arc<Self>,
-        node: &Arc<LocalNode>,
-        end_lsn: Lsn,
-        copies: Copies,
-    ) -> Result<LogErasure, Failure> {
+    pub(crate) async fn progress_of_all(self, own: &Arc<LocalNode>) -> Result<LogErasure, Failure> {
+        let log = &self.log;
+        let end_lsn = self.end_lsn;
         // A deposed leader may not know all members.
-        self.confirm_leadership().await?;
+        log.confirm_leadership().await?;
         let awaits_segment =
-            self.knows_erasure(end_lsn) && self.replica().newest_segment_lsn() < end_lsn;
+            self.is_committed_here() && log.replica().newest_segment_lsn() < end_lsn;
         // On a full disk, each attempt would only use up the space for deletions.
-        if awaits_segment && self.replica().can_end_segment() {
+        if awaits_segment && log.replica().can_end_segment() {
             // The operation could not end the segment, because no next one was prepared. If this
             // attempt fails too, the nodes report that they wait for the segment.
             let again = StreamAppend::to_log().erasing(end_lsn);
-            let _ = self.append_operation(again, Ack::Local).await;
+            let _ = log.append_operation(again, Ack::Local).await;
         }
 
-        let asked = self.nodes_with_records();
-        let removed = self.context.config.replicas().filter(|node| !asked.contains(node));
+        let survey = Survey::new(log, own);
+        let asked = survey.nodes_with_records();
+        let removed = log.context.config.replicas().filter(|node| !asked.contains(node));
         let removed_nodes = removed.map(NodeId::get).collect();
         let mut responses = JoinSet::new();
         for node_id in asked {
-            let log = Arc::clone(self);
-            let node = Arc::clone(node);
+            let erasure = self.clone();
+            let survey = survey.clone();
             responses.spawn(async move {
-                let erasure = log.erasure_of(&node, node_id, end_lsn, copies).await;
-                erasure.unwrap_or_else(|why| NodeErasure {
+                let response = erasure.progress_of(&survey, node_id).await;
+                response.unwrap_or_else(|why| NodeErasure {
                     node_id: node_id.get(),
                     progress: ErasureProgress::because(Waiting, why),
                     backups: Vec::new(),
@@ -226,11 +121,11 @@ impl Log {
         }
         let mut nodes = responses.join_all().await;
         nodes.sort_unstable_by_key(|node| node.node_id);
-        let backup = if self.knows_erasure(end_lsn) {
-            self.backup_erasure(end_lsn)
+        let backup = if self.is_committed_here() {
+            log.backup.erase(end_lsn)
         } else {
             // A request alone must not destroy restore points (ERASURE-2).
-            self.context.config.backup.as_ref().map(|url| BackupErasure {
+            log.context.config.backup.as_ref().map(|url| BackupErasure {
                 url: url.to_string(),
                 progress: ErasureProgress::because(Waiting, "the erasure is not committed yet"),
                 restorable_from_lsn: None,
@@ -240,29 +135,27 @@ impl Log {
     }
 
     /// The progress of any node, or why it is unknown.
-    async fn erasure_of(
-        self: &Arc<Self>,
-        own: &Arc<LocalNode>,
-        node: NodeId,
-        end_lsn: Lsn,
-        copies: Copies,
-    ) -> Result<NodeErasure, String> {
-        if node == self.context.config.node {
-            return self.own_erasure(end_lsn, copies).await.map_err(|failure| failure.text);
+    async fn progress_of(&self, survey: &Survey, node: NodeId) -> Result<NodeErasure, String> {
+        if node == self.log.context.config.node {
+            return self.own_response().await.map_err(|failure| failure.text);
         }
+        let Erasure { end_lsn, copies, .. } = *self;
         let request = JsonRequest::NodeErasure { node_id: Some(node.get()), end_lsn, copies };
-        self.ask_node(own, node, request).await
+        survey.ask(node, request).await
     }
 
-    /// The response of this node.
-    async fn own_erasure(
-        self: &Arc<Self>,
-        end_lsn: Lsn,
-        copies: Copies,
-    ) -> Result<NodeErasure, Failure> {
-        let node_id = self.context.config.node.get();
-        let progress = self.own_progress(end_lsn, copies).await?;
-        match self.run_blocking(Log::remembered_backups).await? {
+    /// The progress of this node. Fails if `node_id` is that of another node.
+    pub(crate) async fn respond_as(self, node_id: Option<u64>) -> Result<NodeErasure, Failure> {
+        if let Some(node_id) = node_id {
+            self.log.context.check_node_id(node_id)?;
+        }
+        self.own_response().await
+    }
+
+    async fn own_response(&self) -> Result<NodeErasure, Failure> {
+        let node_id = self.log.context.config.node.get();
+        let progress = self.own_progress().await?;
+        match self.log.run_blocking(|log| remembered_backups(&log.context)).await? {
             Ok(backups) => Ok(NodeErasure { node_id, progress, backups, reports_backups: true }),
             Err(error) => {
                 let reason = format!(
@@ -275,29 +168,18 @@ impl Log {
         }
     }
 
-    /// The backups that may have this log. Those of log 1 count too, because all logs share a URL.
-    fn remembered_backups(&self) -> Result<Vec<String>, StoreError> {
-        let mut urls = BackupPlace::all_urls_in(&self.context.config.directory)?;
-        if let Some(first) = self.context.sibling(1) {
-            urls.extend(BackupPlace::all_urls_in(&first.context.config.directory)?);
-        }
-        Ok(urls.into_iter().collect())
-    }
-
     /// The progress of this node. Each call looks for copies again.
-    async fn own_progress(
-        self: &Arc<Self>,
-        end_lsn: Lsn,
-        copies: Copies,
-    ) -> Result<ErasureProgress, Failure> {
-        if !self.knows_erasure(end_lsn) {
+    async fn own_progress(&self) -> Result<ErasureProgress, Failure> {
+        let log = &self.log;
+        let Erasure { end_lsn, copies, .. } = *self;
+        if !self.is_committed_here() {
             return Ok(ErasureProgress {
-                done: self.committed_lsn().min(end_lsn).get(),
+                done: log.committed_lsn().min(end_lsn).get(),
                 total: end_lsn.get(),
                 ..ErasureProgress::because(Waiting, "it has not received the erasure yet")
             });
         }
-        let erasure = self.with_streams(move |streams| -> Result<_, StreamError> {
+        let erasure = log.with_streams(move |streams| -> Result<_, StreamError> {
             if copies == Copies::Delete {
                 streams.delete_copies(end_lsn)?;
             }
@@ -307,8 +189,34 @@ impl Log {
     }
 
     /// Whether this node has a committed erasure that covers `end_lsn`.
-    fn knows_erasure(&self, end_lsn: Lsn) -> bool {
-        let erase_lsn = self.streams.get().map(|streams| streams.compaction().erase_lsn);
-        end_lsn > Lsn::NONE && erase_lsn >= Some(end_lsn)
+    fn is_committed_here(&self) -> bool {
+        let erase_lsn = self.log.streams.get().map(|streams| streams.compaction().erase_lsn);
+        self.end_lsn > Lsn::NONE && erase_lsn >= Some(self.end_lsn)
     }
+}
+
+/// Fails if records that are dated ahead may have this age.
+async fn check_age_is_known(log: &Arc<Log>, age: Duration) -> Result<(), Failure> {
+    let now_ms = log.context.peers.clocks.now_ms();
+    let time_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+    let search = log.run_blocking(move |log| {
+        let noted = log.context.peers.clocks.noted_dates();
+        noted.doubt(time_ms, now_ms, |ms| log.engine().lsn_at_time(ms))
+    });
+    match search.await?.map_err(|error| log.stream_failure(&error.into()))? {
+        Some(doubt) => {
+            let text = format!("{doubt}. Erase all dead records, without an age");
+            Err(failure(Outcome::Final, Reason::Invalid, text))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The backups that may have this log. Those of log 1 count too, because all logs share a URL.
+fn remembered_backups(context: &NodeContext) -> Result<Vec<String>, StoreError> {
+    let mut urls = BackupPlace::all_urls_in(&context.config.directory)?;
+    if let Some(first) = context.sibling(1) {
+        urls.extend(BackupPlace::all_urls_in(&first.context.config.directory)?);
+    }
+    Ok(urls.into_iter().collect())
 }

@@ -1,4 +1,4 @@
-//! Adds or removes a voting member, or forgets a standby, at the request of an operator.
+//! [`Membership`]: adds or removes a voting member, or forgets a standby, for an operator.
 //!
 //! The protocol decides when and how the members change. This file refuses impossible changes at
 //! once, and passes the others to the event loop repeatedly, until they are complete.
@@ -7,15 +7,17 @@
 //! a new node must first catch up with the whole log.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use crate::driver::event::Event;
+use crate::driver::handle::Handle;
 use crate::driver::node_status::NodeStatus;
 use crate::node::config::{Coordination, ServerConfig};
-use crate::node::{Log, failure};
+use crate::node::{Log, NodeContext, failure};
 use crate::protocol::members::{MEMBERS_MIN, MembershipChange};
 use crate::protocol::node_id::NodeId;
 use crate::status::report::Role;
@@ -30,7 +32,27 @@ const STEP_PAUSE: Duration = Duration::from_millis(50);
 /// A leader that is being removed offers its leadership to each follower for this many seconds.
 const HANDOVER_TURN_SECONDS: u64 = 4;
 
-impl Log {
+/// The voters of one log, and their changes. A change borrows the log to redirect its client.
+pub(crate) struct Membership {
+    context: Arc<NodeContext>,
+    handle: Handle,
+    /// The number of the newest request for a change.
+    newest_request: AtomicU64,
+}
+
+impl Membership {
+    pub(in crate::node) fn new(context: Arc<NodeContext>, handle: Handle) -> Membership {
+        Membership { context, handle, newest_request: AtomicU64::new(0) }
+    }
+
+    /// Whether this is the only replica, as far as this node knows.
+    pub(in crate::node) fn is_only_replica(&self) -> bool {
+        let status = self.handle.status();
+        !self.context.config.has_other_replicas()
+            && status.members.len() <= 1
+            && status.connected.is_empty()
+    }
+
     /// The number of voters that the cluster should have.
     pub(crate) fn intended_voter_count(&self) -> usize {
         match self.voters_intended_by_other_node() {
@@ -58,10 +80,10 @@ impl Log {
     }
 
     /// Checks that this node is the leader, and that `change` is allowed or already in effect.
-    pub(crate) fn check_membership_change(&self, change: MembershipChange) -> Result<(), Failure> {
-        let status = self.protocol_status();
+    pub(crate) fn check_change(&self, log: &Log, change: MembershipChange) -> Result<(), Failure> {
+        let status = self.handle.status();
         if status.role != Role::Leader {
-            return Err(self.not_leading());
+            return Err(log.not_leading());
         }
         if is_in_effect(&status, change) {
             return Ok(());
@@ -71,22 +93,23 @@ impl Log {
         };
         // A new node opens the other logs only after log 1, so it may not have connected to them
         // yet. For those logs, a retry can succeed.
-        let outcome = if self.number() == 1 { Outcome::Final } else { Outcome::Retryable };
+        let outcome =
+            if self.context.log_number() == 1 { Outcome::Final } else { Outcome::Retryable };
         Err(failure(outcome, Reason::Invalid, text))
     }
 
     /// On the leader: applies `change`, and responds with the new membership.
-    pub(crate) async fn change_member(&self, change: MembershipChange) -> Response {
+    pub(crate) async fn change(&self, log: &Log, change: MembershipChange) -> Response {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         // `fetch_add` returns the previous number.
-        let this_request = self.newest_member_request.fetch_add(1, Ordering::SeqCst) + 1;
+        let this_request = self.newest_request.fetch_add(1, Ordering::SeqCst) + 1;
         loop {
             // Only the newest request drives a change. Older requests give up.
-            if self.newest_member_request.load(Ordering::SeqCst) != this_request {
+            if self.newest_request.load(Ordering::SeqCst) != this_request {
                 let text = "a newer membership change has superseded this one";
                 return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
             }
-            match self.advance_change(change, deadline) {
+            match self.advance_change(log, change, deadline) {
                 Ok(Some(response)) => return response,
                 Ok(None) => {}
                 Err(failure) => return Response::Failed(failure),
@@ -106,16 +129,17 @@ impl Log {
     /// Advances a membership change by one step. Returns the response if the change is complete.
     fn advance_change(
         &self,
+        log: &Log,
         change: MembershipChange,
         deadline: Instant,
     ) -> Result<Option<Response>, Failure> {
-        let status = self.protocol_status();
+        let status = self.handle.status();
         self.context.peers.change_roster(|roster| roster.note_members(&status.members));
         match status.role {
             Role::Leader => {}
             // The leader campaigns for a new epoch with the new members.
             Role::Candidate => return Ok(None),
-            Role::Follower | Role::Learner | Role::Witness => return Err(self.not_leading()),
+            Role::Follower | Role::Learner | Role::Witness => return Err(log.not_leading()),
         }
 
         if is_in_effect(&status, change) {
@@ -134,10 +158,10 @@ impl Log {
         // `counts` is true to add a member, and false to remove one.
         let removes_leader = change.node == self.context.config.node && !change.counts;
         // In log 1, the operator has to choose the next leader first.
-        if removes_leader && self.number() > 1 {
+        if removes_leader && self.context.log_number() > 1 {
             self.offer_leadership(&status, deadline.saturating_duration_since(Instant::now()));
         } else {
-            self.check_membership_change(change)?;
+            self.check_change(log, change)?;
             self.handle.send(Event::ChangeMembers(change));
         }
         Ok(None)
@@ -152,7 +176,7 @@ impl Log {
             .filter(|(_, follower)| follower.connected && follower.in_service);
         let turn = usize::try_from(time_left.as_secs() / HANDOVER_TURN_SECONDS).unwrap_or(0);
         if let Some((successor, _)) = candidates.cycle().nth(turn) {
-            self.offer_leadership_to(*successor);
+            self.handle.send(Event::OfferLeadership(*successor));
         }
     }
 }

@@ -4,6 +4,7 @@
 mod asking;
 pub(super) mod backup;
 mod compaction;
+mod due;
 pub(super) mod enable_compaction;
 mod erasure;
 pub(super) mod job_warnings;
@@ -14,3 +15,11 @@ mod readiness;
 mod status;
 mod survival;
 mod usage;
+
+pub(crate) use compaction::Compaction;
+pub(crate) use erasure::Erasure;
+pub(crate) use key_erasure::KeyErasure;
+pub(super) use membership::Membership;
+pub(super) use promote::Promotion;
+pub(super) use readiness::Readiness;
+pub(super) use usage::UsageMeter;

@@ -1,10 +1,11 @@
-//! The request `promote`, with which an operator makes this node the leader.
+//! [`Promotion`]: the request `promote`, with which an operator makes this node the leader.
 //!
 //! The protocol decides whether the node leads: it needs a vote quorum, so that no committed record
 //! is lost, and a running leader drains first. This file forwards the request to the event loop.
 //! A dry run tells which records may be lost.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,8 +13,9 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::driver::event::Event;
+use crate::driver::handle::Handle;
 use crate::node::peers::Ability;
-use crate::node::{Log, failure};
+use crate::node::{NodeContext, failure};
 use crate::protocol::members::vote_quorum;
 use crate::status::report::{Role, Status};
 use crate::wire::messages::Response;
@@ -22,7 +24,19 @@ use crate::wire::request::{Failure, Outcome, Reason};
 /// A candidate wins or abandons its election within this time.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-impl Log {
+/// Makes this node the leader of one log, and remembers that an operator has asked for that.
+pub(crate) struct Promotion {
+    context: Arc<NodeContext>,
+    handle: Handle,
+    /// The last epoch that this node won because an operator promoted it. 0 if that never happened.
+    promoted_epoch: AtomicU64,
+}
+
+impl Promotion {
+    pub(in crate::node) fn new(context: Arc<NodeContext>, handle: Handle) -> Promotion {
+        Promotion { context, handle, promoted_epoch: AtomicU64::new(0) }
+    }
+
     /// Serves the request `promote`.
     pub(crate) async fn campaign(&self) -> Result<Value, Failure> {
         let (response, receiver) = oneshot::channel();
@@ -45,13 +59,14 @@ impl Log {
 
     /// Whether this node leads because an operator has promoted it.
     pub(crate) fn is_promoted(&self) -> bool {
-        self.led().is_some_and(|epoch| epoch.get() == self.promoted_epoch.load(Ordering::Relaxed))
+        self.handle
+            .led()
+            .is_some_and(|epoch| epoch.get() == self.promoted_epoch.load(Ordering::Relaxed))
     }
 
     /// Responds with the expected result of a promotion, as far as this node knows.
-    pub(crate) fn predict_promotion(&self) -> Response {
-        let status = self.status();
-        let protocol = self.protocol_status();
+    pub(crate) fn predict(&self, status: &Status) -> Response {
+        let protocol = self.handle.status();
         let connected_members =
             protocol.connected.iter().filter(|node| protocol.members.contains(node));
         // `connected` lists only the other nodes, so add this node.
@@ -69,7 +84,7 @@ impl Log {
                 "appends pause until this node has all records of the leader (node {leader}). No \
                  record is lost"
             ),
-            _ => loss_warning(&status),
+            _ => loss_warning(status),
         };
         let report = json!({
             "would_lead": status.role != Role::Learner && reachable >= needed,

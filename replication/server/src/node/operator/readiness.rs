@@ -118,13 +118,21 @@ fn explain_full_followers(status: &NodeStatus) -> Option<String> {
     Some(format!("{reason}. {remedy}: appends then continue without a restart"))
 }
 
-impl Log {
+/// Explains what keeps an open log from its role, for one state of its protocol.
+pub(in crate::node) struct Readiness<'a> {
+    log: &'a Log,
+    context: &'a NodeContext,
+    status: &'a NodeStatus,
+}
+
+impl<'a> Readiness<'a> {
+    pub(in crate::node) fn new(log: &'a Log, status: &'a NodeStatus) -> Readiness<'a> {
+        Readiness { log, context: &log.context, status }
+    }
+
     /// Why a node whose storage and event loop work is not ready. `None` if it is ready.
-    pub(super) fn why_not_ready(
-        &self,
-        status: &NodeStatus,
-        certificates: &[CertificateStatus],
-    ) -> Option<String> {
+    pub(super) fn why_not_ready(&self, certificates: &[CertificateStatus]) -> Option<String> {
+        let status = self.status;
         if let Some(reason) = own_certificate_warning(certificates) {
             return Some(reason);
         }
@@ -155,25 +163,26 @@ impl Log {
                 "the disk is not responding: check the device of {directory}, and the kernel's log"
             ));
         }
-        if let Some(reason) = self.appends.table_error() {
+        if let Some(reason) = self.log.appends.table_error() {
             return Some(reason);
         }
-        if self.has_streams() && self.streams.get().is_none() {
+        if self.log.has_streams() && self.log.streams.get().is_none() {
             return Some("the node is still loading the list of streams".to_owned());
         }
         match status.role {
-            Role::Leader => self.why_leader_is_not_ready(status),
+            Role::Leader => self.why_leader_is_not_ready(),
             Role::Candidate => Some("election in progress".to_owned()),
-            _ => self.why_follower_is_not_ready(status),
+            _ => self.why_follower_is_not_ready(),
         }
     }
 
-    fn why_leader_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
+    fn why_leader_is_not_ready(&self) -> Option<String> {
+        let status = self.status;
         if let Some(reason) = explain_full_followers(status) {
             return Some(reason);
         }
-        if self.ack_progress().borrow().awaits_members {
-            return Some(self.explain_awaited_members(&status.awaited));
+        if self.log.ack_progress().borrow().awaits_members {
+            return Some(self.explain_awaited_members());
         }
 
         // The leader itself also counts toward the quorum.
@@ -200,9 +209,10 @@ impl Log {
     }
 
     /// Why a follower or learner is not ready. `None` if it is ready.
-    fn why_follower_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
+    fn why_follower_is_not_ready(&self) -> Option<String> {
+        let status = self.status;
         if status.leader.is_none() || !self.context.has_recent_heartbeat(status) {
-            return Some(self.explain_no_leader(status));
+            return Some(self.explain_no_leader());
         }
         // Rolling restarts and node replacements proceed once a node is ready, so report
         // readiness only after the set of voters is stable.
@@ -214,7 +224,7 @@ impl Log {
             );
         }
         // Until this learner is a member, the cluster cannot lose another node.
-        if status.role == Role::Learner && self.has_yet_to_join(status) {
+        if status.role == Role::Learner && self.has_yet_to_join() {
             return Some(
                 "the node is a learner, and must catch up before it becomes a voter".to_owned(),
             );
@@ -231,7 +241,8 @@ impl Log {
     }
 
     /// Whether this learner will become a voter without an operator, and waits only for itself.
-    fn has_yet_to_join(&self, status: &NodeStatus) -> bool {
+    fn has_yet_to_join(&self) -> bool {
+        let status = self.status;
         let config = &self.context.config;
         if status.members.contains(&config.node) || config.other_replica().is_some() {
             return true;
@@ -254,9 +265,9 @@ impl Log {
         future_voters.contains(&config.node) && (lacks_log || has_majority)
     }
 
-    /// The text for a leader that ran alone until its operator configured the `awaited` nodes.
-    fn explain_awaited_members(&self, awaited: &[NodeId]) -> String {
-        let nodes = list_of(awaited);
+    /// The text for a leader that ran alone until its operator configured other nodes.
+    fn explain_awaited_members(&self) -> String {
+        let nodes = list_of(&self.status.awaited);
         let advice = match self.context.config.coordination {
             Coordination::Manual => {
                 "Restart all nodes with `coordination = \"quorum\"`, and keep that setting until \
@@ -271,14 +282,15 @@ impl Log {
     }
 
     /// The text for a node that knows no leader.
-    pub(in crate::node) fn explain_no_leader(&self, status: &NodeStatus) -> String {
+    pub(in crate::node) fn explain_no_leader(&self) -> String {
+        let status = self.status;
         let reason = if status.members.is_empty() {
             self.explain_no_members()
         } else {
             status
                 .explain_missing_leader(self.context.config.node, &self.context.unreachable_nodes())
         };
-        let which_log = match self.number() {
+        let which_log = match self.context.log_number() {
             1 => String::new(),
             log => format!(
                 ". This concerns log {log}: pass `--log {log}` to commands such as `promote`"
@@ -302,7 +314,7 @@ impl Log {
             let missing = explain_unreachable(&unreachable_nodes);
             return format!("this node has not formed or joined a cluster yet: {missing}");
         }
-        if self.engine().end_lsn() > Lsn::FIRST {
+        if self.log.engine().end_lsn() > Lsn::FIRST {
             let text = "the cluster is not formed yet, because both this node and another node \
                         already have records. Choose the node whose records to keep, move the data \
                         directories of the others elsewhere, and start those nodes with empty \

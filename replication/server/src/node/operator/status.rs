@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairnlog_engine::streams::ReplicaStreams;
 use cairnlog_engine::{Lsn, Stats};
 
-use super::readiness::RegisteredLeader;
+use super::readiness::{Readiness, RegisteredLeader};
 use crate::driver::node_status::NodeStatus;
 use crate::node::{LocalNode, Log, NodeContext};
 use crate::protocol::node_id::NodeId;
@@ -88,17 +88,19 @@ impl NodeContext {
 }
 
 impl Log {
-    pub(in crate::node) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let protocol = self.protocol_status();
         let mut status = self.status_without_survival(&protocol);
         status.segment_bytes = Some(self.context.config.engine.segment_bytes);
         status.disk_id.clone_from(&self.disk_id);
         status.parity_backlog_bytes = Some(self.engine().backlogs().parity.waiting_bytes);
-        status.append_limit_bytes_per_second = self.append_limit();
+        status.append_limit_bytes_per_second = self.appends.backlogs.append_limit();
         // A backlog that may slow appends comes first.
         status.falls_behind_because = self
+            .appends
+            .backlogs
             .falls_behind_because()
-            .or_else(|| self.backup_falls_behind_because().map(str::to_owned));
+            .or_else(|| self.backup.falls_behind_because().map(str::to_owned));
         status.headroom_bytes = self.replica().headroom_bytes();
         status.survival = self.survival(&protocol, &status);
         if let Some(survival) = &status.survival {
@@ -117,7 +119,7 @@ impl Log {
         let is_live = self.storage.check().is_ok()
             && protocol.at.is_some_and(|last_run| last_run.elapsed() < LOOP_STUCK_AFTER);
         let not_ready_because = if is_live {
-            self.why_not_ready(protocol, &certificates)
+            Readiness::new(self, protocol).why_not_ready(&certificates)
         } else {
             Some("the storage has failed or is not responding".to_owned())
         };
@@ -133,7 +135,7 @@ impl Log {
             leader_address: protocol.leader.and_then(|leader| self.context.address_of(leader)),
             epoch: protocol.epoch.get(),
             members: protocol.joined_members().map(NodeId::get).collect(),
-            awaited: self.awaited_voters(protocol),
+            awaited: self.membership.awaited_voters(protocol),
             leader_heard_ms: protocol.heard_ms.into_iter().chain(protocol.led_ms).min(),
             second_copy: protocol.second_copy,
             log_id: Some(self.storage.identity().log_id),
@@ -149,8 +151,8 @@ impl Log {
             is_ready: not_ready_because.is_none(),
             not_ready_because,
             clock_ahead_ms: self.context.peers.clocks.ahead_ms(),
-            dates_ahead_ms: self.dates_ahead_ms(),
-            dates_ahead_because: self.dates_ahead_because(),
+            dates_ahead_ms: self.context.peers.clocks.dates_ahead_ms(self.engine()),
+            dates_ahead_because: self.context.peers.clocks.dates_ahead_because(self.engine()),
             dates_noted: self.context.peers.clocks.noted_dates(),
             log_bytes: stats.segment_bytes,
             disk_free_bytes: space.map(|space| space.free_bytes),
@@ -168,10 +170,10 @@ impl Log {
             standbys: self.standby_statuses(protocol),
             certificates,
             archive: Some(self.engine().archive()),
-            backup: self.backup_status(),
+            backup: self.backup.status(self.all_nodes_read_pages()),
             streams: self.streams.get().map(ReplicaStreams::summary),
-            compaction: self.reported_compaction(),
-            compaction_refused_because: self.compaction_refusal.lock().clone(),
+            compaction: self.compaction_switch.reported_status(self.streams.get()),
+            compaction_refused_because: self.compaction_switch.refusal(),
             jobs: self.engine().jobs(),
             counters: counters(&stats, protocol),
             links: self.context.peers.links(),
@@ -202,14 +204,6 @@ impl Log {
             behind_ms: protocol.learners_behind_ms.get(&node.get()).copied(),
         });
         statuses.collect()
-    }
-
-    /// Whether this is the only replica, as far as this node knows.
-    pub(in crate::node) fn is_only_replica(&self) -> bool {
-        let protocol = self.protocol_status();
-        !self.context.config.has_other_replicas()
-            && protocol.members.len() <= 1
-            && protocol.connected.is_empty()
     }
 }
 

@@ -2,7 +2,7 @@
 //! store, the witness, the connections of the peers, the acknowledgements and the backup.
 
 use crate::driver::node_status::NodeStatus;
-use crate::node::Log;
+use crate::node::{Log, NodeContext};
 use crate::status::report::Status;
 use crate::status::survival::{Cluster, EpochStore, Records, Survival, Witness};
 
@@ -21,20 +21,22 @@ impl Log {
             backup_lsn: status
                 .backup
                 .as_ref()
-                .map_or(Some(0), |backup| self.restorable_lsn(backup)),
+                .map_or(Some(0), |backup| self.backup.restorable_lsn(backup)),
         };
-        let store = self.epoch_store(protocol);
+        let store = self.context.epoch_store(protocol);
         let cuts = self.context.peers.cuts();
         let cluster = Cluster { voters, store, witness, cuts: &cuts };
         let critical_zones = cluster.critical_zones(&self.context.peers.zones());
         // A prune can drop records that the log still has.
-        let start_lsn = self.backup_start_lsn().min(records.backup_lsn.unwrap_or(0));
+        let start_lsn = self.backup.start_lsn().min(records.backup_lsn.unwrap_or(0));
         let pruned = start_lsn.saturating_sub(status.first_lsn);
         let survival = cluster.survival(records);
         let lost_with_cluster = survival.lost_with_cluster.map(|lost| lost.saturating_add(pruned));
         Some(Survival { critical_zones, lost_with_cluster, ..survival })
     }
+}
 
+impl NodeContext {
     fn epoch_store(&self, protocol: &NodeStatus) -> EpochStore {
         let latency_ms = match protocol.register_ms {
             Some(latency_ms) => latency_ms,
@@ -43,18 +45,17 @@ impl Log {
         };
         // Until the first commit, an election may also need the votes of earlier members. A new
         // member gets its vote in the store some seconds after it is a member of the log.
-        if !protocol.has_committed || self.context.are_voters_changing() {
+        if !protocol.has_committed || self.are_voters_changing() {
             return EpochStore::Unavailable;
         }
-        let Some(store) = self.context.quorum_store() else {
+        let Some(store) = self.quorum_store() else {
             return EpochStore::External { latency_ms };
         };
         let Some(group) = store.group() else { return EpochStore::Unavailable };
 
         let voter_count = group.nodes.len();
         let mut connected = group.nodes;
-        connected
-            .retain(|node| *node == self.context.config.node || self.context.is_connected(*node));
+        connected.retain(|node| *node == self.config.node || self.is_connected(*node));
         EpochStore::OnNodes {
             latency_ms,
             voter_count,

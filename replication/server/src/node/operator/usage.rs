@@ -1,24 +1,32 @@
-//! Measures what fills the directory of this node's log.
+//! [`UsageMeter`]: measures what fills the directory of this node's log.
 //!
 //! Bounds: one measurement at a time.
 
 use std::sync::Arc;
 
 use cairnlog_engine::internals::{Largest, LogUsage, UsageQuery};
+use tokio::sync::Mutex;
 
 use crate::node::Log;
 use crate::wire::request::Failure;
 
-impl Log {
-    pub(crate) async fn usage(
-        self: &Arc<Self>,
+/// Lets the measurements of one log take turns.
+#[derive(Default)]
+pub(crate) struct UsageMeter {
+    measuring: Arc<Mutex<()>>,
+}
+
+impl UsageMeter {
+    pub(crate) async fn measure(
+        &self,
+        log: &Arc<Log>,
         query: UsageQuery,
     ) -> Result<(LogUsage, Largest), Failure> {
-        if self.has_streams() {
-            self.wait_for_stream_table().await?;
+        if log.has_streams() {
+            log.wait_for_stream_table().await?;
         }
-        let guard = Arc::clone(&self.usage_lock).lock_owned().await;
-        let measured = self.run_blocking(move |log| {
+        let guard = Arc::clone(&self.measuring).lock_owned().await;
+        let measured = log.run_blocking(move |log| {
             // The work continues if its caller is cancelled, so the work itself holds the lock.
             let _guard = guard;
             match log.streams.get() {
@@ -28,6 +36,6 @@ impl Log {
                 }
             }
         });
-        measured.await?.map_err(|error| self.stream_failure(&error))
+        measured.await?.map_err(|error| log.stream_failure(&error))
     }
 }

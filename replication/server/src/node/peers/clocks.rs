@@ -21,6 +21,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -33,7 +34,7 @@ use crate::backup::has_log;
 use crate::dates_ahead::{NotedDates, SKEW_MS_MAX};
 use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind, now_ms as system_ms, utc};
-use crate::node::{LocalNode, Log, NodeContext};
+use crate::node::{LocalNode, NodeContext};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
@@ -217,7 +218,8 @@ pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
             context.peers.clocks.update();
             report_clock_skew(context);
 
-            let ahead_ms = node.log().map_or(0, |log| log.dates_ahead_ms());
+            let ahead_ms =
+                node.log().map_or(0, |log| context.peers.clocks.dates_ahead_ms(log.engine()));
             let are_timestamps_ahead = ahead_ms > DIFFERENCE_MAX_MS;
             if are_timestamps_ahead && !were_timestamps_ahead {
                 context
@@ -227,7 +229,11 @@ pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
             were_timestamps_ahead = are_timestamps_ahead;
             if are_timestamps_ahead && let Some(log) = node.log() {
                 // After a failure, the next round tries again.
-                let _ = log.run_blocking(Log::note_dates_ahead).await;
+                let noted = log.run_blocking(|log| {
+                    let directory = &log.context.config.directory;
+                    log.context.peers.clocks.note_dates_ahead(log.engine(), directory)
+                });
+                let _ = noted.await;
             }
         }
     });
@@ -242,33 +248,35 @@ fn report_clock_skew(context: &NodeContext) {
     }
 }
 
-impl Log {
+/// The dates of the records in the engine's log.
+impl Clocks {
     /// How far the time of the newest record is ahead of the current time.
-    pub(in crate::node) fn dates_ahead_ms(&self) -> u64 {
-        self.engine().newest_time_ms().saturating_sub(self.context.peers.clocks.now_ms())
+    pub(in crate::node) fn dates_ahead_ms(&self, log: &cairnlog_engine::Log) -> u64 {
+        log.newest_time_ms().saturating_sub(self.now_ms())
     }
 
     /// Adds the date of the newest record to the notes in the log's directory.
-    fn note_dates_ahead(&self) -> io::Result<()> {
-        let directory = &self.context.config.directory;
+    fn note_dates_ahead(&self, log: &cairnlog_engine::Log, directory: &Path) -> io::Result<()> {
         // If the directory was emptied or its disk unmounted, do not create a file in it.
         if !has_log(directory) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let clocks = &self.context.peers.clocks;
         let mut noted = NotedDates::load(directory)?;
-        noted.note(self.engine().newest_time_ms(), clocks.now_ms());
-        clocks.noted_dates.lock().clone_from(&noted);
+        noted.note(log.newest_time_ms(), self.now_ms());
+        self.noted_dates.lock().clone_from(&noted);
         noted.save(directory)
     }
 
-    pub(in crate::node) fn dates_ahead_because(&self) -> Option<String> {
-        (self.dates_ahead_ms() > DIFFERENCE_MAX_MS).then(|| {
+    pub(in crate::node) fn dates_ahead_because(
+        &self,
+        log: &cairnlog_engine::Log,
+    ) -> Option<String> {
+        (self.dates_ahead_ms(log) > DIFFERENCE_MAX_MS).then(|| {
             format!(
                 "new records are dated {}, because the clock was ahead, or is behind now. Until \
                  then, a time cannot select them: check the clock, and use LSNs for restores and \
                  rollbacks",
-                utc(self.engine().newest_time_ms())
+                utc(log.newest_time_ms())
             )
         })
     }

@@ -397,7 +397,7 @@ impl Log {
 
         let mut has_read = false;
         loop {
-            let replay_permit = self.replay_permit_if(cursor.is_replay).await;
+            let replay_permit = self.replay_permits.take_if(cursor.is_replay).await;
             let permit = permit().await;
             let read = self.run_blocking(move |log| {
                 let _permit = permit;
@@ -437,7 +437,7 @@ impl Log {
     /// because of a damaged segment.
     pub(crate) fn may_read_elsewhere(&self, error: &RequestError) -> bool {
         matches!(error, RequestError::Failed(failure) if failure.outcome == Outcome::Retryable)
-            && !self.is_only_replica()
+            && !self.membership.is_only_replica()
     }
 
     /// Extends a range of removed records to the next record that the log has. The engine reports
@@ -469,7 +469,7 @@ impl Log {
             }
             ReadError::OutOfRange { lsn, range } => out_of_range(*lsn, range.clone(), ""),
             // No other node has the record, so a retry cannot succeed.
-            ReadError::Lost { .. } | ReadError::Corrupt(_) if self.is_only_replica() => {
+            ReadError::Lost { .. } | ReadError::Corrupt(_) if self.membership.is_only_replica() => {
                 failure(Outcome::Final, Reason::Storage, error.to_string())
             }
             _ => failure(Outcome::Retryable, Reason::Storage, error.to_string()),

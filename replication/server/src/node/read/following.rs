@@ -5,12 +5,20 @@
 //!  FOLLOWING-1. Such a replica serves no reads of streams, because it learns neither of new
 //!      records nor of deletions. Test: `live_readers_leave_a_full_follower` in cli/tests.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
+use cairnlog_engine::{Epoch, Lsn};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::visibility::visible_lsn;
+use crate::driver::event::Event;
+use crate::driver::handle::Handle;
+use crate::driver::storage::Storage;
 use crate::node::Log;
+use crate::protocol::node_id::NodeId;
+use crate::wire::request::Visibility;
 
 /// A replica that lacks committed records is stuck if it gets none of them for this long.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
@@ -18,12 +26,19 @@ pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// for out of sync earlier, and so does not send back the readers that have left it.
 const LAGS_AFTER: Duration = Duration::from_secs(2);
 
-/// How the replica keeps up with the commits of its leader.
+/// Watches how the replica of one log keeps up with the commits of its leader.
+pub(crate) struct Following {
+    storage: Arc<Storage>,
+    handle: Handle,
+    progress: Mutex<Progress>,
+}
+
+/// The decisions of [`Following`], without a clock.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Following {
+struct Progress {
     /// The last commit LSN that a leader has reported to the readers of this node. The protocol
     /// ignores a new leader if the disk cannot store the promise to follow it.
-    pub(in crate::node) reported_lsn: Lsn,
+    reported_lsn: Lsn,
     lag: Option<Lag>,
     awaited: Option<AwaitedCommit>,
 }
@@ -42,7 +57,7 @@ struct Lag {
     since: Instant,
 }
 
-impl Following {
+impl Progress {
     fn is_stuck(&mut self, committed_lsn: Lsn, leader_lsn: Lsn, now: Instant) -> bool {
         if committed_lsn >= leader_lsn.max(self.reported_lsn) {
             self.lag = None;
@@ -64,32 +79,48 @@ impl Following {
     }
 }
 
+impl Following {
+    pub(in crate::node) fn new(storage: Arc<Storage>, handle: Handle) -> Following {
+        Following { storage, handle, progress: Mutex::default() }
+    }
+
+    /// Notifies a follower that the leader of `epoch` has committed the records before `lsn`.
+    pub(crate) fn report_leader_commit(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
+        self.progress.lock().reported_lsn = lsn;
+        self.handle.send(Event::LeaderCommitted { leader, epoch, commit_lsn: lsn });
+    }
+
+    fn is_stuck(&self) -> bool {
+        let leader_lsn = self.leader_commit_lsn();
+        let committed_lsn = visible_lsn(self.storage.replica(), Visibility::Committed);
+        self.progress.lock().is_stuck(committed_lsn, leader_lsn, Instant::now())
+    }
+
+    fn lags(&self) -> bool {
+        let leader_lsn = self.leader_commit_lsn();
+        let committed_lsn = visible_lsn(self.storage.replica(), Visibility::Committed);
+        self.progress.lock().lags(committed_lsn, leader_lsn, Instant::now())
+    }
+
+    fn leader_commit_lsn(&self) -> Lsn {
+        self.handle.ack_progress().borrow().leader_commit_lsn.unwrap_or(Lsn::NONE)
+    }
+}
+
 impl Log {
     /// Whether readers should use another node, because this follower makes no progress.
     pub(crate) fn cannot_follow(&self) -> bool {
         if self.leads() {
             return false;
         }
-        let leader_lsn = self.leader_commit_lsn();
-        let committed_lsn = self.committed_lsn();
-        let is_stuck = self.following.lock().is_stuck(committed_lsn, leader_lsn, Instant::now());
-        is_stuck || (self.appends.table_error().is_some() && !self.is_only_replica())
+        self.following.is_stuck()
+            || (self.appends.table_error().is_some() && !self.membership.is_only_replica())
     }
 
     /// Whether readers get new records much sooner from the leader than from this follower. The lag
     /// counts from the first call that sees it.
     pub(crate) fn lags(&self) -> bool {
-        if self.leads() {
-            return false;
-        }
-        let leader_lsn = self.leader_commit_lsn();
-        let committed_lsn = self.committed_lsn();
-        let lags = self.following.lock().lags(committed_lsn, leader_lsn, Instant::now());
-        lags || self.cannot_follow()
-    }
-
-    fn leader_commit_lsn(&self) -> Lsn {
-        self.ack_progress().borrow().leader_commit_lsn.unwrap_or(Lsn::NONE)
+        !self.leads() && (self.following.lags() || self.cannot_follow())
     }
 }
 
@@ -100,10 +131,10 @@ mod tests {
     #[test]
     fn only_a_lag_without_progress_is_stuck() {
         let start = Instant::now();
-        let mut following = Following::default();
+        let mut progress = Progress::default();
         let mut is_stuck = |committed, leader, seconds| {
             let now = start + Duration::from_secs(seconds);
-            following.is_stuck(Lsn::new(committed), Lsn::new(leader), now)
+            progress.is_stuck(Lsn::new(committed), Lsn::new(leader), now)
         };
         assert!(!is_stuck(5, 5, 0));
         assert!(!is_stuck(5, 9, 60), "the log was idle");
@@ -115,10 +146,10 @@ mod tests {
     #[test]
     fn a_replica_lags_by_the_age_of_what_it_lacks() {
         let start = Instant::now();
-        let mut following = Following::default();
+        let mut progress = Progress::default();
         let mut lags = |committed, leader, seconds| {
             let now = start + Duration::from_secs(seconds);
-            following.lags(Lsn::new(committed), Lsn::new(leader), now)
+            progress.lags(Lsn::new(committed), Lsn::new(leader), now)
         };
         assert!(!lags(5, 10, 0));
         assert!(!lags(10, 20, 5), "it is always a little behind");

@@ -1,10 +1,11 @@
 //! The history of this node's log, and where a reader from another history resumes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::StreamUse;
 
+use crate::driver::storage::Storage;
 use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::protocol::epoch_list::EpochList;
@@ -12,7 +13,17 @@ use crate::protocol::history::{History, lineage_digest};
 use crate::wire::history::ResumeOffset;
 use crate::wire::request::Failure;
 
-impl Log {
+/// Derives the history of one log from its epochs, and keeps it once it is whole.
+pub(crate) struct HistoryCache {
+    storage: Arc<Storage>,
+    whole: OnceLock<Arc<History>>,
+}
+
+impl HistoryCache {
+    pub(in crate::node) fn new(storage: Arc<Storage>) -> HistoryCache {
+        HistoryCache { storage, whole: OnceLock::new() }
+    }
+
     /// A digest of the lineage of this log. May wait for the disk.
     pub(crate) fn lineage(&self) -> u32 {
         lineage_digest(self.storage.identity().lineage_id)
@@ -21,33 +32,36 @@ impl Log {
     /// The history of this log, whose lineage is `own_lineage`. `None` until the replica has an
     /// epoch of that lineage. From then on, the history does not change.
     pub(crate) fn whole_history(&self, own_lineage: u32) -> Option<Arc<History>> {
-        if let Some(history) = self.history.get() {
+        if let Some(history) = self.whole.get() {
             return Some(Arc::clone(history));
         }
-        let history = History::of_epochs(&self.engine().epochs());
+        let history = History::of_epochs(&self.storage.replica().log().epochs());
         let is_whole = !history.is_unknown() && history.newest_lineage() == own_lineage;
-        is_whole.then(|| Arc::clone(self.history.get_or_init(|| Arc::new(history))))
+        is_whole.then(|| Arc::clone(self.whole.get_or_init(|| Arc::new(history))))
     }
 
-    /// Like [`Log::whole_history`], but a replica without an epoch of its lineage assumes that the
-    /// lineage begins at its end. It may then refuse valid positions, but accepts no invalid one.
+    /// Like [`HistoryCache::whole_history`], but a replica without an epoch of its lineage assumes
+    /// that the lineage begins at its end. It may then refuse valid positions, but accepts no
+    /// invalid one.
     pub(crate) fn history_in(&self, own_lineage: u32) -> Arc<History> {
         if let Some(history) = self.whole_history(own_lineage) {
             return history;
         }
         // The end is read first, so that the epochs cover all records before it.
-        let end_lsn = self.engine().durable_lsn();
-        let mut history = History::of_epochs(&self.engine().epochs());
+        let end_lsn = self.storage.replica().log().durable_lsn();
+        let mut history = History::of_epochs(&self.storage.replica().log().epochs());
         history.continue_in(own_lineage, end_lsn);
         Arc::new(history)
     }
+}
 
-    /// [`Log::history_in`] the lineage of this log.
+impl Log {
+    /// [`HistoryCache::history_in`] the lineage of this log.
     pub(crate) async fn history(self: &Arc<Self>) -> Result<Arc<History>, Failure> {
-        match self.history.get() {
-            Some(history) => Ok(Arc::clone(history)),
-            None => self.run_blocking(|log| log.history_in(log.lineage())).await,
+        if let Some(history) = self.history_cache.whole.get() {
+            return Ok(Arc::clone(history));
         }
+        self.run_blocking(|log| log.history_cache.history_in(log.history_cache.lineage())).await
     }
 
     /// The history for a client. With `needs_leader`, a follower redirects the client.

@@ -8,7 +8,7 @@
 //! | `following` | detects that this replica no longer follows its leader |
 //! | `history` | finds out whether a reader comes from another history of the log |
 //! | `view` | describes streams, from committed records only |
-//! | `degraded` | leaves out the records that a leader has acknowledged without a quorum |
+//! | `degraded` | hides the records that a leader has acknowledged without a quorum |
 //! | `listing` | lists streams in responses of limited size |
 //! | `standby` | lists streams on a standby that has lost its leader |
 //! | `prefix` | searches the log for the records of all streams of a prefix |
@@ -18,7 +18,7 @@
 pub(crate) mod cursor;
 pub(crate) mod degraded;
 pub(super) mod following;
-mod history;
+pub(super) mod history;
 mod listing;
 mod prefix;
 pub(crate) mod replays;

@@ -39,7 +39,8 @@ impl Log {
         // oldest record, and is always valid.
         let position = HistoryPosition { lineage, next_lsn: from };
         let is_kept = from == Lsn::NONE
-            || (first_lsn <= from && self.history_in(own_lineage).divergence(position).is_none());
+            || (first_lsn <= from
+                && self.history_cache.history_in(own_lineage).divergence(position).is_none());
         let empty = Scanned {
             is_kept,
             lineage: own_lineage,
@@ -88,7 +89,8 @@ impl Log {
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
         let lineage = self.run_blocking(Log::lineage).await?;
-        let permits = (self.permit_for_scan(scan.from).await, permit.await);
+        let replay_permit = self.replay_permits.take_for_scan(self.engine(), scan.from).await;
+        let permits = (replay_permit, permit.await);
         let Some(scanned) = self.scan(scan, Isolation::Unstable, lineage, permits).await? else {
             return Err(self.not_leading().into());
         };

@@ -16,8 +16,6 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Lsn;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::node::Log;
-
 /// One replay can wait for the disk while another one unpacks.
 const PERMITS_MIN: usize = 2;
 /// Half of the reads that the front ends may have at a time.
@@ -27,7 +25,7 @@ const PERMIT_DURATION: Duration = Duration::from_millis(20);
 
 /// The permits of one log.
 #[derive(Debug)]
-pub(in crate::node) struct ReplayPermits {
+pub(crate) struct ReplayPermits {
     free: Arc<Semaphore>,
     /// Each waiting replay holds a clone. Unlike a counter, this is cancel-safe.
     waiting: Arc<()>,
@@ -49,6 +47,20 @@ impl ReplayPermits {
         ReplayPermits { free, waiting: Arc::default() }
     }
 
+    /// Waits for a permit, if the read `is_replay`.
+    pub(crate) async fn take_if(&self, is_replay: bool) -> Option<ReplayPermit> {
+        if is_replay { Some(self.take().await) } else { None }
+    }
+
+    /// Waits for a permit, if a scan of `log` from this LSN on is a replay.
+    pub(crate) async fn take_for_scan(
+        &self,
+        log: &cairnlog_engine::Log,
+        from: Lsn,
+    ) -> Option<ReplayPermit> {
+        self.take_if(log.is_replay(&(from..Lsn::MAX))).await
+    }
+
     async fn take(&self) -> ReplayPermit {
         let _waiting = Arc::clone(&self.waiting);
         let permit = Arc::clone(&self.free).acquire_owned().await.ok();
@@ -64,18 +76,6 @@ impl ReplayPermit {
     /// Whether the replay should pause, to let another one read.
     pub(crate) fn is_over(&self) -> bool {
         self.waiting.strong_count() > 1 && self.began.elapsed() >= PERMIT_DURATION
-    }
-}
-
-impl Log {
-    /// Waits for a permit, if the read `is_replay`.
-    pub(crate) async fn replay_permit_if(&self, is_replay: bool) -> Option<ReplayPermit> {
-        if is_replay { Some(self.replay_permits.take().await) } else { None }
-    }
-
-    /// Waits for a permit, if a scan from this LSN on is a replay.
-    pub(crate) async fn permit_for_scan(&self, from: Lsn) -> Option<ReplayPermit> {
-        self.replay_permit_if(self.engine().is_replay(&(from..Lsn::MAX))).await
     }
 }
 

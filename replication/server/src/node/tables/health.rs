@@ -69,7 +69,7 @@ fn explain(log: &Log, error: &(dyn std::error::Error + 'static)) -> String {
              not supported: open this log with a newer version"
         );
     }
-    let next_step = if log.is_only_replica() {
+    let next_step = if log.membership.is_only_replica() {
         "Stop the server, and run `cairnlog repair` on the directory of this log. If that fails, \
          restore a backup"
     } else {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
-use super::ATTEMPT_PAUSE;
+use super::{ATTEMPT_PAUSE, WorkQueues};
 use crate::node::Log;
 use crate::wire::streams::ClaimOptions;
 
@@ -20,7 +20,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The workers that wait for work in one log.
 #[derive(Debug, Default)]
-pub(in crate::node) struct IdleWorkers {
+pub(super) struct IdleWorkers {
     sleeping: Mutex<Vec<IdleWorker>>,
     /// Held by the worker that examines the commits.
     examining: tokio::sync::Mutex<()>,
@@ -35,29 +35,33 @@ struct IdleWorker {
     waker: oneshot::Sender<()>,
 }
 
-impl Log {
+impl WorkQueues {
     /// Returns when another attempt to claim records may succeed, or fail.
-    pub(super) async fn wait_for_work(self: &Arc<Self>, wanted: &Arc<ClaimOptions>) {
+    pub(super) async fn wait_for_work(
+        self: &Arc<Self>,
+        log: &Arc<Log>,
+        wanted: &Arc<ClaimOptions>,
+    ) {
         let (waker, woken) = oneshot::channel();
         self.idle_workers.sleeping.lock().push(IdleWorker { wanted: Arc::clone(wanted), waker });
         self.idle_workers.arrived.notify_one();
         tokio::select! {
             biased;
             _ = woken => {}
-            () = self.wake_idle_workers() => {}
+            () = self.wake_idle_workers(log) => {}
         }
     }
 
     /// Wakes the workers that may have work. Wakes all, and returns, when this node can grant none.
-    async fn wake_idle_workers(self: &Arc<Self>) {
+    async fn wake_idle_workers(self: &Arc<Self>, log: &Arc<Log>) {
         let _examining = self.idle_workers.examining.lock().await;
-        let mut progress = self.ack_progress();
+        let mut progress = self.handle.ack_progress();
         loop {
             self.idle_workers.sleeping.lock().retain(|worker| !worker.waker.is_closed());
-            let round_lsn = self.committed_lsn();
-            let log = Arc::clone(self);
-            let round = self.with_claims(move |claims, _, _| {
-                let mut sleeping = log.idle_workers.sleeping.lock();
+            let round_lsn = log.committed_lsn();
+            let queues = Arc::clone(self);
+            let round = self.with_claims(log, move |claims, _, _| {
+                let mut sleeping = queues.idle_workers.sleeping.lock();
                 sleeping.retain(|worker| !claims.may_have_work(&worker.wanted));
                 Ok(())
             });
@@ -67,7 +71,7 @@ impl Log {
             }
             sleep(ATTEMPT_PAUSE).await;
             let next_commit = progress
-                .wait_for(|progress| progress.led.is_none() || self.committed_lsn() > round_lsn);
+                .wait_for(|progress| progress.led.is_none() || log.committed_lsn() > round_lsn);
             tokio::select! {
                 _ = next_commit => {}
                 () = self.idle_workers.arrived.notified() => {}

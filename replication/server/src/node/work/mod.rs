@@ -1,5 +1,5 @@
-//! Distributes the records of streams among the workers of a consumer. Only the leader does this,
-//! and it measures the leases with its own clock.
+//! [`WorkQueues`]: distributes the records of streams among the workers of a consumer. Only the
+//! leader does this, and it measures the leases with its own clock.
 //!
 //! `claims` decides which worker gets which records. This file reports the committed changes to
 //! that state machine. `idle` waits for work. `passing` moves the claims to the next leader.
@@ -16,7 +16,7 @@
 //!      `a_degraded_leader_serves_what_is_committed` in tests/uncommitted.rs.
 
 mod claims;
-pub(super) mod idle;
+mod idle;
 pub(crate) mod locks;
 pub(super) mod passing;
 
@@ -28,18 +28,22 @@ use cairnlog_engine::streams::{
     Command, Envelope, ReplicaStreams, StreamChange, StreamError, StreamRecord, StreamRecords,
 };
 use cairnlog_engine::{Epoch, Lsn};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::error::RequestError;
-use super::{Log, failure};
+use super::{Log, NodeContext, failure};
 use crate::admission::{Append, Content};
+use crate::driver::handle::Handle;
 use crate::transport::LOGS_VERSION;
 use crate::wire::claims::CLAIMS_VERSION;
 use crate::wire::messages::Response;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, UPGRADE_ADVICE, Visibility};
 use crate::wire::streams::{Claim, ClaimOptions, StreamSelector};
 use claims::{Claims, Found, SearchPage};
+use idle::IdleWorkers;
+use locks::WorkerLocks;
 
 /// The maximum size of the records of a claim. A single larger record is still granted, alone.
 const CLAIM_BYTES_MAX: usize = 1 << 20;
@@ -146,7 +150,7 @@ struct Attempt {
 
 /// The claims of the epoch that this node leads, or has led last.
 #[derive(Debug, Default)]
-pub(super) struct LeaderClaims {
+struct LeaderClaims {
     epoch: Epoch,
     /// False until the claims of the previous leader have arrived, or have turned out to be lost.
     is_ready: bool,
@@ -210,12 +214,36 @@ impl Log {
     pub(crate) fn all_support_holders(&self) -> bool {
         self.require_version(CLAIMS_VERSION, None, "claim holders").is_ok()
     }
+}
+
+/// The claims on the streams of one log, and the workers that wait for one. The methods borrow that
+/// log to read its streams.
+pub(crate) struct WorkQueues {
+    context: Arc<NodeContext>,
+    handle: Handle,
+    /// A thread may block on the disk while it holds this lock.
+    claims: Mutex<LeaderClaims>,
+    worker_locks: WorkerLocks,
+    idle_workers: IdleWorkers,
+}
+
+impl WorkQueues {
+    pub(super) fn new(context: Arc<NodeContext>, handle: Handle) -> WorkQueues {
+        WorkQueues {
+            context,
+            handle,
+            claims: Mutex::default(),
+            worker_locks: WorkerLocks::default(),
+            idle_workers: IdleWorkers::default(),
+        }
+    }
 
     /// On the leader: gives the next records to a worker. `None` if no records arrive within
     /// `wait`.
     /// The grant includes its records only if one of the `copy_permits` is free.
     pub(crate) async fn claim(
         self: &Arc<Self>,
+        log: &Arc<Log>,
         wanted: ClaimOptions,
         wait: Duration,
         copy_permits: Option<&Arc<Semaphore>>,
@@ -236,14 +264,14 @@ impl Log {
         loop {
             let options = Arc::clone(&wanted);
             let permits = copy_permits.cloned();
-            let seen_lsn = self.committed_lsn();
-            let attempt = self.with_claims(move |claims, streams, now_ms| {
+            let seen_lsn = log.committed_lsn();
+            let attempt = self.with_claims(log, move |claims, streams, now_ms| {
                 let copy_permit = permits.and_then(|permits| permits.try_acquire_owned().ok());
                 grant(claims, streams, &options, copy_permit, now_ms)
             });
             let Attempt { grant: granted, commands, table_lsn } = attempt.await?;
             if !commands.is_empty() {
-                let skipped = Box::pin(self.skip_commands(&commands)).await;
+                let skipped = Box::pin(self.skip_commands(log, &commands)).await;
                 if granted.is_none() {
                     // Records may follow the commands, so search again, even without a wait.
                     skipped?;
@@ -259,7 +287,7 @@ impl Log {
                 {
                     return Ok(None);
                 }
-                self.wait_for_commit_before(table_lsn).await?;
+                wait_for_commit_before(log, table_lsn).await?;
                 has_awaited_commit = true;
                 continue;
             }
@@ -270,23 +298,13 @@ impl Log {
                 continue;
             }
             sleep(ATTEMPT_PAUSE).await;
-            let _ = timeout_at(deadline, self.wait_for_work(&wanted)).await;
+            let _ = timeout_at(deadline, self.wait_for_work(log, &wanted)).await;
         }
-    }
-
-    /// Waits briefly until the claims can see the records before `lsn` (WORK-4).
-    async fn wait_for_commit_before(&self, lsn: Lsn) -> Result<(), Failure> {
-        if !self.lacks_quorum() && self.wait_until_visible(lsn, Visibility::Committed).await {
-            return Ok(());
-        }
-        let text = "cannot tell whether records are left to claim: the newest records and commits \
-                    of consumers are not on a majority of the nodes yet";
-        Err(failure(Outcome::Retryable, Reason::Busy, text))
     }
 
     /// Commits consumers past the commands at which they stand (WORK-2). A commit that is refused,
     /// because the consumer has moved meanwhile, is no error.
-    async fn skip_commands(self: &Arc<Self>, commands: &[Claim]) -> Result<(), Failure> {
+    async fn skip_commands(&self, log: &Arc<Log>, commands: &[Claim]) -> Result<(), Failure> {
         let mut result = Ok(());
         let mut responses = Vec::with_capacity(commands.len());
         for claim in commands {
@@ -294,7 +312,7 @@ impl Log {
             let content = Content::Streams(&parts);
             let append =
                 Append { ack: Ack::Quorum, sequence: None, content, bytes: COMMIT_BYTES_MAX };
-            match self.submit(self.responder(), &self.new_lane(), append).await {
+            match log.submit(log.responder(), &log.new_lane(), append).await {
                 Ok(submitted) => responses.push(submitted.response),
                 Err(failure) => result = Err(failure),
             }
@@ -316,11 +334,12 @@ impl Log {
     /// worker still holds the records.
     pub(crate) async fn keep_claim(
         self: &Arc<Self>,
+        log: &Arc<Log>,
         claim: Claim,
         seconds: u64,
     ) -> Result<bool, RequestError> {
         claim.check_lengths().map_err(RequestError::Refused)?;
-        let kept = self.with_claims(move |claims, streams, now_ms| {
+        let kept = self.with_claims(log, move |claims, streams, now_ms| {
             ReplicaStreams::check_consumer(&claim.consumer)?;
             let length_ms = seconds.saturating_mul(1000);
             Ok(is_uncommitted(streams, &claim)
@@ -332,31 +351,33 @@ impl Log {
     /// On the leader: the claims of a stream, each with the milliseconds until it expires.
     pub(crate) async fn open_claims(
         self: &Arc<Self>,
+        log: &Arc<Log>,
         stream: String,
     ) -> Result<Vec<(Claim, u64)>, RequestError> {
-        self.with_claims(move |claims, _, now_ms| Ok(claims.held_claims_of(&stream, now_ms))).await
+        self.with_claims(log, move |claims, _, now_ms| Ok(claims.held_claims_of(&stream, now_ms)))
+            .await
     }
 
     /// Applies all committed changes to the claims of this leader. Then calls `work` with the
     /// claims, the table of streams and the time. A log without streams yields the default of `T`.
-    async fn with_claims<T, F>(self: &Arc<Self>, work: F) -> Result<T, RequestError>
+    async fn with_claims<T, F>(self: &Arc<Self>, log: &Arc<Log>, work: F) -> Result<T, RequestError>
     where
         T: Default + Send + 'static,
         F: FnOnce(&mut Claims, &ReplicaStreams, u64) -> Result<T, StreamError> + Send + 'static,
     {
-        if self.leads() && !self.has_streams() {
+        if log.leads() && !log.has_streams() {
             return Ok(T::default());
         }
-        let (epoch, _) = self.wait_for_leader_streams().await?;
-        let log = Arc::clone(self);
-        let result = self.with_streams(move |streams| {
+        let (epoch, _) = log.wait_for_leader_streams().await?;
+        let queues = Arc::clone(self);
+        let result = log.with_streams(move |streams| {
             streams.follow()?;
-            let mut state = log.claims.lock();
+            let mut state = queues.claims.lock();
             // This is checked under the lock: the next leader may have fetched the claims.
-            if state.epoch != epoch || !state.is_ready || log.led() != Some(epoch) {
+            if state.epoch != epoch || !state.is_ready || queues.handle.led() != Some(epoch) {
                 return Ok(None);
             }
-            let now_ms = log.handle.now_ms();
+            let now_ms = queues.handle.now_ms();
             state.catch_up(streams, now_ms);
             work(&mut state.claims, streams, now_ms).map(Some)
         });
@@ -366,6 +387,16 @@ impl Log {
             failure(Outcome::Retryable, Reason::Busy, text).into()
         })
     }
+}
+
+/// Waits briefly until the claims can see the records before `lsn` (WORK-4).
+async fn wait_for_commit_before(log: &Log, lsn: Lsn) -> Result<(), Failure> {
+    if !log.lacks_quorum() && log.wait_until_visible(lsn, Visibility::Committed).await {
+        return Ok(());
+    }
+    let text = "cannot tell whether records are left to claim: the newest records and commits \
+                of consumers are not on a majority of the nodes yet";
+    Err(failure(Outcome::Retryable, Reason::Busy, text))
 }
 
 /// Gives the next records to a worker, if a stream has some. Copies them only with a permit.

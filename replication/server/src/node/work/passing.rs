@@ -24,10 +24,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_engine::Epoch;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::LeaderClaims;
 use super::claims::Claims;
+use super::{LeaderClaims, WorkQueues};
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
 use crate::wire::claims::{CLAIMS_VERSION, ClaimsPage};
@@ -87,7 +88,8 @@ pub(in crate::node) async fn hand_over_on_leader_change(node: Weak<LocalNode>) {
         if must_forget {
             forget_at = None;
             let Some(log) = log_of(&node) else { return };
-            log.change_claims(|state, _| state.forget()).await;
+            // This fails only after a panic, or if the runtime shuts down.
+            let _ = log.work_queues.change_claims(|state, _| state.forget()).await;
         }
     }
 }
@@ -121,7 +123,7 @@ impl LeaderClaims {
         self.asked_in < epoch
     }
 
-    /// See [`Log::pass_claims`]. `led` is the epoch that this node leads.
+    /// See [`WorkQueues::pass_claims`]. `led` is the epoch that this node leads.
     fn pass_page(
         &mut self,
         epoch: Epoch,
@@ -155,19 +157,20 @@ impl LocalNode {
     /// Prepares the claims for an epoch that this node leads.
     async fn take_over_claims(self: &Arc<Self>, epoch: Epoch, former_leader: Option<NodeId>) {
         let Some(log) = self.log() else { return };
+        let queues = &log.work_queues;
         let deadline = Instant::now() + HANDOVER_TIMEOUT;
-        let may_fetch = log.run_blocking(move |log| log.claims.lock().begin_epoch(epoch));
+        let may_fetch = queues.change_claims(move |state, _| state.begin_epoch(epoch));
         let Ok(may_fetch) = may_fetch.await else { return };
 
         let mut fetched = ClaimsPage::default();
         if may_fetch && log.has_streams() {
             let mut reachable = Vec::from_iter(log.protocol_status().members);
             reachable.extend(former_leader);
-            reachable.retain(|node| log.can_exchange_claims_with(*node));
+            reachable.retain(|node| queues.can_exchange_claims_with(*node));
             for source in order_of_sources(reachable, former_leader) {
                 tokio::select! {
                     () = self.fetch_claims(source, epoch, &mut fetched) => {}
-                    () = log.wait_until_disconnected(source) => {}
+                    () = queues.wait_until_disconnected(source) => {}
                     () = sleep_until(deadline) => {}
                 }
                 if !fetched.claims.is_empty() {
@@ -181,14 +184,15 @@ impl LocalNode {
             drop(timeout_at(deadline, first_commit).await);
         }
 
-        log.change_claims(move |state, now_ms| {
+        let imported = queues.change_claims(move |state, now_ms| {
             if !fetched.claims.is_empty() {
                 state.claims.import(fetched.claims, now_ms);
                 state.next_lsn = fetched.next_lsn;
             }
             state.is_ready = true;
-        })
-        .await;
+        });
+        // This fails only after a panic, or if the runtime shuts down.
+        let _ = imported.await;
     }
 
     /// Adds the claims that `source` has from before `epoch` to `fetched`, page by page. Retries
@@ -215,7 +219,7 @@ impl LocalNode {
     }
 }
 
-impl Log {
+impl WorkQueues {
     /// Responds to the leader of `epoch` with a page of the claims from an earlier epoch. When this
     /// node returns the empty page that marks the end, it discards its claims.
     pub(crate) async fn pass_claims(
@@ -223,10 +227,9 @@ impl Log {
         epoch: Epoch,
         skip: usize,
     ) -> Result<ClaimsPage, Failure> {
-        let page = self.run_blocking(move |log| {
-            let mut state = log.claims.lock();
-            state.pass_page(epoch, skip, log.led(), log.handle.now_ms())
-        });
+        let handle = self.handle.clone();
+        let page = self
+            .change_claims(move |state, now_ms| state.pass_page(epoch, skip, handle.led(), now_ms));
         page.await?
     }
 
@@ -248,13 +251,13 @@ impl Log {
 
     /// Whether a node that would fetch the claims leads, or may be about to.
     fn may_have_successor(&self) -> bool {
-        match self.known_leader() {
+        let known_leader = *self.handle.leaders().borrow();
+        match known_leader {
             Some((_, leader)) => self.can_exchange_claims_with(leader),
-            None => self
-                .protocol_status()
-                .members
-                .into_iter()
-                .any(|node| self.can_exchange_claims_with(node)),
+            None => {
+                let members = self.handle.status().members;
+                members.into_iter().any(|node| self.can_exchange_claims_with(node))
+            }
         }
     }
 
@@ -272,14 +275,16 @@ impl Log {
     }
 
     /// Calls `change` with the claims and the time, in a thread that may wait for their lock.
-    async fn change_claims(
+    async fn change_claims<T: Send + 'static>(
         self: &Arc<Self>,
-        change: impl FnOnce(&mut LeaderClaims, u64) + Send + 'static,
-    ) {
-        let changed =
-            self.run_blocking(move |log| change(&mut log.claims.lock(), log.handle.now_ms()));
-        // The blocking task fails only if it panics or the runtime shuts down.
-        let _ = changed.await;
+        change: impl FnOnce(&mut LeaderClaims, u64) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let queues = Arc::clone(self);
+        let task = spawn_blocking(move || {
+            let mut state = queues.claims.lock();
+            change(&mut state, queues.handle.now_ms())
+        });
+        task.await.map_err(|panic| failure(Outcome::Unknown, Reason::Storage, panic.to_string()))
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::set_thread_nice;
 
-use super::NICE;
+use super::{NICE, ServerBackup};
 use crate::backup::{BackupErasure, BackupError, Progress, Store, erase_copied};
 use crate::node::Log;
 use crate::wire::erasure::{self as wire, ErasureProgress, ErasureState};
@@ -33,12 +33,12 @@ pub(super) struct Erasure {
     stage: Option<Stage>,
 }
 
-impl Log {
+impl ServerBackup {
     /// On the leader: reports on the erasure of the backup, and requests an attempt unless one is
     /// running or has succeeded. `None` if no backup is configured.
-    pub(in crate::node) fn backup_erasure(&self, end_lsn: Lsn) -> Option<wire::BackupErasure> {
+    pub(in crate::node::operator) fn erase(&self, end_lsn: Lsn) -> Option<wire::BackupErasure> {
         let url = self.context.config.backup.as_ref()?.to_string();
-        let (progress, restorable_from_lsn) = match self.request_backup_erasure(end_lsn) {
+        let (progress, restorable_from_lsn) = match self.request_erasure(end_lsn) {
             Stage::Working(Progress { done_bytes: done, total_bytes: total }) => (
                 ErasureProgress { done, total, ..ErasureProgress::new(ErasureState::Working) },
                 None,
@@ -51,9 +51,9 @@ impl Log {
         Some(wire::BackupErasure { url, progress, restorable_from_lsn })
     }
 
-    fn request_backup_erasure(&self, end_lsn: Lsn) -> Stage {
+    fn request_erasure(&self, end_lsn: Lsn) -> Stage {
         let waiting = Stage::Working(Progress::default());
-        let last = &mut self.backup.lock().erasure;
+        let last = &mut self.state.lock().erasure;
         let reported = match last.clone() {
             Some(Erasure { stage: None, .. }) => return waiting,
             Some(Erasure { stage: Some(working @ Stage::Working(_)), .. }) => return working,
@@ -70,46 +70,46 @@ impl Log {
     }
 
     /// The `end_lsn` of the attempt that waits for the backup thread.
-    pub(super) fn requested_backup_erasure(&self) -> Option<Lsn> {
-        let backup = self.backup.lock();
-        backup.erasure.as_ref().filter(|last| last.stage.is_none()).map(|last| last.end_lsn)
+    pub(super) fn requested_erasure(&self) -> Option<Lsn> {
+        let state = self.state.lock();
+        state.erasure.as_ref().filter(|last| last.stage.is_none()).map(|last| last.end_lsn)
     }
 
     /// Whether an attempt is requested or running.
-    pub(super) fn is_erasing_backup(&self) -> bool {
-        let backup = self.backup.lock();
-        backup.erasure.as_ref().is_some_and(|last| !matches!(last.stage, Some(Stage::Finished(_))))
+    pub(super) fn is_erasing(&self) -> bool {
+        let state = self.state.lock();
+        state.erasure.as_ref().is_some_and(|last| !matches!(last.stage, Some(Stage::Finished(_))))
     }
 
     /// Starts the requested attempt, after a copy to `store`. If that copy has failed, so does the
     /// attempt.
-    pub(super) fn start_backup_erasure(
-        self: &Arc<Self>,
+    pub(super) fn start_erasure(
+        &self,
+        log: Weak<Log>,
         store: Result<Arc<dyn Store>, String>,
         end_lsn: Lsn,
     ) {
-        self.set_backup_erasure(end_lsn, Stage::Working(Progress::default()));
-        let log = Arc::downgrade(self);
+        self.set_erasure(end_lsn, Stage::Working(Progress::default()));
         let started = store.and_then(|store| {
             let thread = std::thread::Builder::new().name("cairnlog-erase".to_owned());
-            thread.spawn(move || erase(&log, &*store, end_lsn)).map_err(|error| error.to_string())
+            thread.spawn(move || run(&log, &*store, end_lsn)).map_err(|error| error.to_string())
         });
         if let Err(reason) = started {
-            self.set_backup_erasure(end_lsn, Stage::Finished(Err(reason)));
+            self.set_erasure(end_lsn, Stage::Finished(Err(reason)));
         }
     }
 
-    fn set_backup_erasure(&self, end_lsn: Lsn, stage: Stage) {
-        self.backup.lock().erasure = Some(Erasure { end_lsn, stage: Some(stage) });
+    fn set_erasure(&self, end_lsn: Lsn, stage: Stage) {
+        self.state.lock().erasure = Some(Erasure { end_lsn, stage: Some(stage) });
     }
 }
 
 /// The erasing thread. It does not keep the log open.
-fn erase(log: &Weak<Log>, store: &dyn Store, end_lsn: Lsn) {
+fn run(log: &Weak<Log>, store: &dyn Store, end_lsn: Lsn) {
     set_thread_nice(NICE);
     let report = |stage| match log.upgrade().filter(|log| !log.context.is_shutting_down()) {
         Some(log) => {
-            log.set_backup_erasure(end_lsn, stage);
+            log.backup.set_erasure(end_lsn, stage);
             Ok(())
         }
         None => Err(BackupError::Compaction("the server is shutting down".to_owned())),

@@ -85,7 +85,7 @@ impl Pruner {
     /// Shows a late prune in the status, and warns once.
     pub(super) fn report_if_late(&self, log: &Log) {
         let reason = self.is_late(Instant::now()).then_some(LATE_REASON);
-        let earlier = std::mem::replace(&mut log.backup.lock().falls_behind_because, reason);
+        let earlier = std::mem::replace(&mut log.backup.state.lock().falls_behind_because, reason);
         if let (None, Some(reason)) = (earlier, reason) {
             log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
         }
@@ -171,7 +171,7 @@ impl Pruner {
 }
 
 fn may_prune(log: &Log) -> bool {
-    log.leads() && !log.context.is_shutting_down() && !log.is_erasing_backup()
+    log.leads() && !log.context.is_shutting_down() && !log.backup.is_erasing()
 }
 
 /// The pruning thread. It does not keep the log open.

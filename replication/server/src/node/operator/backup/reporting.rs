@@ -2,24 +2,23 @@
 
 use std::time::Instant;
 
-use cairnlog_engine::internals::Job;
+use cairnlog_engine::internals::{Job, Jobs};
 
+use super::ServerBackup;
 use crate::backup::{BackupError, Copied, ScrubState};
 use crate::events::{Event, EventKind, now_ms};
-use crate::node::Log;
 use crate::node::config::in_ms;
 use crate::status::report::{BackupStatus, Restorability};
 
-impl Log {
+impl ServerBackup {
     /// The state of the backup for the status report. `None` if no backup is configured.
-    pub(in crate::node::operator) fn backup_status(&self) -> Option<BackupStatus> {
+    pub(in crate::node::operator) fn status(&self, paging_supported: bool) -> Option<BackupStatus> {
         let url = self.context.config.backup.as_ref()?.to_string();
-        let paging_supported = self.all_nodes_read_pages();
-        let leads = self.leads();
-        let settings = self.backup_scrub_settings();
+        let leads = self.handle.led().is_some();
+        let settings = self.scrub_settings();
         let has_leader = self.has_leader();
-        let log_end_lsn = self.engine().end_lsn();
-        let state = self.backup.lock();
+        let log_end_lsn = self.storage.replica().log().end_lsn();
+        let state = self.state.lock();
         let scrub = state.scrub.as_ref();
         let Copied { end_lsn, last_ms, .. } = state.copied;
         let assessment = state.assess();
@@ -55,7 +54,7 @@ impl Log {
         match backup.state {
             Some(Restorability::Broken) => Some(0),
             Some(Restorability::Unreachable) if backup.end_lsn == 0 => {
-                (!self.backup.lock().is_expected).then_some(0)
+                (!self.state.lock().is_expected).then_some(0)
             }
             // It lacks a checkpoint.
             None if backup.state_because.is_some() => Some(0),
@@ -63,29 +62,33 @@ impl Log {
         }
     }
 
-    pub(in crate::node::operator) fn backup_falls_behind_because(&self) -> Option<&'static str> {
-        self.backup.lock().falls_behind_because
+    pub(in crate::node::operator) fn falls_behind_because(&self) -> Option<&'static str> {
+        self.state.lock().falls_behind_because
     }
 
     /// A restore lacks the records below this LSN. 0 until the first probe.
-    pub(in crate::node::operator) fn backup_start_lsn(&self) -> u64 {
-        self.backup.lock().observations.findings.as_ref().map_or(0, |findings| findings.start_lsn)
+    pub(in crate::node::operator) fn start_lsn(&self) -> u64 {
+        self.state.lock().observations.findings.as_ref().map_or(0, |findings| findings.start_lsn)
     }
 
-    pub(super) fn record_backup_wait(&self) {
+    fn jobs(&self) -> &Jobs {
+        Jobs::of(self.storage.replica().log())
+    }
+
+    pub(super) fn record_wait(&self) {
         self.jobs().record_wait(Job::Backup);
-        self.backup.lock().error = None;
+        self.state.lock().error = None;
     }
 
     /// Updates the status and the retention. Emits an event if the backup has begun to fail, or
     /// works again.
-    pub(super) fn record_backup_result(
+    pub(super) fn record_result(
         &self,
         result: Result<Copied, BackupError>,
         prune_error: Option<String>,
     ) {
         self.jobs().record_round(Job::Backup, &result);
-        let mut state = self.backup.lock();
+        let mut state = self.state.lock();
         let was_failing = state.error.take().is_some();
         state.error = match result {
             Ok(copied) => {

@@ -35,7 +35,7 @@ impl ServerSource {
     /// `None` if the server is shutting down, and does not wait for a last copy.
     pub(super) fn open_log(&self) -> Option<Arc<Log>> {
         let log = self.log.upgrade()?;
-        let is_open = !log.context.is_shutting_down() || log.backup.lock().is_stop_planned;
+        let is_open = !log.context.is_shutting_down() || log.backup.state.lock().is_stop_planned;
         is_open.then_some(log)
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{BackupThread, StepInput};
+use super::{BackupThread, ServerBackup, StepInput};
 use crate::backup::{BackupError, Copied, Copier};
 use crate::events::{Event, EventKind};
 use crate::node::Log;
@@ -47,7 +47,7 @@ impl LastCopies {
     pub(crate) fn plan(logs: impl Iterator<Item = Arc<Log>>) -> LastCopies {
         let mut planned = Vec::new();
         for log in logs.filter(|log| log.context.config.backup.is_some()) {
-            log.backup.lock().is_stop_planned = true;
+            log.backup.state.lock().is_stop_planned = true;
             planned.push(StoppingLog { has_led: log.leads(), log });
         }
         LastCopies { logs: planned }
@@ -59,21 +59,21 @@ impl LastCopies {
         let deadline = Instant::now() + TIME_LIMIT;
         let mut pending = Vec::new();
         for StoppingLog { log, has_led } in &self.logs {
-            if *has_led || log.has_begun_newest_epoch() {
+            if *has_led || log.backup.has_begun_newest_epoch() {
                 let (request, response) = oneshot::channel();
-                log.backup.lock().last_copy_request = Some(request);
+                log.backup.state.lock().last_copy_request = Some(request);
                 pending.push((log, response));
             }
         }
         let mut is_complete = true;
         for (log, response) in pending {
             let lack = match timeout_at(deadline, response).await {
-                Ok(Ok(Ok(copied))) => log.lack_after_last_copy(copied),
-                Ok(Ok(Err(reason))) => log.lack_after_failed_copy(&reason),
-                Ok(Err(_)) => log.lack_after_failed_copy("an internal error has stopped it"),
+                Ok(Ok(Ok(copied))) => log.backup.lack_after_last_copy(copied),
+                Ok(Ok(Err(reason))) => log.backup.lack_after_failed_copy(&reason),
+                Ok(Err(_)) => log.backup.lack_after_failed_copy("an internal error has stopped it"),
                 Err(_) => {
                     let reason = format!("it has not ended within {} s", TIME_LIMIT.as_secs());
-                    log.lack_after_failed_copy(&reason)
+                    log.backup.lack_after_failed_copy(&reason)
                 }
             };
             if let Some(reason) = lack {
@@ -89,7 +89,7 @@ impl LastCopies {
 impl Drop for LastCopies {
     fn drop(&mut self) {
         for StoppingLog { log, .. } in &self.logs {
-            log.backup.lock().is_stop_planned = false;
+            log.backup.state.lock().is_stop_planned = false;
         }
     }
 }
@@ -98,7 +98,7 @@ impl BackupThread {
     pub(super) fn make_last_copy(mut self, request: LastCopyRequest) {
         self.is_stopping = true;
         if let Some(log) = self.source.open_log() {
-            log.commit_what_needs_no_other_node();
+            log.backup.commit_what_needs_no_other_node();
         }
         let input = StepInput { leads: true, with_checkpoint: false };
         let mut result = self.step(input);
@@ -116,7 +116,7 @@ impl BackupThread {
         }
         if let Some(log) = self.source.open_log() {
             if let Ok(copied) = &result {
-                log.backup.lock().copied = *copied;
+                log.backup.state.lock().copied = *copied;
             }
             self.watcher.note_extent(&log, true);
         }
@@ -141,27 +141,33 @@ impl BackupThread {
     }
 }
 
-impl Log {
+impl ServerBackup {
     /// Whether this process was the last leader, as far as its log shows.
     fn has_begun_newest_epoch(&self) -> bool {
         let nonce = self.storage.identity().nonce;
-        self.engine().epochs().last().is_some_and(|newest| newest.start.nonce == nonce)
+        self.storage
+            .replica()
+            .log()
+            .epochs()
+            .last()
+            .is_some_and(|newest| newest.start.nonce == nonce)
     }
 
     /// Syncs the records that were acknowledged before they were durable. On the only voter, that
     /// commits them, which the event loop can no longer record.
     fn commit_what_needs_no_other_node(&self) {
-        let is_synced = self.engine().sync().is_ok();
-        let members = self.protocol_status().members;
+        let replica = self.storage.replica();
+        let is_synced = replica.log().sync().is_ok();
+        let members = self.handle.status().members;
         let is_only_voter = members.len() == 1 && members.contains(&self.context.config.node);
-        if is_synced && is_only_voter && self.replica().leads() {
-            self.replica().set_commit_lsn(self.engine().durable_lsn());
+        if is_synced && is_only_voter && replica.leads() {
+            replica.set_commit_lsn(replica.log().durable_lsn());
         }
     }
 
     /// Only committed records are copied, but weaker ack levels acknowledge others too.
     fn lack_after_last_copy(&self, copied: Copied) -> Option<String> {
-        let end_lsn = self.engine().end_lsn();
+        let end_lsn = self.storage.replica().log().end_lsn();
         (end_lsn > copied.end_lsn && self.has_begun_newest_epoch()).then(|| {
             format!(
                 "the server stops, and the backup lacks {} records from LSN {} on, which are not \
@@ -173,9 +179,9 @@ impl Log {
     }
 
     fn lack_after_failed_copy(&self, failure: &str) -> Option<String> {
-        let copied_lsn = self.backup.lock().copied.end_lsn;
-        let first_lsn = copied_lsn.max(self.engine().first_lsn());
-        let end_lsn = self.engine().end_lsn();
+        let copied_lsn = self.state.lock().copied.end_lsn;
+        let first_lsn = copied_lsn.max(self.storage.replica().log().first_lsn());
+        let end_lsn = self.storage.replica().log().end_lsn();
         (end_lsn > first_lsn).then(|| {
             // The failed copy, or the next leader, may have stored some of them.
             format!(

@@ -12,7 +12,7 @@ use cairnlog_engine::internals::{Job, set_thread_nice};
 use cairnlog_engine::{LogPosition, Lsn};
 
 use super::source::ServerSource;
-use super::{NICE, record_progress};
+use super::{NICE, ServerBackup, record_progress};
 use crate::backup::{
     BackupError, BackupUrl, Reading, ScrubHost, ScrubRound, ScrubSettings, ScrubState, Source,
     Store,
@@ -84,7 +84,7 @@ impl Verifier {
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
             match thread.join() {
                 Ok(Ok(reading)) => {
-                    if log.backup_omission().is_none() {
+                    if log.backup.omission().is_none() {
                         log.jobs().finish_round(Job::BackupVerification);
                     }
                     self.has_listed = true;
@@ -102,7 +102,7 @@ impl Verifier {
             // If no round can start, the job that prevents it is reported.
             log.jobs().set_pause(Job::BackupVerification, u64::MAX);
             // Reported in each step, because rounds are too rare to keep the job failing.
-            if let Some(omission) = log.backup_omission() {
+            if let Some(omission) = log.backup.omission() {
                 log.jobs().record_round(Job::BackupVerification, &Err::<(), _>(omission));
             }
             if let Some(store) = store
@@ -118,8 +118,8 @@ impl Verifier {
         if self.failed_at.is_some_and(|time| time.elapsed() < self.pause) {
             return false;
         }
-        let settings = log.backup_scrub_settings();
-        let backup = log.backup.lock();
+        let settings = log.backup.scrub_settings();
+        let backup = log.backup.state.lock();
         let (Some(state), Some(segment)) = (&backup.scrub, self.segment) else { return true };
         !self.has_listed
             || self.is_listing_requested
@@ -130,8 +130,8 @@ impl Verifier {
 
     fn start(&mut self, log: &Arc<Log>, store: Arc<dyn Store>) {
         log.jobs().set_pause(Job::BackupVerification, 0);
-        self.segment = Some(log.backup.lock().copied.next_segment);
-        let settings = log.backup_scrub_settings();
+        self.segment = Some(log.backup.state.lock().copied.next_segment);
+        let settings = log.backup.scrub_settings();
         self.has_listed &= !std::mem::take(&mut self.is_listing_requested);
         let has_listed = self.has_listed;
         let host = Host { log: Arc::downgrade(log) };
@@ -162,12 +162,12 @@ impl Verifier {
     }
 }
 
-impl Log {
-    fn backup_omission(&self) -> Option<String> {
-        self.backup.lock().scrub.as_ref().and_then(ScrubState::omission)
+impl ServerBackup {
+    fn omission(&self) -> Option<String> {
+        self.state.lock().scrub.as_ref().and_then(ScrubState::omission)
     }
 
-    pub(super) fn backup_scrub_settings(&self) -> ScrubSettings {
+    pub(super) fn scrub_settings(&self) -> ScrubSettings {
         let config = &self.context.config;
         ScrubSettings {
             interval_ms: config.backup_verify_interval.map(in_ms),
@@ -178,12 +178,12 @@ impl Log {
 }
 
 fn may_verify(log: &Log) -> bool {
-    log.leads() && !log.context.is_shutting_down() && !log.is_erasing_backup()
+    log.leads() && !log.context.is_shutting_down() && !log.backup.is_erasing()
 }
 
 fn publish(log: &Weak<Log>, state: &ScrubState) {
     if let Some(log) = log.upgrade() {
-        log.backup.lock().scrub = Some(state.clone());
+        log.backup.state.lock().scrub = Some(state.clone());
     }
 }
 

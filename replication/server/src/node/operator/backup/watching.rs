@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
 
-use super::BackupThread;
 use super::restorability::proves_broken;
+use super::{BackupThread, ServerBackup};
 use crate::backup::{
     BackupError, BackupPlace, Copied, Copier, Findings, KnownExtent, Probe, ScrubState, has_log,
 };
@@ -56,7 +56,7 @@ impl Watcher {
     pub(super) fn resume(log: &Log, place: BackupPlace) -> Watcher {
         let noted = place.extent_in(&log.context.config.directory);
         if let Some(noted) = noted {
-            let mut state = log.backup.lock();
+            let mut state = log.backup.state.lock();
             state.copied.end_lsn = Lsn::new(noted.end_lsn);
             state.copied.last_ms = noted.last_ms;
             state.noted_complete_ms = Some(noted.complete_ms);
@@ -77,7 +77,7 @@ impl Watcher {
 
     /// Writes the note if it is due. After a failure or a stop, its values are final.
     pub(super) fn note_extent(&mut self, log: &Log, is_stopping: bool) {
-        let extent = log.known_backup_extent();
+        let extent = log.backup.known_extent();
         let is_due = is_stopping
             || !matches!(self.last_step, Step::Succeeded { .. })
             || self.noted.is_none_or(|noted| noted.is_broken != extent.is_broken)
@@ -108,7 +108,7 @@ impl BackupThread {
                     || self.copier.is_none() =>
             {
                 if let Some(log) = self.source.open_log() {
-                    log.backup.lock().observations.record_error(error);
+                    log.backup.state.lock().observations.record_error(error);
                 }
                 Step::FoundNothing
             }
@@ -122,7 +122,7 @@ impl BackupThread {
 
     pub(super) fn probe_if_due(&mut self) {
         let Some(log) = self.source.open_log() else { return };
-        if self.watcher.awaits_edit && !self.is_pruning() && !log.is_erasing_backup() {
+        if self.watcher.awaits_edit && !self.is_pruning() && !log.backup.is_erasing() {
             self.watcher.awaits_edit = false;
             self.watcher.probed_at = None;
         }
@@ -131,7 +131,7 @@ impl BackupThread {
         }
         let leads = log.leads();
         // On a network disk, a follower may see the leader's manifest before its objects.
-        let trusts_absence = leads || !log.has_leader();
+        let trusts_absence = leads || !log.backup.has_leader();
         let lineage_id = log.storage.identity().lineage_id;
         drop(log);
         let result = self.probe(lineage_id, leads);
@@ -146,9 +146,9 @@ impl BackupThread {
                 self.record_findings(&log, findings);
             }
             Err(BackupError::Missing) if has_backup => {
-                log.backup.lock().observations.record_error(&BackupError::Gone);
+                log.backup.state.lock().observations.record_error(&BackupError::Gone);
             }
-            Err(error) => log.backup.lock().observations.record_error(&error),
+            Err(error) => log.backup.state.lock().observations.record_error(&error),
         }
     }
 
@@ -156,7 +156,7 @@ impl BackupThread {
         if self.watcher.last_step == Step::FoundNothing || log.context.is_shutting_down() {
             return false;
         }
-        let state = log.backup.lock();
+        let state = log.backup.state.lock();
         // The objects at both ends may be repaired before the others.
         if state.observations.missing().is_some() && self.verifier.is_listing() {
             return false;
@@ -179,14 +179,14 @@ impl BackupThread {
         let knows_scrub = self.verifier.is_running() || (leads && self.watcher.has_led);
         if !knows_scrub {
             let (scrub, _) = ScrubState::load(&*store)?;
-            self.source.required_log()?.backup.lock().scrub = Some(scrub);
+            self.source.required_log()?.backup.state.lock().scrub = Some(scrub);
         }
         Ok(findings)
     }
 
     fn record_findings(&mut self, log: &Log, findings: Findings) {
         let leads = log.leads();
-        let mut state = log.backup.lock();
+        let mut state = log.backup.state.lock();
         // A copy that cannot write has still made sure that these records are the log's own.
         let is_own = leads
             && self.watcher.last_step == Step::Failed
@@ -202,19 +202,19 @@ impl BackupThread {
         drop(state);
         if needs_listing {
             self.verifier.request_listing();
-            log.request_backup_step();
+            log.backup.request_step();
         }
     }
 }
 
-impl Log {
+impl ServerBackup {
     /// A follower goes on naming a leader that has stopped, so only its heartbeats count.
     pub(super) fn has_leader(&self) -> bool {
-        self.leads() || self.context.has_recent_heartbeat(&self.protocol_status())
+        self.handle.led().is_some() || self.context.has_recent_heartbeat(&self.handle.status())
     }
 
-    fn known_backup_extent(&self) -> KnownExtent {
-        let state = self.backup.lock();
+    fn known_extent(&self) -> KnownExtent {
+        let state = self.state.lock();
         KnownExtent {
             end_lsn: state.copied.end_lsn.get(),
             last_ms: state.copied.last_ms,
