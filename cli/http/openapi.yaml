@@ -1227,9 +1227,7 @@ components:
         - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: client-prefer, uncapped: false}}
     ConfigChange:
       description: |
-        Null resets a field to its default, which a created basin can set for its streams. `[]` means `{}`, as PHP writes it. `client-require`,
-        `uncapped` and `delete_on_empty` raise the log to format level 5, and so does `arrival` in a created basin. Below that level, `arrival`
-        and `express` alone are accepted and not stored.
+        Null resets a field to its default, which a created basin can set for its streams. `[]` means `{}`, as PHP writes it.
       type: object
       additionalProperties: false
       properties:
@@ -1261,7 +1259,7 @@ components:
         keep_last_per_key:
           description: |
             Removes records that a later one with the same key supersedes, so reads skip some offsets. Null turns it off, and a `PUT` without
-            the field leaves it as it is. It raises the log to format level 8.
+            the field leaves it as it is.
           type: [object, "null"]
           additionalProperties: false
           properties:

@@ -22,7 +22,7 @@ use args::{Args, Command};
 use commands::{
     append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
     fork, group, inspect, leading, log, man, member, read, recover, repair, restore, rollback,
-    serve, status, stream, token, topic, transaction, trim, unpack, verify, work,
+    serve, status, stream, token, topic, transaction, trim, verify, work,
 };
 use completeness::Completeness;
 use exit::{Exit, Failure};
@@ -84,7 +84,6 @@ fn run(completeness: &Completeness) -> Result<(), Failure> {
         Command::Repair(args) => repair::run(args),
         Command::Trim(args) => trim::run(args),
         Command::Compact(args) => compact::run(args),
-        Command::Unpack(directory) => unpack::run(directory),
         Command::Recover(args) => recover::run(args, completeness),
         Command::Backup(args) => backup::run(args, completeness),
         Command::Restore(args) => restore::run(args, completeness),

@@ -5,7 +5,7 @@ use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};
 use crate::format::compaction_mark::has_compaction_mark;
 use crate::format::segment::data_end;
-use crate::format::version::{LEVEL_COMPACTION, LEVEL_LOGS, LEVEL_MAX};
+use crate::format::version::LEVEL_CURRENT;
 use crate::format::{
     ProducerRun, SEGMENT_BYTES, block_bytes_are_possible, segment_bytes_are_possible,
 };
@@ -128,27 +128,21 @@ pub struct Config {
     /// half of this. Default: 512 KiB.
     pub prewrite_bytes: u64,
     /// Pack old segments: their files are replaced by compressed ones. This is transparent to
-    /// readers and other replicas, but versions that do not support packing refuse to open the log
-    /// until [`Log::unpack`](crate::Log::unpack). Default: false.
+    /// readers and other replicas. Default: false.
     pub pack: bool,
     /// Pack old segments although [`pack`](Config::pack) is not set, but only with time that
-    /// nothing else needs, unless space is short. A server sets this in directories that it has
-    /// created.
+    /// nothing else needs, unless space is short. A server sets this.
     #[doc(hidden)]
     pub packs_by_default: bool,
     /// In a log with [`streams`](crate::streams), rewrite old segments without the records that
     /// were deleted, expired or trimmed more than [`undo_seconds`](Config::undo_seconds) ago (a day
     /// if that is not set). `Some(true)` turns this on for the log, for good and on all its
-    /// replicas: versions without compaction can then no longer open it. `Some(false)` pauses it in
-    /// this directory. Default: `None`, which turns it on once the log may have records to remove.
-    /// A log that a version before 0.1.6 has created then compacts only if it was turned on.
+    /// replicas. `Some(false)` pauses it in this directory. Default: `None`, which turns it on once
+    /// the log may have records to remove. A log that a version before 0.1.6 has created then
+    /// compacts only if it was turned on.
     pub compact: Option<bool>,
-    /// The highest format level to which an append may raise the log: 4 to 9. Level 5 adds keys,
-    /// headers, timestamps and options of streams, level 6 compaction, level 7 the batches of
-    /// producers and the metadata of positions, level 8 restored streams that begin above 0, and
-    /// level 9 transactions. Version 0.1.0 can open none of these. Appends that need a higher level
-    /// are refused, so that you can still downgrade. A replica accepts the level of its leader
-    /// regardless. Default: `None`, any level.
+    /// Holds the log at this format level, so that you can still downgrade to 0.1.5. The only valid
+    /// level is 9. A replica accepts the level of its leader regardless. Default: `None`.
     pub level_max: Option<u8>,
     /// Number of dropped segment files to keep for reuse. A log with short segments may keep more
     /// of them, within the space of this many full ones. Default: 2.
@@ -285,9 +279,7 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn compacts_by_default(&self, lineage_id: u128) -> bool {
-        self.compact.is_none()
-            && self.level_max.is_none_or(|level| level >= LEVEL_COMPACTION)
-            && has_compaction_mark(lineage_id)
+        self.compact.is_none() && has_compaction_mark(lineage_id)
     }
 
     /// Whether the scrub is turned on. If not, its thread runs only compaction.
@@ -405,10 +397,11 @@ impl Config {
             return Err(ConfigError::new("checkpoints_kept", reason));
         }
         self.check_retention()?;
-        if let Some(level) =
-            self.level_max.filter(|level| !(LEVEL_LOGS..=LEVEL_MAX).contains(level))
-        {
-            let reason = format!("{level} is outside the range of {LEVEL_LOGS} to {LEVEL_MAX}");
+        if let Some(level) = self.level_max.filter(|level| *level != LEVEL_CURRENT) {
+            let reason = format!(
+                "this version does not write format level {level}: replace it by {LEVEL_CURRENT}, \
+                 which allows a downgrade to 0.1.5"
+            );
             return Err(ConfigError::new("level_max", reason));
         }
         if self.watermark_interval_ms == 0 {

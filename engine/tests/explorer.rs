@@ -568,8 +568,7 @@ impl Packing {
                 0..3 => model.append_large(&log, 2 + random.below(9))?,
                 3 => model.trim(&log, random.below(6))?,
                 4 => model.truncate_somewhere(&log, random)?,
-                _ if config.pack => model.set_cell(&log)?,
-                _ => log.unpack()?,
+                _ => model.set_cell(&log)?,
             }
         }
         if random.below(2) == 0 { model.close(log) } else { Err(Stopped) }

@@ -415,42 +415,16 @@ fn a_power_cut_at_every_operation_of_packing() {
     assert!(found > 50, "{found} cuts left a packed segment");
 }
 
-fn unpack(disk: &SimDisk) -> Result<(), String> {
-    let (log, _) = Log::open_on(Arc::new(disk.clone()), config()).map_err(|e| e.to_string())?;
-    log.unpack().map_err(|e| e.to_string())?;
-    log.close().map_err(|e| e.to_string())
-}
-
-/// PACKING-3. C3, with unpacking.
 #[test]
-#[ignore = "slow"]
-fn an_interrupted_unpack_can_be_repeated() {
-    let says_packed = |disk: &SimDisk| disk.read_file("superblock")[4..8] == [4, 0, 1, 1];
-    let TwoForms { plain, packed: whole, end } = plain_and_packed();
-    assert!(says_packed(&whole) && packed(&whole).len() == 4);
-    for cut in 1.. {
-        let disk = copy(&whole);
-        disk.cut_at(disk.operations() + cut);
-        let is_done = unpack(&disk).is_ok();
-        disk.restart(cut);
-        assert!(says_packed(&disk) || packed(&disk).is_empty(), "cut {cut}");
-        unpack(&disk).expect("it can be repeated");
-        assert!(packed(&disk).is_empty());
-        assert_eq!(disk.read_file("superblock")[4..8], [1, 0, 0, 0], "older versions read it");
-        for name in (1..=4).map(file_name) {
-            assert!(disk.read_file(&name) == plain.read_file(&name), "{name} is as it was");
-        }
-        check(open(&disk, config()).iter(..).expect("in range"), end);
-        if is_done {
-            assert!(cut > 20);
-            assert_eq!(inspected(&disk), inspected(&whole));
-            break;
-        }
-    }
+fn packing_changes_no_batch_that_inspect_shows() {
+    let TwoForms { plain, packed, .. } = plain_and_packed();
+    let of_packed = inspected(&packed);
+    let mut batches = inspected(&plain);
+    batches.retain(|line| line.starts_with("Batch"));
+    assert!(batches.len() > 6 && batches.iter().all(|batch| of_packed.contains(batch)));
 }
 
-/// `retain_bytes` counts plain segments. So nodes that pack keep what the others keep, and `unpack`
-/// deletes nothing.
+/// `retain_bytes` counts plain segments. So nodes that pack keep what the others keep.
 #[test]
 fn retention_keeps_the_same_records() {
     let retained = |pack| {

@@ -14,7 +14,7 @@
 //!      passes it. A commit past the end, or of records that a truncation removed, is refused.
 //!  O8. The newest checkpoint has the last state that was stored at its LSN, or one whose call
 //!      was interrupted. No trim passes it.
-//!  O9. Packing and unpacking change no record.
+//!  O9. Packing changes no record.
 //!  O10. A `LogReader` returns all acknowledged records or an error, also in a search by time.
 //!  O11. The fork of a truncation durably has the removed records.
 //!  O12. A repair gives up nothing because of a disk error that passes.
@@ -159,7 +159,6 @@ enum Operation {
     },
     /// Closes the log, and opens it with packing from now on.
     Pack,
-    Unpack,
     /// Later calls fail, whatever their kind.
     FailCalls(FailingCalls),
     /// Stops the log, runs a tool on its directory, and opens it. The calls count from the stop.

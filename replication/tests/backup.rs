@@ -144,8 +144,8 @@ fn a_backup_may_have_both_kinds_of_objects() {
         copy_with(&store, &directory, objects).unwrap();
         seen.push(packed_in(folder.path()));
     });
-    assert_eq!(seen[0], ('1', 0));
-    assert!(seen[1..].iter().all(|seen| seen.0 == '2') && seen[1].1 > 0, "{seen:?}");
+    assert_eq!(seen[0], ('7', 0));
+    assert!(seen[1].1 > 0, "{seen:?}");
     let stored = verify(&*store, true, &mut |_| ()).unwrap();
     let manifest = read_manifest(&*store).unwrap();
     let plain_bytes: u64 = manifest.all().map(|(_, bytes, _)| bytes).sum();
@@ -159,7 +159,7 @@ fn a_backup_may_have_both_kinds_of_objects() {
         assert!(kept == all[..kept.len()] && kept.len() > 90, "{target:?}: {}", kept.len());
     }
     prune(&*store, Kept { checkpoints: 1, time: None }, true, &mut |_| ()).unwrap();
-    assert_eq!(packed_in(folder.path()).0, '2');
+    assert_eq!(packed_in(folder.path()).0, '7');
 }
 
 #[test]

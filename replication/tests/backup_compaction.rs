@@ -194,6 +194,11 @@ impl Fixture {
             std::fs::create_dir_all(clone.join(&name).parent().unwrap()).unwrap();
             std::fs::write(clone.join(name), bytes).unwrap();
         }
+        let target = store_at(&clone);
+        for name in self.store.list("pages").unwrap() {
+            let name = format!("pages/{name}");
+            target.put(&name, self.store.get(&name).unwrap().unwrap().0).unwrap();
+        }
         clone
     }
 }
@@ -203,7 +208,7 @@ fn prune_all(store: &dyn Store) -> Result<Pruned, BackupError> {
     prune(store, Kept { checkpoints: 1, time: Some(Duration::ZERO) }, true, &mut |_| ())
 }
 
-/// The content of every file of a backup, whether a manifest lists it or not.
+/// The content of every file of a backup but the pages, whether a manifest lists it or not.
 fn files_in(backup: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
     for folder in ["", "segments/", "checkpoints/"] {

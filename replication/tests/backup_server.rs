@@ -36,7 +36,7 @@ clocked_tests!(
     a_backup_that_is_gone_is_not_begun_again,
     all_logs_are_restored,
     #[ignore = "slow"]
-    only_a_new_installation_pages_by_itself,
+    a_server_pages_its_manifest,
 );
 
 fn url_of(folder: &Path) -> BackupUrl {
@@ -84,31 +84,27 @@ fn is_verified(status: &Status) -> bool {
     status.backup.as_ref().is_some_and(|backup| backup.verified_ms.is_some())
 }
 
-/// AUTOPAGE-1. Older versions give a log an arbitrary lineage.
-async fn only_a_new_installation_pages_by_itself() {
-    for lineage_id in [None, Some(7)] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut config = alone(folder.path());
-        // Only a manifest with many segments gets pages.
-        config.engine = Config::with_segment_bytes(64 << 10);
-        config.engine.lineage_id = lineage_id;
-        let server = start_again(&config).await;
-        let client = client_of(std::slice::from_ref(&server), folder.path()).await;
-        // Each append fills a segment. The last copy begins when the manifest is already large.
-        for appends in [100, 1] {
-            append(&client, 20 * appends, 1700).await;
-            let end_lsn = server.status().end_lsn;
-            until("the backup is complete", || backup_end(&server) >= end_lsn).await;
-        }
-        assert_eq!(server.status().backup.unwrap().paged, lineage_id.is_none());
-
-        let end_lsn = backup_end(&server);
-        server.shutdown().await.unwrap();
-        let store = open_store(&url_of(folder.path()), Duration::ZERO).unwrap();
-        let directory = folder.path().join("restored");
-        let restored = restore(&*store, &directory, RestoreOptions::default(), &mut |_| ());
-        assert!(restored.unwrap().end_lsn.get() >= end_lsn);
+async fn a_server_pages_its_manifest() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = alone(folder.path());
+    // Only a manifest with many segments gets pages.
+    config.engine = Config::with_segment_bytes(64 << 10);
+    let server = start_again(&config).await;
+    let client = client_of(std::slice::from_ref(&server), folder.path()).await;
+    // Each append fills a segment. The last copy begins when the manifest is already large.
+    for appends in [100, 1] {
+        append(&client, 20 * appends, 1700).await;
+        let end_lsn = server.status().end_lsn;
+        until("the backup is complete", || backup_end(&server) >= end_lsn).await;
     }
+    assert!(folder.path().join("backup/pages").exists());
+
+    let end_lsn = backup_end(&server);
+    server.shutdown().await.unwrap();
+    let store = open_store(&url_of(folder.path()), Duration::ZERO).unwrap();
+    let directory = folder.path().join("restored");
+    let restored = restore(&*store, &directory, RestoreOptions::default(), &mut |_| ());
+    assert!(restored.unwrap().end_lsn.get() >= end_lsn);
 }
 
 async fn retention_waits_for_the_backup() {

@@ -7,8 +7,7 @@ use std::time::Duration;
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Config, Log};
 use cairnlog_replication::backup::{
-    BackupError, BackupUrl, Copier, DirectorySource, RestoreOptions, Store, StoreError, Version,
-    log_source, open_store, restore,
+    BackupUrl, Copier, DirectorySource, RestoreOptions, Store, log_source, open_store, restore,
 };
 use cairnlog_replication::wire::messages::{Request, Response};
 use cairnlog_replication::wire::request::CopyPart;
@@ -20,16 +19,13 @@ use cairnlog_replication::{
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
-    ask, electing, read_all, some_leader, start_again, start_all, start_cluster, until,
-    until_committed,
+    ask, electing, read_all, some_leader, start_all, start_cluster, until, until_committed,
 };
 
 clocked_tests!(
     #[ignore = "slow"]
     envelopes_reach_every_node_and_survive_a_restart,
     a_new_leader_keeps_stream_time_and_the_fence,
-    #[ignore = "slow"]
-    the_level_waits_for_every_node,
     an_appender_mixes_plain_and_whole_records,
     an_invalid_record_is_refused_and_takes_no_offset,
     workers_step_over_commands,
@@ -90,28 +86,16 @@ fn assert_three_records(records: &[Record]) {
     assert!(tombstone.envelope().is_tombstone() && tombstone.bytes().is_empty());
 }
 
-/// Appends once all nodes have connected to the leader, which the first envelope of a log needs.
-async fn append_first_envelope(client: &Client, part: StreamAppend<'_>) {
-    for _ in 0..200 {
-        match append(client, part.clone()).await {
-            Ok(_) => return,
-            Err(error) => assert!(error.to_string().contains("not connected"), "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("the nodes did not connect");
-}
-
 async fn envelopes_reach_every_node_and_survive_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);
     let servers = start_cluster(&configs).await;
     let client = client_of(folder.path(), &configs).await;
-    append_first_envelope(&client, three_records("orders")).await;
+    append(&client, three_records("orders")).await.unwrap();
     let second_log =
         NewLogs { folder: "debug/".to_owned(), count: 1, confirm: Some(2), ..NewLogs::default() };
     assert!(client.add_logs(&second_log).await.unwrap().is_done);
-    append_first_envelope(&client, three_records("debug/a")).await;
+    append(&client, three_records("debug/a")).await.unwrap();
     until_committed(&servers).await;
     assert_three_records(&records_of(&client, "debug/a").await);
 
@@ -149,14 +133,13 @@ async fn a_new_leader_keeps_stream_time_and_the_fence() {
     let mut servers = start_cluster(&configs).await;
     let client = client_of(folder.path(), &configs).await;
     let dated = |timestamp| StreamAppend::to("s").whole(NewRecord::new("x").timestamp(timestamp));
-    append_first_envelope(&client, dated(900).creating(StreamSettings::default())).await;
+    append(&client, dated(900).creating(StreamSettings::default())).await.unwrap();
     let fence = StreamAppend::to("s").command(Command::Fence("writer-1"), Some(1000));
     append(&client, fence).await.unwrap();
 
     let leader = some_leader(&servers).await;
     servers.remove(leader).shutdown().await.unwrap();
 
-    // The level has risen, so a node that is down is no obstacle.
     let refused = append(&client, dated(2000).with_fencing_token("writer-0")).await;
     let Err(ClientError::Stream(StreamError::FencingToken { token, .. })) = refused else {
         panic!("{refused:?}")
@@ -173,42 +156,6 @@ async fn a_new_leader_keeps_stream_time_and_the_fence() {
     for (timestamp, offset) in [(0, 0), (901, 1), (1000, 1), (1001, 3), (1501, 4)] {
         assert_eq!(client.sequence_at_timestamp("s", timestamp).await.unwrap(), offset);
     }
-    client.close().await;
-    stop_all(servers).await;
-}
-
-async fn the_level_waits_for_every_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let configs = electing(folder.path(), 3);
-    let mut servers = start_cluster(&configs).await;
-    let client = client_of(folder.path(), &configs).await;
-    let create = StreamAppend::to("other").creating(StreamSettings::default());
-    append_first_envelope(&client, create).await;
-
-    until("each node has a roster", || {
-        configs.iter().all(|config| config.directory.join("roster").exists())
-    })
-    .await;
-    let follower = (some_leader(&servers).await + 1) % 3;
-    servers.remove(follower).shutdown().await.unwrap();
-    stop_all(servers).await;
-    // As after an upgrade, the others do not know which versions the missing node has run.
-    for config in &configs {
-        std::fs::remove_file(config.directory.join("roster")).unwrap();
-    }
-    let mut others = configs.clone();
-    others.remove(follower);
-    let mut servers = start_all(&others).await;
-
-    let refused = append(&client, three_records("orders")).await.unwrap_err().to_string();
-    assert!(refused.contains("headers") && refused.contains("not connected"), "{refused}");
-    assert!(client.stream_info("orders").await.is_err(), "a part of the append was stored");
-    assert_eq!(client.append_to_stream("other", &["plain"]).await.unwrap(), 0..1);
-
-    servers.push(start_again(&configs[follower]).await);
-    append_first_envelope(&client, three_records("orders")).await;
-    until_committed(&servers).await;
-    assert_three_records(&records_of(&client, "orders").await);
     client.close().await;
     stop_all(servers).await;
 }
@@ -334,7 +281,6 @@ async fn older_requests_get_bodies_or_a_reason() {
     let client = client_of(folder.path(), &configs).await;
     client.create_stream("orders", StreamSettings::default()).await.unwrap();
     let copy = async || ask(folder.path(), &servers[0], Request::Copy(CopyPart::State)).await;
-    assert!(matches!(copy().await[..], [Response::Copied(Some(_))]));
 
     append(&client, three_records("orders")).await.unwrap();
     let bodies = read_all(folder.path(), &servers[0]).await;
@@ -382,73 +328,7 @@ async fn a_restore_has_envelopes_and_options() {
     stop_all(servers).await;
 }
 
-/// A store that refuses the objects of the log, but takes manifests.
-#[derive(Debug)]
-struct OnlyManifests(Arc<dyn Store>);
-
-impl Store for OnlyManifests {
-    fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
-        self.0.get(name)
-    }
-
-    fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
-        self.0.head(name)
-    }
-
-    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
-        // No object can lie below a manifest, so this write fails.
-        let name = if name.starts_with("manifest") { name } else { "manifest.json/object" };
-        self.0.put(name, bytes)
-    }
-
-    fn replace(
-        &self,
-        name: &str,
-        bytes: Vec<u8>,
-        version: Option<&Version>,
-    ) -> Result<Option<Version>, StoreError> {
-        self.0.replace(name, bytes, version)
-    }
-
-    fn delete(&self, name: &str) -> Result<(), StoreError> {
-        self.0.delete(name)
-    }
-}
-
-#[test]
-fn both_manifests_are_raised_before_the_first_envelope() {
-    let folder = tempfile::tempdir().unwrap();
-    let directory = folder.path().join("log");
-    let append = |part: StreamAppend<'_>| {
-        let log = StreamLog::open(&directory, Config::with_segment_bytes(256 << 10)).unwrap();
-        log.append_all(&[part]).unwrap();
-        log.close().unwrap();
-    };
-    let copy = |store: Arc<dyn Store>| -> Result<_, BackupError> {
-        Copier::new(store).copy(&mut DirectorySource::open(&directory)?, true, &mut |_| ())
-    };
-    let store = store_in(folder.path());
-    let formats = || {
-        ["manifest.json", "manifest-copy.json"].map(|name| {
-            let (bytes, _) = store.get(name).unwrap().unwrap();
-            let mut values = serde_json::Deserializer::from_slice(&bytes).into_iter();
-            let manifest: serde_json::Value = values.next().unwrap().unwrap();
-            manifest["format"].as_u64().unwrap()
-        })
-    };
-
-    append(StreamAppend::to("plain").creating(StreamSettings::default()).record("x"));
-    copy(Arc::clone(&store)).unwrap();
-    assert_eq!(formats(), [1, 1]);
-
-    append(three_records("orders"));
-    copy(Arc::new(OnlyManifests(Arc::clone(&store)))).unwrap_err();
-    assert_eq!(formats(), [3, 3]);
-    copy(Arc::clone(&store)).unwrap();
-    assert_eq!(formats(), [3, 3]);
-}
-
-/// No batch in the backup has a record of a stream, so only the checkpoint needs the level.
+/// No batch in the backup has a record of a stream, but the checkpoint has their table.
 #[test]
 fn a_restore_has_the_level_of_its_checkpoint() {
     let folder = tempfile::tempdir().unwrap();

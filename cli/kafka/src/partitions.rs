@@ -127,7 +127,7 @@ impl Partitions {
             Some(obstacle) => format!("in the stream {name:?}, {obstacle}"),
             None => format!(
                 "the stream {name:?} keeps all records of each key: {} changes that for all \
-                 partitions, unless an older node or `level_max` prevents it",
+                 partitions",
                 keys::command_for(&self.name, &configs)
             ),
         })

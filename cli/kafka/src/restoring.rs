@@ -6,8 +6,7 @@ use cairnlog_replication::StreamInfo;
 use super::refusal::Refusal;
 use super::wire::ErrorCode;
 
-/// The content type of a stream that is not completely restored. Unlike a note, a content type
-/// raises no format level.
+/// The content type of a stream that is not completely restored.
 pub const RESTORING_TYPE: &str = "application/x-cairnlog-restoring";
 
 pub(super) fn is_restoring(info: &StreamInfo) -> bool {

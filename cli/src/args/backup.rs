@@ -43,13 +43,9 @@ pub(crate) struct BackupArgs {
     /// URL of the backup. Each server or cluster needs its own.
     #[arg(long, value_name = "URL", required = true, value_parser = UrlParser)]
     pub(crate) to: Option<BackupUrl>,
-    /// Compress the copied data. Versions without compression can then no longer use this backup.
+    /// Compress the copied data.
     #[arg(long, alias = "compress")]
     pub(crate) pack: bool,
-    /// Move the old entries of the manifest into pages, so that later copies do not rewrite them.
-    /// Versions before 0.1.3 can then no longer use this backup.
-    #[arg(long)]
-    pub(crate) paged: bool,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
@@ -220,10 +216,8 @@ pub(crate) struct RestoreArgs {
     /// Bring streams back as --topic does: records and consumers keep their offsets.
     #[arg(long, requires = "copied")]
     pub(crate) keep_offsets: bool,
-    /// Let a copy raise the log to format level 8, which versions before 0.1.3 cannot open. That is
-    /// needed for compaction by key, and to keep offsets that begin above 0 or have holes. Also let
-    /// --topic and --keep-offsets replace a topic or stream that never had a record, such as one
-    /// that a client has created by using it.
+    /// Let --topic and --keep-offsets replace a topic or stream that never had a record, such as
+    /// one that a client has created by using it.
     #[arg(long, requires = "copied")]
     pub(crate) confirm: bool,
     #[command(flatten)]

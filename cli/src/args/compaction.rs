@@ -23,8 +23,8 @@ use super::units::{retention_period, seconds};
 /// With --dir, the records must have been dead for --undo-seconds, and the directory must not
 /// belong to a server. Streams with --keep-last-per-key first lose their superseded records.
 ///
-/// There is no way back: compaction stays on for this log, older versions can no longer open or
-/// back up the log, and `rollback` cannot go back to the compacted records.
+/// There is no way back: compaction stays on for this log, and `rollback` cannot go back to the
+/// compacted records.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::COMPACT)]
 pub(crate) struct CompactArgs {
@@ -76,8 +76,8 @@ pub(crate) struct DuArgs {
 ///
 /// Erases every record that was deleted, has expired or was trimmed, in all logs or that of --log,
 /// and the names of deleted streams. These deletions can then no longer be undone, and the backup
-/// loses all earlier restore points. The command turns compaction on, and there is no way back:
-/// older versions can no longer open or back up the log. Without --confirm, it changes nothing.
+/// loses all earlier restore points. The command turns compaction on, and there is no way back.
+/// Without --confirm, it changes nothing.
 ///
 /// It prints one line for each node and backup. The exit code is 0 only if every member, every
 /// standby, and every backup that a node remembers have erased, if no other partition of STREAM's

@@ -15,7 +15,6 @@ pub(crate) enum LogCommand {
     ///
     /// Existing streams stay in their logs. Without --confirm, the command prints its plan and
     /// changes nothing. A cluster needs `quorum` coordination, and all its nodes must be connected.
-    /// Afterwards, you cannot downgrade to a version that supports only one log.
     #[command(verbatim_doc_comment, after_help = examples::LOG_ADD)]
     #[command(mut_args(default_to_local_server))]
     Add {

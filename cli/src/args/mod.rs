@@ -111,7 +111,7 @@ pub(crate) enum Command {
     /// and `cairnlog read --stream NAME` to read it.
     ///
     /// Creating the first stream of a log requires all nodes to be connected and to support
-    /// streams. Afterwards, you cannot downgrade to a version without streams.
+    /// streams.
     #[command(subcommand, verbatim_doc_comment)]
     Stream(StreamCommand),
     /// Manage Kafka topics with all their partitions: size, retention, deletion.
@@ -177,12 +177,6 @@ pub(crate) enum Command {
     Du(DuArgs),
     #[command(aliases = ["gc", "vacuum"])]
     Compact(CompactArgs),
-    /// Decompress the segments of a stopped server, before a downgrade.
-    ///
-    /// Versions without compression can then open the log. If the command is interrupted, run it
-    /// again. A server may compress the segments again, unless it runs with `--pack off`.
-    #[command(verbatim_doc_comment, alias = "decompress")]
-    Unpack(Directory),
 
     /// Watch a three-node cluster survive the loss of its leader.
     ///
@@ -343,7 +337,6 @@ mod tests {
         for (name, alias, line) in [
             ("compact", "gc", "compact --dir x"),
             ("compact", "vacuum", "compact --dir x"),
-            ("unpack", "decompress", "unpack --dir x"),
             ("handover", "transfer-leadership", "handover --server a:1"),
             ("--pack", "--compress", "serve --pack on"),
             ("--pack", "--compress", "backup --dir x --to y --pack"),

@@ -30,7 +30,7 @@ const GROUPS: [Group; 6] = [
     },
     Group {
         title: "Inspect and repair",
-        commands: &["verify", "digest", "inspect", "repair", "trim", "du", "compact", "unpack"],
+        commands: &["verify", "digest", "inspect", "repair", "trim", "du", "compact"],
     },
     Group { title: "Other", commands: &["demo", "doctor", "bench", "completions", "man"] },
 ];

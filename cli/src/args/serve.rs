@@ -228,10 +228,8 @@ pub(crate) struct ServeArgs {
     /// stays as it is. Set the same value on all nodes.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::On)]
     pub(crate) compact_new: Switch,
-    /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes
-    /// support compression: older versions cannot continue such a backup, and open the directory
-    /// only after `cairnlog unpack`. [default: compress the segments if a server of 0.1.3 or later
-    /// has created the directory, but not the backup]
+    /// Compress old segments, and new objects of --backup-to. [default: compress the segments, but
+    /// not the backup]
     #[arg(long, alias = "compress", value_enum, ignore_case = true)]
     pub(crate) pack: Option<Switch>,
     /// Recycle the files of deleted segments. Deleted records stay readable in such a file until

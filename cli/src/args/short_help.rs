@@ -20,7 +20,7 @@ const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
 
 /// Commands, each with the subcommands and further flags that its `-h` omits.
 const RARE: [(&str, &str); 9] = [
-    ("cairnlog", "digest fork inspect log promote transaction trim unpack"),
+    ("cairnlog", "digest fork inspect log promote transaction trim"),
     (
         "cairnlog append",
         "--print-lsn --producer --retain-bytes --retain-disk-bytes --retain-seconds --verbatim",
@@ -30,7 +30,7 @@ const RARE: [(&str, &str); 9] = [
     ("cairnlog stream erase", "--check-partitions --keep-branches --resume"),
     ("cairnlog serve", RARE_SERVER_FLAGS),
     ("cairnlog config", RARE_SERVER_FLAGS),
-    ("cairnlog backup", "--pack --paged"),
+    ("cairnlog backup", "--pack"),
     ("cairnlog restore", "--salvage --to-lsn"),
 ];
 

@@ -244,7 +244,7 @@ pub(crate) struct StreamSettingArgs {
     #[arg(long, value_name = "TIME", value_parser = or_none(parse_future))]
     expire_at: Option<Given<u64>>,
     /// Compaction by key: delete a record once a later one has the same key. Records without a key
-    /// stay, and offsets do not change. Versions before 0.1.3 can then no longer open the log.
+    /// stay, and offsets do not change.
     #[arg(long)]
     keep_last_per_key: bool,
     /// Turn compaction by key off. Deleted records do not come back.

@@ -207,15 +207,10 @@ pub(crate) struct Limits {
     #[arg(long, value_enum, ignore_case = true)]
     #[arg(default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
     parity: Switch,
-    /// Highest format level to which an append may raise the log: 4 to 9. Level 5 adds keys,
-    /// headers, timestamps, commands and stream options, level 6 compaction and erasure, level 7
-    /// Kafka's idempotent producers and offset metadata, level 8 restored streams that begin
-    /// above offset 0, and compaction by key, and level 9 Kafka's transactions. Older versions can
-    /// open none of these. Requests that need a higher level are refused, so that you can still
-    /// downgrade. Set it on all nodes: a follower accepts the level of its leader.
+    /// Hold the logs at this format level, so that you can still downgrade to 0.1.5. The only valid
+    /// level is 9. Set it on all nodes: a follower accepts the level of its leader.
     /// [default: no limit]
-    #[arg(long, value_name = "LEVEL", value_parser = value_parser!(u8).range(4..=9),
-          env = "CAIRNLOG_LEVEL_MAX")]
+    #[arg(long, value_name = "LEVEL", env = "CAIRNLOG_LEVEL_MAX")]
     level_max: Option<u8>,
     #[command(flatten)]
     pub(crate) driver: BackendArgs,

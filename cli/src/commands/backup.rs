@@ -15,14 +15,11 @@ use cairnlog_replication::backup::{
     Manifest, Outline, RestoreError, Source, SourceError, Store, logs_in, open_store, prune_logs,
     read_outline, verify,
 };
-use cairnlog_replication::lineage::StoppedLog;
 use serde_json::{Value, json};
 
 use super::lacking::{self, warn_of_lacking_records};
 use super::location::{LogLocation, of_all_logs};
 use super::ownership::{keep_as_private_as, switch_to_owner_of};
-use super::status::paging::blocks_paging;
-use super::status::query_cluster;
 use super::{connecting, facts};
 use crate::args::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs, Format,
@@ -56,9 +53,6 @@ fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Res
         keep_as_private_as(directory);
     }
     let logs = of_all_logs(location)?;
-    if args.paged {
-        check_paging(location, url)?;
-    }
     let mut reports = Vec::new();
     let mut first_failure = None;
     for log in &logs {
@@ -86,31 +80,6 @@ fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Res
     first_failure.map_or(Ok(()), Err)
 }
 
-/// Refuses `--paged` if a node might then be unable to continue the backup.
-fn check_paging(location: &Location, url: &BackupUrl) -> Result<(), Failure> {
-    match location {
-        Location::Servers(cluster) => {
-            let nodes = query_cluster(cluster)?;
-            if nodes.is_empty() || nodes.iter().any(blocks_paging) {
-                let text = "cannot page the manifest yet: some nodes are not connected, or run a \
-                            version before 0.1.3. Start or upgrade them, then try again";
-                return Err(text.into());
-            }
-        }
-        Location::Directory(directory) => {
-            let others = StoppedLog::at(directory).and_then(|log| log.other_members());
-            if others.map_err(|error| Failure::open(directory, &error))? > 0 {
-                let text = format!(
-                    "cannot page the manifest at {url} with --dir: the versions of the other nodes \
-                     are unknown. Use --server"
-                );
-                return Err(text.into());
-            }
-        }
-    }
-    Ok(())
-}
-
 /// The JSON result of a command for one log.
 pub(super) struct LogReport {
     pub(super) log: u32,
@@ -135,10 +104,7 @@ pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
 /// Backs up one log incrementally.
 fn copy_log(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
     let store = Arc::new(LogStore::new(open_newest(url)?, log.number));
-    let mut copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
-    if args.paged {
-        copier.begin_paging();
-    }
+    let copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
     match &log.location {
         Location::Directory(directory) => copy_directory(copier, directory, url),
         Location::Servers(cluster) => connecting::run_with_network_thread(async {

@@ -42,8 +42,7 @@ fn explain(args: &CompactArgs, directory: &Path) -> Result<(), Failure> {
     let text = format!(
         "This removes the records that are dead for {undo_window}, and leaves compaction on.
   - Streams with --keep-last-per-key first lose their superseded records.
-  - There is no way back: `rollback` cannot bring the records back, and versions without
-    compaction can no longer open or back up the log.
+  - There is no way back: `rollback` cannot bring the records back.
 `cairnlog du` shows how many bytes are dead.
 "
     );
@@ -77,10 +76,7 @@ fn compact_directory(args: &CompactArgs, directory: &Path) -> Result<(), Failure
     log.close()?;
     let status = result?;
     if !was_on {
-        print_message(
-            "compaction is now on for this log, and there is no way back: older versions can no \
-             longer open or back up the log",
-        );
+        print_message("compaction is now on for this log, and there is no way back");
     }
     // Segments without a live record are deleted instead of rewritten.
     let freed_bytes = first_bytes.saturating_sub(last_bytes).max(status.freed_bytes);

@@ -97,7 +97,7 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
     if file.covers_operations() && subject.may_be_compacted()? {
         return Err(Failure::no(format!(
             "{path}: the digest file has version {}, which covers operations on streams, and \
-             the log's format level lets compaction remove those: use a new --file for future \
+             compaction may remove those: use a new --file for future \
              digests",
             file.version() as u8
         )));

@@ -148,7 +148,7 @@ fn describe_deletion(
     };
     Ok(Some(format!(
         "removes the records with this key ({count} now), also tombstones, from {name:?} and any \
-         other partitions of its topic. Clients of older versions cannot read past them"
+         other partitions of its topic"
     )))
 }
 
@@ -180,7 +180,7 @@ fn explanation(args: &EraseArgs, deletion: Option<String>) -> String {
     if args.delete_copies {
         effects.push("deletes forks, which may have the only copy of some records".to_owned());
     }
-    effects.push("turns compaction on for good: older versions cannot open the log".to_owned());
+    effects.push("turns compaction on for good".to_owned());
     format!("With --confirm, this command:\n- {}\n", effects.join("\n- "))
 }
 

@@ -32,7 +32,6 @@ pub(crate) mod token;
 pub(crate) mod topic;
 pub(crate) mod transaction;
 pub(crate) mod trim;
-pub(crate) mod unpack;
 pub(crate) mod verify;
 pub(crate) mod work;
 

@@ -11,7 +11,6 @@ mod compaction;
 pub(super) mod left_out;
 mod nodes;
 mod overview;
-pub(super) mod paging;
 pub(crate) mod ready;
 #[cfg(test)]
 mod tests;
@@ -19,13 +18,10 @@ mod transactions;
 mod verification;
 mod watch;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_SKIPS, LEVEL_TRANSACTIONS};
 use cairnlog_http::health::{
     ClusterHealth, KnownAddress, Level, NodeHealth, Outlook, SilentServer, Verdict, or_null,
-    replicas_of,
 };
 use cairnlog_replication::internals::ParsedStatus;
 use futures_util::future::join_all;
@@ -42,9 +38,6 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The failure of a server that has sent nothing.
 const SILENT: &str = "does not answer";
-
-/// The format level from which records may have keys, headers and timestamps.
-pub(super) const LEVEL_ENVELOPES: u64 = 5;
 
 /// The response of a server to a status request.
 struct Response {
@@ -140,7 +133,7 @@ fn describe_verdict(responses: &[Response]) -> String {
     output::escape_controls(&verdict_of(responses).to_string())
 }
 
-/// The tables of replicas, logs and compaction, and the notes on formats and the backup.
+/// The tables of replicas, logs and compaction, and the notes on the backup.
 fn to_detailed_text(responses: &[Response]) -> String {
     let health = ClusterHealth::of(statuses(responses));
     let mut parts = vec![nodes::to_text(responses)];
@@ -150,50 +143,8 @@ fn to_detailed_text(responses: &[Response]) -> String {
     parts.push(catch_up::to_text(&health));
     parts.push(compaction::to_text(&health));
     parts.push(transactions::to_text(&health));
-    parts.push(describe_format_levels(responses));
     parts.push(verification::to_text(statuses(responses)));
-    parts.push(paging::advice(statuses(responses)));
     parts.concat()
-}
-
-/// A paragraph about the logs whose format level locks out older versions. Empty without any.
-fn describe_format_levels(responses: &[Response]) -> String {
-    let mut levels = BTreeMap::new();
-    for replica in statuses(responses).flat_map(replicas_of) {
-        if let Some(level) = replica.status.format_level
-            && level >= LEVEL_ENVELOPES
-        {
-            let highest = levels.entry(replica.log).or_insert(level);
-            *highest = level.max(*highest);
-        }
-    }
-    if levels.is_empty() {
-        return String::new();
-    }
-    let is_compacted = levels.values().any(|level| *level >= u64::from(LEVEL_COMPACTION));
-    let features = match levels.values().max() {
-        Some(level) if *level >= u64::from(LEVEL_TRANSACTIONS) => {
-            "Kafka's transactions (before 0.1.4)"
-        }
-        Some(level) if *level >= u64::from(LEVEL_SKIPS) => "compaction by key and restored offsets",
-        Some(level) if *level > u64::from(LEVEL_COMPACTION) => "Kafka's clients",
-        _ if is_compacted => "compaction",
-        _ => "keys and headers",
-    };
-    let gaps = if is_compacted { ", and cannot read the whole log across a gap" } else { "" };
-    let may_have_holes = levels.values().any(|level| *level >= u64::from(LEVEL_SKIPS));
-    let holes = if may_have_holes {
-        " Rust clients and commands before 0.1.3 cannot read a stream across a hole."
-    } else {
-        ""
-    };
-    let levels: Vec<String> =
-        levels.iter().map(|(log, level)| format!("log {log} has format level {level}")).collect();
-    format!(
-        "\n{}. Versions without support for {features} are locked out: they cannot run a node, \
-         open the directory or write a backup. Older clients read only the bodies{gaps}.{holes}\n",
-        levels.join(", ")
-    )
 }
 
 /// Formats a node's full status: first log 1, then a paragraph for each additional log.

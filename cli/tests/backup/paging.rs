@@ -31,8 +31,7 @@ fn a_paged_backup_is_verified_pruned_erased_and_restored() {
     append_to(log, "gone", "private\n");
     append_to(log, "kept", &lines_for_a_page());
     back_up(&mut cairnlog("backup", log), url);
-    assert!(!url.join("pages").exists());
-    back_up(cairnlog("backup", log).arg("--paged"), url);
+    assert!(url.join("pages").exists());
     assert_eq!(object(&mut backup("verify", url), 0)["whole"], true);
 
     append_to(log, "kept", &lines_for_a_page());
@@ -59,7 +58,7 @@ fn lost_pages_are_salvaged() {
     let url = &*scratch.path().join("backup");
     let add_page = || {
         append_to(log, "kept", &lines_for_a_page());
-        back_up(cairnlog("backup", log).args(["--paged", "--pack"]), url);
+        back_up(cairnlog("backup", log).arg("--pack"), url);
     };
     add_page();
     fs::remove_dir_all(url.join("pages")).unwrap();

@@ -67,9 +67,6 @@ fn a_restore_that_lacks_the_end_of_a_log_is_no_success() {
         text_of(&output.stderr)
     };
     said_by("whole", &[], 0);
-    for file in ["whole/packing", "whole/logs/3/packing"] {
-        assert!(scratch.path().join(file).exists(), "a restored server packs by default");
-    }
 
     // Only the backup of log 1 goes on.
     std::thread::sleep(std::time::Duration::from_millis(5));

@@ -406,8 +406,6 @@ fn records_in_a_gap_are_no_success() {
     assert_eq!(listed["ranges"].as_array().unwrap().len(), 2, "{listed}");
 
     let said = place.restore("--stream s --keep-offsets", 1);
-    assert!(said.contains("has a gap") && said.contains("add --confirm"), "{said}");
-    let said = place.restore("--stream s --keep-offsets --confirm", 1);
     assert!(said.contains("has a gap"), "{said}");
     assert_eq!(place.offsets("s").last(), Some(&54));
     place.restore("--stream gone --keep-offsets", 0);

@@ -53,7 +53,6 @@ fn a_restore_fits_the_disk_of_its_source() {
     assert_code(&output, 0);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("were left out") && said.contains("restart Kafka's clients"), "{said}");
-    assert!(directory.join("packing").exists());
 
     let node = serve_compacting(directory, &[]);
     append_to(&node, "oldest", "again\n");

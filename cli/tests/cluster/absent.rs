@@ -45,7 +45,6 @@ fn start_fourth(cluster: &mut Cluster<Loopback>) {
     cluster.nodes[&4].wait_until_ready();
 }
 
-/// Appends a record that needs format level 5.
 fn append_with_key(cluster: &Cluster<Loopback>) -> Output {
     let mut append = cluster.client("append --stream invoices --input-format json", &[1, 3]);
     feed(&mut append, br#"{"key": "k", "data": "paid"}"#)
@@ -62,14 +61,9 @@ fn unfinished_erasure(cluster: &Cluster<Loopback>) -> String {
 fn a_member_that_is_down_blocks_only_an_erasure() {
     let mut cluster = new_cluster();
     stop_all(&mut cluster);
-    start(&mut cluster, &[1, 3], &["--level-max", "4"]);
-    assert!(complaint(&append_with_key(&cluster)).contains("`level_max` is 4"));
-
     // Node 3 replaces what node 1 has lost.
-    stop_all(&mut cluster);
     std::fs::write(cluster.directory(1).join("roster"), "damaged").unwrap();
     start(&mut cluster, &[1, 3], &[]);
-    assert_eq!(cluster.status(1)["format_level"], 3);
     text(append_with_key(&cluster));
     stdout_of(&mut cluster.client("topic create prices --set cleanup.policy=compact", &[1]));
     let info = text(cluster.client("stream info prices --format json", &[1]).output().unwrap());

@@ -240,7 +240,7 @@ impl<G: Placement> Cluster<G> {
     }
 
     /// Stops all nodes and compares their sealed segments. Returns the number of segments that
-    /// every node has sealed. No log may be compacted, because `unpack` refuses that.
+    /// every node has sealed. No log may be compacted.
     pub(crate) fn stop_and_compare(mut self, leader: usize) -> usize {
         self.wait_until_equal(leader);
         // All at the same time, so that the remaining nodes do not elect a leader.
@@ -252,15 +252,14 @@ impl<G: Placement> Cluster<G> {
             .map(|number| {
                 let directory = self.directory(number);
                 stdout_of(&mut cairnlog("verify", &directory));
-                // Each node compresses its segments at a time of its own.
-                stdout_of(&mut cairnlog("unpack", &directory));
                 sealed_segments(&directory)
             })
             .collect();
         for (index, segments) in sealed.iter().enumerate() {
             // One node may have sealed more segments than another.
-            for ((name, bytes), (first, expected)) in segments.iter().zip(&sealed[0]) {
-                assert!(name == first && bytes == expected, "{name} of node {}", index + 1);
+            for ((number, batches), (first, expected)) in segments.iter().zip(&sealed[0]) {
+                let is_equal = number == first && batches == expected;
+                assert!(is_equal, "segment {number} of node {}", index + 1);
             }
         }
         sealed.iter().map(BTreeMap::len).min().unwrap_or(0)
@@ -289,19 +288,21 @@ pub(crate) fn logs_of(status: &Value) -> impl Iterator<Item = &Value> {
     std::iter::once(status).chain(status["logs"].as_array().into_iter().flatten())
 }
 
-/// Names and contents of the sealed segments.
-fn sealed_segments(directory: &Path) -> BTreeMap<String, Vec<u8>> {
+/// The batches of each sealed segment, with their checksums. The files themselves may differ,
+/// because each node compresses at a time of its own.
+fn sealed_segments(directory: &Path) -> BTreeMap<u64, Vec<Value>> {
     let inspected = stdout_of(cairnlog("inspect", directory).args(["--format", "json"]));
-    let found = String::from_utf8(inspected).unwrap();
-    let found = found.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    found
-        .filter(|found| found["kind"] == "segment" && found["sealed"] == true)
-        .map(|segment| {
-            let name = format!("{:020}.seg", segment["segment"].as_u64().unwrap());
-            let bytes = std::fs::read(directory.join(&name)).unwrap();
-            (name, bytes)
-        })
-        .collect()
+    let lines = String::from_utf8(inspected).unwrap();
+    let found: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let mut segments = BTreeMap::new();
+    for segment in found.iter().filter(|one| one["kind"] == "segment" && one["sealed"] == true) {
+        let number = segment["segment"].as_u64().unwrap();
+        let batches = found.iter().filter(|one| one["kind"] == "batch" && one["segment"] == number);
+        let batches: Vec<Value> = batches.cloned().collect();
+        assert!(batches.first().is_some_and(|batch| !batch["checksum"].is_null()), "{batches:?}");
+        segments.insert(number, batches);
+    }
+    segments
 }
 
 /// Maps each LSN to its record, from the output of [`Cluster::read`].

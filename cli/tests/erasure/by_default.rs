@@ -85,15 +85,6 @@ fn a_restored_log_compacts_if_its_source_did() {
 }
 
 #[test]
-fn a_new_log_waits_while_level_max_forbids_compaction() {
-    let scratch = Scratch::new();
-    let node = serve(&scratch, &["--level-max", "5"]);
-    assert!(!compacts(&node));
-    node.stop();
-    assert!(compacts(&serve(&scratch, &["--level-max", "6"])));
-}
-
-#[test]
 fn a_new_node_leaves_an_old_cluster_as_it_is() {
     let mut cluster = Cluster::prepared(Loopback, &[]);
     for number in 1..=3 {

@@ -132,9 +132,9 @@ fn compacting_cluster(flags: &[&str]) -> Cluster<Loopback> {
 
 fn wait_for_compaction(cluster: &Cluster<Loopback>, logs: usize) {
     for number in ALL {
-        eventually("format level 6 in all logs", || {
+        eventually("compaction in all logs", || {
             let status = cluster.status(number);
-            let ready = logs_of(&status).filter(|log| log["format_level"] == 6).count();
+            let ready = logs_of(&status).filter(|log| log["compaction"]["on"] == true).count();
             if ready == logs || status["role"] == "witness" {
                 Ok(())
             } else {
@@ -356,7 +356,10 @@ fn a_mistyped_name_erases_nothing() {
 
     assert_eq!(read(node.client("read"), CUSTOMER).trim_end(), MARKER);
     let status: Value = serde_json::from_str(&node.status()).unwrap();
-    assert!(logs_of(&status).all(|log| log["format_level"] == 4), "{status}");
+    assert!(
+        logs_of(&status).all(|log| log["compaction"]["erase_lsn"].as_u64() < Some(1)),
+        "{status}"
+    );
 }
 
 #[test]
@@ -412,15 +415,9 @@ fn a_branch_is_named_until_it_is_deleted() {
 #[test]
 fn settings_that_prevent_an_erasure_are_named() {
     let scratch = Scratch::new();
-    let node = serve(&scratch, &["--level-max", "5", "--compact", "true"]);
+    let node = serve(&scratch, &["--compact", "false"]);
     append_to(node.client("append"), CUSTOMER, MARKER);
-    let reason = "compaction and erasure need format level 6, but `level_max` is 5";
-    let lines = printed(node.client("stream erase").arg(CUSTOMER).args(PATIENT), 1);
-    assert!(lines.starts_with("log 1    not erased: ") && lines.contains(reason), "{lines}");
-    node.wait_for_log(&["warning", "cannot turn compaction on", reason]);
-    node.stop();
-
-    let node = serve(&scratch, &["--level-max", "6", "--compact", "false"]);
+    stdout_of(node.client("stream delete").arg(CUSTOMER));
     let lines = printed(node.client("stream erase").args(PATIENT), 1);
     assert!(lines.starts_with("node 1   not erased: compaction is paused"), "{lines}");
     assert_ne!(search(&scratch.log(), MARKER), []);

@@ -129,10 +129,7 @@ fn a_restored_copy_has_the_option_and_the_holes() {
         restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored"));
         restore.output().unwrap()
     };
-    for refused in ["--as dense", "--keep-offsets"].map(restore) {
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("format level 8"), "{refused:?}");
-    }
-    assert_code(&restore("--keep-offsets --confirm"), 0);
+    assert_code(&restore("--keep-offsets"), 0);
     assert_code(&restore("--as dense"), 0);
 
     let info = |name: &str| json_lines(node.client(&format!("stream info {name}"))).remove(0);

@@ -30,7 +30,6 @@ fn operators_see_the_horizon_and_what_compaction_waits_for() {
         "  live  ",
         &format!("  {horizon_lsn}  "),
         "node 1, log 1: compaction waits: compaction is paused here by compact = false\n",
-        "log 1 has format level 6. Versions without support for compaction are locked out",
     ] {
         assert!(printed.contains(part), "{part} in\n{printed}");
     }

@@ -118,14 +118,12 @@ fn a_server_that_declines_the_option_keys_warns_once() {
 
 #[test]
 fn a_topic_that_cannot_have_the_option_keys_gets_a_warning() {
-    for [setting, value] in [["--level-max", "7"], ["--retain-seconds", "1d"]] {
-        let scratch = Scratch::new();
-        let node = start(&scratch, &[setting, value]);
-        assert_eq!(Connection::to(&node).create("a", 2, &[BOTH]), 0);
-        node.wait_for_log(&["warning", "removes no records by key"]);
-        run(&node, "topic set a --set segment.ms=1", &[]);
-        assert_eq!(times(&node, "a"), None);
-    }
+    let scratch = Scratch::new();
+    let node = start(&scratch, &["--retain-seconds", "1d"]);
+    assert_eq!(Connection::to(&node).create("a", 2, &[BOTH]), 0);
+    node.wait_for_log(&["warning", "removes no records by key"]);
+    run(&node, "topic set a --set segment.ms=1", &[]);
+    assert_eq!(times(&node, "a"), None);
 }
 
 /// KAFKAKEYS-3, whether the older node leads or follows.

@@ -129,7 +129,6 @@ fn a_retry_gets_the_offset_of_its_first_attempt() {
     let out_of_order = (Error::OutOfOrderSequenceNumber.code(), -1);
     let expected = [(0, 1), (0, 2), (0, 3), out_of_order, (0, 4)];
     assert_eq!([(); 5].map(|()| kafka.produced().unwrap()), expected);
-    assert!(run(&node, "status", &[]).contains("format level 7"));
 }
 
 /// PRODUCE-1.

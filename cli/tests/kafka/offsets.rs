@@ -126,19 +126,6 @@ fn throwaway_groups_make_room() {
 
 #[test]
 #[ignore = "slow"]
-fn a_crowd_commits_below_the_level_for_labels() {
-    let scratch = Scratch::new();
-    let node = start(&scratch, &["--level-max", "6"]);
-    let mut kafka = Connection::to(&node);
-    assert_eq!(kafka.create("a", 1, &[]), 0);
-    for index in 0..=400 {
-        commit(&mut kafka, &format!("pod-{index}"), "a", 0, "");
-    }
-    assert_eq!(offsets(&mut kafka, "pod-400"), [(0, String::new())]);
-}
-
-#[test]
-#[ignore = "slow"]
 fn a_follower_moves_a_group_and_knows_its_members() {
     let cluster = Cluster::manual(Loopback, &KAFKA);
     let at_follower = |command: &str, code: i32| {

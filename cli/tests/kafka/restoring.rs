@@ -36,10 +36,6 @@ pub(super) fn delete(kafka: &mut Connection, name: &str) {
     assert_eq!(kafka.call(5, request).responses[0].error_code, 0);
 }
 
-fn level(node: &Node) -> u64 {
-    serde_json::from_str::<Value>(&node.status()).unwrap()["format_level"].as_u64().unwrap()
-}
-
 fn descriptions(node: &Node) -> Vec<[Value; 5]> {
     let listed = run(node, "stream list --format json", &[]);
     let infos = listed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -47,7 +43,6 @@ fn descriptions(node: &Node) -> Vec<[Value; 5]> {
     infos.map(|info| fields.map(|field| info[field].clone())).collect()
 }
 
-/// EXACT-2.
 #[test]
 fn a_deleted_topic_comes_back_as_it_was() {
     let scratch = Scratch::new();
@@ -82,12 +77,10 @@ fn a_deleted_topic_comes_back_as_it_was() {
     });
     back_up(&node, &scratch);
     let said = messages(restore(&node, &scratch, "--topic shop.orders"), 1);
-    assert!(said.contains("format level 8") && said.contains("would be replaced"), "{said}");
-    assert_eq!(level(&node), 7);
+    assert!(said.contains("would be replaced"), "{said}");
 
     let said = messages(restore(&node, &scratch, "--topic shop.orders --confirm"), 0);
     assert!(said.contains("restart the Kafka consumers"), "{said}");
-    assert_eq!(level(&node), 8);
     assert_eq!(kafka.committed("shop.orders"), Ok((3, "note".to_owned())));
     node.kill();
     let node = start(&scratch, &[]);
@@ -99,8 +92,6 @@ fn a_deleted_topic_comes_back_as_it_was() {
 
     // The same --dir notices that the backup has grown.
     back_up(&node, &scratch);
-    let manifest = std::fs::read_to_string(scratch.path().join("backup/manifest.json")).unwrap();
-    assert!(manifest.starts_with(r#"{"format":6,"#), "{manifest}");
     let said = messages(restore(&node, &scratch, "--topic shop.orders --as copy"), 1);
     let existing = said.lines().find(|line| line.contains("not deleted at the end")).unwrap();
     let (flag, _) = existing.trim_start_matches("cairnlog: ").split_once(" restores ").unwrap();
@@ -153,7 +144,6 @@ fn an_unfinished_topic_is_replaced() {
     interrupt_at(1);
     messages(restore(&node, &scratch, "--topic a"), 0);
     assert_eq!(Connection::to(&node).produce("a", 0, &record("two")), (0, 1));
-    assert_eq!(level(&node), 5);
 }
 
 #[test]

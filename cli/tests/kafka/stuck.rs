@@ -53,8 +53,6 @@ fn the_oldest_transaction_is_shown_and_aborted() {
         let text = run(&node, command, &[]);
         assert!(text.contains("till-2") && text.contains("mailer"), "{text}");
     }
-    let status = run(&node, "status", &[]);
-    assert!(status.contains("format level 9") && status.contains("before 0.1.4"), "{status}");
     assert_eq!(json_of(node.client("topic describe b"))["oldest_transaction"]["id"], "till-1");
     assert_eq!(open_ids(&node), json!(["till-2", "till-1"]));
     for command in ["stream list", "topic list", "group list", "du"] {

@@ -51,12 +51,12 @@ pub(super) fn examples(path: &[&str]) -> Vec<Example> {
 #[test]
 fn short_help_has_what_is_common_and_long_help_has_everything() {
     for (command, common, rare) in [
-        ("", "\n  append ", "\n  unpack "),
+        ("", "\n  append ", "\n  inspect "),
         ("stream", "\n  trim ", "\n  accept-loss "),
         ("stream list", "--prefix <", "--round-trip-ms <"),
         ("serve", "--peer <", "--etcd <"),
         ("serve", "Data directory", "It is created if it is missing"),
-        ("unpack", "--dir <", "[env: "),
+        ("inspect", "--dir <", "[env: "),
     ] {
         let path: Vec<&str> = command.split_whitespace().collect();
         let (short, long) = (help_of(&path, "-h"), help_of(&path, "--help"));

@@ -25,32 +25,21 @@ fn append_warns_if_it_bypasses_the_streams_of_a_log() {
 }
 
 #[test]
-fn only_the_logs_of_a_new_directory_are_packed_by_default() {
-    for is_new in [false, true] {
-        let scratch = Scratch::new();
-        if !is_new {
-            // This leaves a directory like that of a version without packing.
-            serve(&scratch, &NO_PACKING).stop();
-        }
-        let node = serve(&scratch, &[]);
-        stdout_of(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
-        assert_code(&feed(node.client("append").args(["--stream", "b/1", "--create"]), b"1\n"), 0);
-        node.stop();
-        for file in ["packing", "logs/2/packing"] {
-            assert_eq!(scratch.log().join(file).exists(), is_new, "{file}");
-        }
-        let report = String::from_utf8(stdout_of(&mut cairnlog("verify", &scratch.log()))).unwrap();
-        assert!(!report.contains("foreign"), "{report}");
-    }
+fn the_file_packing_of_an_earlier_version_is_not_foreign() {
+    let scratch = Scratch::new();
+    serve(&scratch, &[]).stop();
+    std::fs::write(scratch.log().join("packing"), "").unwrap();
+    let report = String::from_utf8(stdout_of(&mut cairnlog("verify", &scratch.log()))).unwrap();
+    assert!(!report.contains("foreign"), "{report}");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_server_packs_its_new_directory_after_a_restart() {
+fn a_server_packs_a_directory_that_was_created_without_packing() {
     let scratch = Scratch::new();
     // The records must complete two segments after the first.
     let flags = ["--segment-bytes", "1MiB"];
-    serve(&scratch, &flags).stop();
+    serve(&scratch, &[flags, NO_PACKING].concat()).stop();
     let node = serve_in_own_session(&scratch.log(), &flags);
     let lines = format!("{}\n", "x".repeat(999)).repeat(4000);
     assert_code(&feed(&mut node.client("append"), lines.as_bytes()), 0);

@@ -54,7 +54,7 @@ const FINDER_FILE_NAME: &str = ".DS_Store";
 const LINEAGES_FILE_NAME: &str = "lineages";
 /// The file in which a server records the former members and the versions of its cluster.
 const ROSTER_FILE_NAME: &str = "roster";
-/// The file with which a server notes that it packs the log by default.
+/// An empty file that servers of 0.1.3 to 0.1.5 have left. It has no effect.
 const PACKING_FILE_NAME: &str = "packing";
 /// The file that makes a server fence the transactional producers.
 pub(super) const FENCE_FILE_NAME: &str = "fence";

@@ -24,7 +24,7 @@ use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::if_readable;
 use crate::format::superblock::{COPY_BYTES, Requirements};
-use crate::format::version::LEVEL_COMPACTION;
+use crate::format::version::{has_streams, level_to_write};
 use crate::format::{CompactionState, Superblock};
 use crate::{Fault, IoFailure, Lsn, OpenError, is_of_the_medium};
 
@@ -145,10 +145,10 @@ impl SuperblockStore {
     }
 
     /// The horizon of the log in a directory, whose newest superblock is `superblock`; 0 if the log
-    /// cannot have compacted batches.
+    /// has no streams, because only these are compacted.
     pub(crate) fn read_horizon_lsn(disk: &dyn Disk, superblock: &Superblock) -> io::Result<Lsn> {
         let bytes = read_bytes(disk)?;
-        if requirements_in(&bytes)?.level < LEVEL_COMPACTION {
+        if !has_streams(requirements_in(&bytes)?.level) {
             return Ok(Lsn::NONE);
         }
         Ok(compaction_in(&bytes)?.effective_horizon_lsn(superblock))
@@ -168,17 +168,21 @@ impl SuperblockStore {
         self.requirements.level
     }
 
-    /// Raises the level durably. Does nothing if the log has this level or a higher one.
+    pub(crate) fn has_streams(&self) -> bool {
+        has_streams(self.level())
+    }
+
+    /// Raises the level durably to at least `level`, and to one that this version writes.
     pub(crate) fn raise_level(&mut self, level: u8) -> Result<(), IoFailure> {
         self.set_requirements(Requirements {
-            level: level.max(self.requirements.level),
+            level: level_to_write(level.max(self.requirements.level)),
             ..self.requirements
         })
     }
 
-    /// Records durably whether the log may have packed segments.
-    pub(crate) fn set_packing(&mut self, packing: bool) -> Result<(), IoFailure> {
-        self.set_requirements(Requirements { packing, ..self.requirements })
+    /// Records durably that the log may have packed segments.
+    pub(crate) fn allow_packing(&mut self) -> Result<(), IoFailure> {
+        self.set_requirements(Requirements { packing: true, ..self.requirements })
     }
 
     fn set_requirements(&mut self, requirements: Requirements) -> Result<(), IoFailure> {

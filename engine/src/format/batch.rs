@@ -25,8 +25,8 @@ use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
 use super::stream_runs::is_stream_run;
 use super::version::{
-    Fault, LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_MIN, LEVEL_SKIPS, LEVEL_STREAMS,
-    LEVEL_TRANSACTIONS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE, VERSION_MIN, is_high_level,
+    Fault, LEVEL_COMPACTION, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE,
+    VERSION_MIN, is_high_level,
 };
 use crate::{Epoch, Lsn, layout};
 
@@ -304,16 +304,10 @@ pub fn batch_bytes(payload_bytes: usize, block_bytes: usize) -> usize {
     round_up(HEADER_BYTES + payload_bytes, block_bytes)
 }
 
-/// The level in the version field of an intact batch, or [`LEVEL_MIN`] if the field holds an
+/// The level in the version field of an intact batch, or [`LEVEL_PLAIN`] if the field holds an
 /// ordinary version. Only levels above [`LEVEL_STREAMS`] are stored.
 pub(crate) fn level_of(batch: &[u8]) -> u8 {
-    batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_MIN)
-}
-
-/// Whether an intact batch has a level at which its records may have envelopes.
-#[must_use]
-pub fn may_have_envelopes(batch: &[u8]) -> bool {
-    level_of(batch) >= LEVEL_ENVELOPES
+    batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_PLAIN)
 }
 
 /// Whether an intact batch has a level at which its log may be compacted.
@@ -322,21 +316,9 @@ pub fn may_be_compacted(batch: &[u8]) -> bool {
     level_of(batch) >= LEVEL_COMPACTION
 }
 
-/// Whether an intact batch has a level at which streams may skip sequence numbers.
-#[must_use]
-pub fn may_have_skips(batch: &[u8]) -> bool {
-    level_of(batch) >= LEVEL_SKIPS
-}
-
-/// Whether an intact batch has a level at which its log may have transactions.
-#[must_use]
-pub fn may_have_transactions(batch: &[u8]) -> bool {
-    level_of(batch) >= LEVEL_TRANSACTIONS
-}
-
-/// Completes a batch in place, for a log of the lowest level; see [`finish_at_level`].
+/// Completes a batch in place, for a log without streams; see [`finish_at_level`].
 pub(crate) fn finish(batch: &mut [u8], payload_bytes: usize, header: &mut BatchHeader) -> u32 {
-    finish_at_level(LEVEL_MIN, batch, payload_bytes, header)
+    finish_at_level(LEVEL_PLAIN, batch, payload_bytes, header)
 }
 
 /// Completes a batch in place. `batch` consists of [`HEADER_BYTES`] reserved for the header, the

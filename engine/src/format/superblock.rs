@@ -10,7 +10,7 @@ use super::layout::{Decoder, Layout, Malformed, Sink, put};
 use super::limits::{COUNT_MAX, all_below_count_max};
 use super::segment::Trailer;
 use super::version::{
-    Fault, LEVEL_MIN, LEVEL_STREAMS, MAGIC_SUPERBLOCK, VERSION, VERSION_LEVEL, is_high_level,
+    Fault, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_SUPERBLOCK, VERSION, VERSION_LEVEL, is_high_level,
 };
 use crate::format::epoch::EpochEntry;
 use crate::{Epoch, Lsn, layout};
@@ -42,7 +42,7 @@ pub(crate) struct Requirements {
 
 impl Requirements {
     /// The requirements of a log that every engine can read.
-    pub(crate) const NONE: Requirements = Requirements { level: LEVEL_MIN, packing: false };
+    pub(crate) const NONE: Requirements = Requirements { level: LEVEL_PLAIN, packing: false };
 
     /// The requirements that a valid copy of the superblock states.
     pub(crate) fn of(block: &[u8]) -> Requirements {
@@ -351,7 +351,7 @@ impl Superblock {
             let flags = block[FLAGS_AT];
             // A lower level needs this version only if the log has packed segments.
             let is_packed_low_level =
-                flags == FLAG_PACKED && [LEVEL_MIN, LEVEL_STREAMS].contains(&level);
+                flags == FLAG_PACKED && [LEVEL_PLAIN, LEVEL_STREAMS].contains(&level);
             if flags > FLAG_PACKED || !(is_packed_low_level || is_high_level(level.into())) {
                 // A newer engine wrote this. Report its level and flags as the unsupported version.
                 return Err(Fault::Version(u16::from_le_bytes([level, flags])));
@@ -386,7 +386,7 @@ impl Superblock {
 mod tests {
     use super::*;
     use crate::format::batch::EpochStart;
-    use crate::format::version::{LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MAX};
+    use crate::format::version::{LEVEL_CURRENT, LEVEL_ENVELOPES, LEVEL_MAX};
 
     #[test]
     fn round_trip_and_every_flipped_bit() {
@@ -431,13 +431,14 @@ mod tests {
         };
         let mut block = vec![0; COPY_BYTES];
         for (level, packing, version) in [
-            (LEVEL_MIN, false, [1, 0, 0, 0]),
-            (LEVEL_MIN, true, [4, 0, 1, 1]),
+            (LEVEL_PLAIN, false, [1, 0, 0, 0]),
+            (LEVEL_PLAIN, true, [4, 0, 1, 1]),
             (LEVEL_STREAMS, false, [3, 0, 0, 0]),
             (LEVEL_STREAMS, true, [4, 0, 3, 1]),
-            (LEVEL_LOGS, false, [4, 0, 4, 0]),
-            (LEVEL_LOGS, true, [4, 0, 4, 1]),
+            (4, false, [4, 0, 4, 0]),
+            (4, true, [4, 0, 4, 1]),
             (LEVEL_ENVELOPES, false, [4, 0, 5, 0]),
+            (LEVEL_CURRENT, false, [4, 0, 9, 0]),
         ] {
             superblock.encode(Requirements { level, packing }, &mut block);
             assert_eq!(block[VERSION_AT..VERSION_AT + 4], version);
@@ -447,7 +448,7 @@ mod tests {
         // A newer engine has written it.
         superblock.encode(Requirements { level: LEVEL_MAX + 1, packing: false }, &mut block);
         assert_eq!(Superblock::decode(&block), Err(Fault::Version(u16::from(LEVEL_MAX) + 1)));
-        block[LEVEL_AT..LEVEL_AT + 2].copy_from_slice(&[LEVEL_LOGS, 2]);
+        block[LEVEL_AT..LEVEL_AT + 2].copy_from_slice(&[4, 2]);
         seal_block(&mut block, CHECKSUM_AT);
         assert!(matches!(Superblock::decode(&block), Err(Fault::Version(_))));
         superblock.encode(Requirements::NONE, &mut block);

@@ -3,9 +3,9 @@
 //! The engine reads the versions [`VERSION_MIN`]`..=`[`VERSION`], in lost ranges also version 2,
 //! and in the superblock also versions 3 and 4. It refuses newer files and does not change them.
 //!
-//! Each level of the format includes the features of the lower ones. A log's level is raised when a
-//! feature is first used. Superblocks and batches record it, so that an older engine refuses the
-//! log instead of misreading it.
+//! The *level* of a log says what it may contain. Superblocks and batches record it, so that an
+//! older engine refuses the log instead of misreading it. The engine reads all levels, and writes
+//! two: [`LEVEL_PLAIN`] without streams, and [`LEVEL_CURRENT`] with them.
 
 use super::layout::Malformed;
 
@@ -19,25 +19,29 @@ pub(crate) const VERSION_LEVEL: u16 = 4;
 /// The oldest version that the engine reads.
 pub const VERSION_MIN: u16 = 1;
 
-/// The level of a log that has records only.
-pub(crate) const LEVEL_MIN: u8 = 1;
-/// The level of a log that contains named streams.
+/// The level of a log without streams.
+pub const LEVEL_PLAIN: u8 = 1;
+/// The lowest level of a log with streams.
 pub const LEVEL_STREAMS: u8 = 3;
-/// The level of a log that contains a list of the node's additional logs.
-pub const LEVEL_LOGS: u8 = 4;
-/// The level of a log whose records may have envelopes, and whose streams may have options.
+/// The lowest level of a batch whose records may have envelopes.
 pub const LEVEL_ENVELOPES: u8 = 5;
-/// The level of a log that may be compacted.
+/// The lowest level of a compacted batch.
 pub const LEVEL_COMPACTION: u8 = 6;
-/// The level of a log whose streams may remember the batches of producers, and whose consumers may
-/// have metadata. It does not turn compaction on.
-pub const LEVEL_PRODUCER_BATCHES: u8 = 7;
-/// The level of a log whose streams may skip sequence numbers. It does not turn compaction on.
-pub const LEVEL_SKIPS: u8 = 8;
-/// The level of a log that may have transactions.
-pub const LEVEL_TRANSACTIONS: u8 = 9;
-/// The highest level that this version supports.
-pub const LEVEL_MAX: u8 = LEVEL_TRANSACTIONS;
+/// The level at which a log with streams is written.
+pub const LEVEL_CURRENT: u8 = 9;
+/// The highest level that this version reads.
+pub const LEVEL_MAX: u8 = LEVEL_CURRENT;
+
+/// Whether a log of this level has streams.
+#[must_use]
+pub fn has_streams(level: u8) -> bool {
+    level >= LEVEL_STREAMS
+}
+
+/// The level that a writer gives to a log which needs `level`. Every rise of a level passes here.
+pub(crate) fn level_to_write(level: u8) -> u8 {
+    if has_streams(level) { level.max(LEVEL_CURRENT) } else { level }
+}
 
 /// Whether `version` is a supported level above [`LEVEL_STREAMS`]. The value comes from a batch's
 /// version field or a superblock's level field.

@@ -54,7 +54,7 @@ impl Horizon {
     }
 
     /// Makes the finished transfer at `lsn` a checkpoint of this log, and its horizon. The log must
-    /// have the format level of compaction.
+    /// have streams.
     pub(crate) fn install_checkpoint(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
         let _guard = log.health.poison_on_panic();
         let _one_at_a_time = log.checkpoints.lock();

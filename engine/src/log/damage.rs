@@ -32,7 +32,6 @@ use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Entry, device_error};
 use crate::format::checkpoint::Kind;
-use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{Cut, CutKind, Missing, Superblock, Truncations, file_name};
 use crate::recovery::{Examined, verdict_of};
 use crate::sync::Arc;
@@ -158,7 +157,7 @@ impl Opening {
 
     /// The LSN before which records may have been removed by compaction; 0 if none can have been.
     fn horizon_lsn(&self) -> Lsn {
-        if self.superblock.level() < LEVEL_COMPACTION {
+        if !self.superblock.has_streams() {
             return Lsn::NONE;
         }
         self.superblock.compaction().effective_horizon_lsn(self.superblock.current())

@@ -25,7 +25,6 @@ use crate::error::is_full;
 use crate::events::event;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::living::LivingRecords;
-use crate::format::version::LEVEL_COMPACTION;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, IoFailure, Lsn};
@@ -83,17 +82,18 @@ impl Horizon {
         self.rollback_limit_lsn.store(state.way_back_lsn.get(), Ordering::SeqCst);
     }
 
-    /// The horizon; 0 if no record of the log can have been removed. On a replica, the log may not
-    /// have reached it yet.
+    /// The horizon; 0 if no record of the log can have been removed. With streams, a received
+    /// checkpoint counts, because its sender may have compacted. On a replica, the log may not have
+    /// reached it yet.
     pub(crate) fn lsn(&self) -> Lsn {
-        if self.superblock.level() < LEVEL_COMPACTION {
+        if !self.superblock.has_streams() {
             return Lsn::NONE;
         }
         self.accepted_lsn()
     }
 
     /// The greatest horizon that a received batch may have. Unlike the horizon, it includes the
-    /// checkpoint of a snapshot before the first compacted batch has raised the format level.
+    /// checkpoint of a snapshot while the log has no streams yet.
     pub(crate) fn accepted_lsn(&self) -> Lsn {
         Lsn::new(self.accepted_lsn.load(Ordering::SeqCst))
     }
@@ -145,7 +145,7 @@ impl Horizon {
 
     /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.
     pub(crate) fn raise(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
-        log.raise_level(LEVEL_COMPACTION)?;
+        log.enable_streams()?;
         let _one_at_a_time = log.checkpoints.lock();
         log.health.check_changes_allowed()?;
         match log.checkpoints.copy(lsn, &horizon_name(lsn)) {

@@ -38,7 +38,6 @@ use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::events::event;
 use crate::format::superblock::StoredLogStart;
-use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{file_name, parity};
 use crate::segment::{Segment, open_segment, read_summary};
 use crate::sync::atomic::{AtomicBool, Ordering};
@@ -108,7 +107,7 @@ impl Retention {
 
     /// The size of the log, as [`Config::retain_bytes`] counts it.
     pub(crate) fn retained_bytes(&self, log: &LogShared) -> u64 {
-        counted_log_bytes(log, log.superblock.level())
+        Measure::of(log).log_bytes(log)
     }
 
     pub(super) fn set_limits(&self, limits: RetentionLimits) {
@@ -159,9 +158,9 @@ impl Retention {
 
         let mut disk_excess = self.disk_excess(log, maintenance);
 
-        // The level may rise meanwhile. What is due and what is dropped must be counted alike.
-        let level = log.superblock.level();
-        let total_bytes = counted_log_bytes(log, level);
+        // The log may get streams meanwhile. What is due and what is dropped must be counted alike.
+        let measure = Measure::of(log);
+        let total_bytes = measure.log_bytes(log);
         let Some(oldest) = log.reads.segments().first().map(|oldest| oldest.number()) else {
             return Ok(());
         };
@@ -172,7 +171,7 @@ impl Retention {
         let excess_bytes = retain_bytes.map_or(0, |limit| total_bytes.saturating_sub(limit));
         let expired =
             log.reads.segments().iter_from(oldest).take_while(|segment| expiry.covers(segment));
-        let expired_bytes = total_segment_bytes(level, expired);
+        let expired_bytes = measure.total_bytes(expired);
         // Both limits drop segments from the front of the log, so the larger amount satisfies both.
         let mut due_bytes = excess_bytes.max(expired_bytes);
 
@@ -194,7 +193,7 @@ impl Retention {
             }
 
             let reason = reason_for(&segment, &expiry, due_bytes);
-            due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
+            due_bytes = due_bytes.saturating_sub(measure.segment_bytes(&segment));
             disk_excess.subtract(&log.config, &segment);
             log.pool.handle_trim(maintenance, segment.extent().end_lsn);
             self.drop_oldest_segment(log, maintenance, &segment, reason)?;
@@ -247,8 +246,8 @@ impl Retention {
         let is_dead =
             |segment: &Arc<Segment>| segment.is_sealed() && segment.extent().end_lsn <= dead_lsn;
         let dead: Vec<_> = log.reads.segments().iter_from(0).take_while(is_dead).collect();
-        let level = log.superblock.level();
-        let mut due_bytes = total_segment_bytes(level, dead.iter().cloned());
+        let measure = Measure::of(log);
+        let mut due_bytes = measure.total_bytes(dead.iter().cloned());
         // A follower can start again without these records, but the backup would lose restore
         // points. So it has no limit, as in compaction.
         let holds = log.compaction.holds.lock().clone();
@@ -261,7 +260,7 @@ impl Retention {
             {
                 break;
             }
-            due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
+            due_bytes = due_bytes.saturating_sub(measure.segment_bytes(&segment));
             end_lsn = Some(segment.extent().end_lsn);
         }
         end_lsn
@@ -279,8 +278,8 @@ impl Retention {
         log.seal_finished_segments(maintenance)?;
         let segments = log.reads.segments().iter_from(0);
         let due_segments = segments.take_while(|segment| segment.extent().end_lsn <= lsn);
-        let level = log.superblock.level();
-        let mut due_bytes = total_segment_bytes(level, due_segments);
+        let measure = Measure::of(log);
+        let mut due_bytes = measure.total_bytes(due_segments);
 
         while let Some(segment) = log.reads.segments().first() {
             let is_retained =
@@ -288,7 +287,7 @@ impl Retention {
             if segment.extent().end_lsn > lsn || is_retained || !segment.is_sealed() {
                 break;
             }
-            due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
+            due_bytes = due_bytes.saturating_sub(measure.segment_bytes(&segment));
             self.drop_oldest_segment(log, maintenance, &segment, reason)?;
             // Appends may need a new segment meanwhile.
             log.pool.prepare_segment_if_missing(maintenance);
@@ -424,24 +423,37 @@ fn remove_files(
     log.pool.recycle_or_remove(maintenance, segment, name)
 }
 
-fn total_segment_bytes(level: u8, segments: impl Iterator<Item = Arc<Segment>>) -> u64 {
-    segments.map(|segment| counted_bytes(level, &segment)).sum()
+/// How retention counts the size of a segment. A packed segment counts at its original size.
+#[derive(Clone, Copy)]
+enum Measure {
+    WholeSegments,
+    /// For a log with streams. The space that compaction has freed, or that an erasure has left
+    /// unused by ending a segment early, must not push live records out.
+    UsedSpace,
 }
 
-/// The sum of [`counted_bytes`] over all segments.
-fn counted_log_bytes(log: &LogShared, level: u8) -> u64 {
-    let totals = log.reads.segments().totals();
-    if counts_unused_space(level) { totals.bytes } else { totals.bytes - totals.unused_bytes }
-}
+impl Measure {
+    fn of(log: &LogShared) -> Measure {
+        if log.superblock.has_streams() { Measure::UsedSpace } else { Measure::WholeSegments }
+    }
 
-/// The size of a segment for retention. A packed segment counts at its original size. But the space
-/// that compaction has freed, or that an erasure has left unused by ending a segment early, must
-/// not push live records out.
-fn counted_bytes(level: u8, segment: &Segment) -> u64 {
-    let bytes = segment.header.segment_bytes;
-    if counts_unused_space(level) { bytes } else { bytes - segment.unused_bytes() }
-}
+    fn segment_bytes(self, segment: &Segment) -> u64 {
+        match self {
+            Measure::WholeSegments => segment.header.segment_bytes,
+            Measure::UsedSpace => segment.header.segment_bytes - segment.unused_bytes(),
+        }
+    }
 
-fn counts_unused_space(level: u8) -> bool {
-    level < LEVEL_COMPACTION
+    fn total_bytes(self, segments: impl Iterator<Item = Arc<Segment>>) -> u64 {
+        segments.map(|segment| self.segment_bytes(&segment)).sum()
+    }
+
+    /// The sum over all segments of the log.
+    fn log_bytes(self, log: &LogShared) -> u64 {
+        let totals = log.reads.segments().totals();
+        match self {
+            Measure::WholeSegments => totals.bytes,
+            Measure::UsedSpace => totals.bytes - totals.unused_bytes,
+        }
+    }
 }

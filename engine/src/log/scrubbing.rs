@@ -1,10 +1,8 @@
 //! The methods of [`Log`] for the scrub and for packing.
 
-use std::io;
-
 use super::Log;
 use crate::stats::Backlogs;
-use crate::{Archive, ChangeError, IoFailure, Lsn};
+use crate::{Archive, ChangeError};
 
 impl Log {
     /// Reads every sealed segment, repairs damage that parity covers, and returns when it is done.
@@ -34,25 +32,5 @@ impl Log {
     #[must_use]
     pub fn backlogs(&self) -> Backlogs {
         self.shared.background_jobs.backlogs()
-    }
-
-    /// Makes all packed segments plain, so that versions without packing can open the log again.
-    /// The log must have been opened without [`Config::pack`](crate::Config::pack). If the log is
-    /// closed or fails meanwhile, call this again.
-    ///
-    /// # Errors
-    /// [`ChangeError::NotTaken`] if the disk has no free space for a plain segment, if a segment is
-    /// damaged, or if the log is compacted.
-    pub fn unpack(&self) -> Result<(), ChangeError> {
-        if self.shared.horizon.lsn() > Lsn::NONE {
-            let error = io::Error::other("the log is compacted, so no older version can open it");
-            return Err(ChangeError::NotTaken(IoFailure::new("unpack", "the segments", error)));
-        }
-        for segment in
-            self.shared.reads.segments().all().iter().filter(|s| s.packed_bytes().is_some())
-        {
-            self.shared.compressor.unpack(segment).map_err(ChangeError::NotTaken)?;
-        }
-        self.shared.maintenance.change_superblock(|store| store.set_packing(false))
     }
 }

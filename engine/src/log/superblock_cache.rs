@@ -4,7 +4,7 @@
 
 use crate::Epoch;
 use crate::directory::superblock::SuperblockStore;
-use crate::format::version::LEVEL_STREAMS;
+use crate::format::version::has_streams;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use crate::wal::scan::LogPosition;
@@ -45,7 +45,7 @@ impl SuperblockCache {
     }
 
     pub(crate) fn has_streams(&self) -> bool {
-        self.level() >= LEVEL_STREAMS
+        has_streams(self.level())
     }
 
     /// The position before the first segment. Its epoch is 0 if it is unknown.

@@ -9,7 +9,7 @@ use crate::directory::superblock::SuperblockStore;
 use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::align_to_append_start;
-use crate::format::version::LEVEL_STREAMS;
+use crate::format::version::has_streams;
 use crate::log::truncate::{Reach, rollback_limit_before_horizon};
 use crate::segment::batches::{Cursor, ReadMode};
 use crate::{ChangeError, Lsn, checkpoint};
@@ -80,7 +80,7 @@ impl LogReader {
     #[doc(hidden)]
     #[must_use]
     pub fn has_streams(&self) -> bool {
-        self.snapshot.level >= LEVEL_STREAMS
+        has_streams(self.snapshot.level)
     }
 
     /// Fails as a rollback to `lsn` would, and changes nothing.

@@ -130,7 +130,7 @@ impl Replica {
     /// `beginning`. Its records from `kept_lsn` on are first copied to a fork; the other log must
     /// contain the records before `kept_lsn`. `state_lsn` is the LSN of the checkpoint that was
     /// received with [`Replica::take_transfer`], or 0 if there is none. A log that may have
-    /// streams needs `ReplicaStreams::install_snapshot` instead, which also raises its level.
+    /// streams needs `ReplicaStreams::install_snapshot` instead, which also enables them.
     ///
     /// # Errors
     /// Nothing was changed, except after [`ChangeError::Poisoned`]. [`ChangeError::Committed`] if

@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
 use crate::format::consumer::NAME_BYTES_MAX;
-use crate::format::version::{
-    LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS, LEVEL_TRANSACTIONS,
-};
 use crate::{Lsn, LsnRange};
 
 /// A message quotes this many characters of a name that exceeds the limit.
@@ -337,11 +334,10 @@ pub enum StreamError {
         reason: String,
     },
     /// The append needs a format level above [`Config::level_max`](crate::Config::level_max).
-    /// Nothing was written.
+    /// Nothing was written. During an upgrade, a leader of 0.1.5 can refuse an append this way.
     #[error(
-        "{} need format level {needed}, but `level_max` is {level_max}: remove that setting when \
-         you no longer need to downgrade",
-        features_of_level(*needed)
+        "the request needs format level {needed}, but `level_max` is {level_max}: raise or remove \
+         that setting"
     )]
     LevelMax {
         /// The level that the append needs.
@@ -425,27 +421,12 @@ impl TransactionFault {
     }
 }
 
-/// What a format level adds to the one before it.
-fn features_of_level(level: u8) -> &'static str {
-    if level >= LEVEL_TRANSACTIONS {
-        "Kafka's transactions"
-    } else if level >= LEVEL_SKIPS {
-        "compaction by key, the erasure of a key and restored offsets"
-    } else if level >= LEVEL_PRODUCER_BATCHES {
-        "Kafka's idempotent producers and the metadata of offsets"
-    } else if level >= LEVEL_COMPACTION {
-        "compaction and erasure"
-    } else {
-        "keys, headers, timestamps, commands and stream options"
-    }
-}
-
 /// What a writer has to do before it can accept an append:
 /// see [`ReplicaStreams::fulfill`](super::ReplicaStreams::fulfill).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prerequisite {
-    /// Raise the log to this format level. In a cluster, all other nodes must support it.
-    Level(u8),
+    /// Enable streams in the log.
+    Streams,
     /// Read the stream time of the record with this LSN, which is the newest one of its stream.
     LastRecord(Lsn),
 }

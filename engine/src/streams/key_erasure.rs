@@ -23,7 +23,7 @@ use super::append::StreamAppend;
 use super::batch::StreamRecord;
 use super::cleaning::CleaningStep;
 use super::cleaning::removal::Removal;
-use super::error::{Prerequisite, StreamError};
+use super::error::StreamError;
 use super::names::is_server_stream;
 use super::replica_streams::ReplicaStreams;
 use super::shared::timeline_of;
@@ -32,7 +32,7 @@ use crate::Lsn;
 use crate::format::batch::{BatchHeader, record_places};
 use crate::format::envelope::{Command, Envelope};
 use crate::format::stream_runs::{StreamRun, stream_runs};
-use crate::format::version::{Fault, LEVEL_SKIPS};
+use crate::format::version::Fault;
 
 const STEP_RECORDS_MAX: usize = 10_000;
 /// A step has to end long before the deadline of a client.
@@ -71,8 +71,6 @@ pub struct KeySearch {
 pub enum KeyStep {
     /// Continue with this search.
     Next(KeySearch),
-    /// Call [`ReplicaStreams::fulfill`], and repeat the step.
-    Unprepared(Prerequisite),
     /// Append [`KeySearch::marker`], and repeat the step.
     NeedsMarker,
     /// Carry out the removal. If it is cancelled, repeat the step.
@@ -217,13 +215,6 @@ impl KeySearch {
     }
 
     fn remove(mut self, replica: &ReplicaStreams, key: &[u8]) -> Result<KeyStep, StreamError> {
-        let shared = replica.log.shared();
-        if shared.superblock.level() < LEVEL_SKIPS {
-            return match shared.config.level_max.filter(|level| *level < LEVEL_SKIPS) {
-                Some(level_max) => Err(StreamError::LevelMax { needed: LEVEL_SKIPS, level_max }),
-                None => Ok(KeyStep::Unprepared(Prerequisite::Level(LEVEL_SKIPS))),
-            };
-        }
         let Some(mut removal) = Removal::for_erasure(replica, &self.stream)? else {
             return Ok(KeyStep::Next(self));
         };

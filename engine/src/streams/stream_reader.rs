@@ -19,7 +19,6 @@ use crate::disk::{Disk, EntryKind};
 use crate::error::IoFailure;
 use crate::format::checkpoint::Kind;
 use crate::format::file_name;
-use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
 use crate::read::{LogReader, View};
 use crate::{Config, Lsn, ReadError, Verdict};
 
@@ -73,7 +72,7 @@ impl StreamReader {
     /// As for [`StreamReader::open`].
     pub fn some_expire(directory: impl AsRef<Path>) -> Result<bool, StreamError> {
         let reader = LogReader::open(directory)?;
-        if reader.snapshot().level < LEVEL_STREAMS {
+        if !reader.has_streams() {
             return Ok(false);
         }
         let reader = StreamReader::from_log_reader(reader)?;
@@ -89,14 +88,14 @@ impl StreamReader {
         Ok(some_expire)
     }
 
-    /// The list of logs that is stored in the log in a directory. Returns quickly if there is none.
+    /// The list of logs that is stored in the log in a directory. Returns quickly without streams.
     ///
     /// # Errors
     /// As for [`StreamReader::open`].
     #[doc(hidden)]
     pub fn logs_in(directory: impl AsRef<Path>) -> Result<Arc<LogList>, StreamError> {
         let reader = LogReader::open(directory)?;
-        if reader.snapshot().level < LEVEL_LOGS {
+        if !reader.has_streams() {
             return Ok(Arc::default());
         }
         let reader = StreamReader::from_log_reader(reader)?;
@@ -228,11 +227,10 @@ impl StreamReader {
         sequence_at_timestamp(&self.streams, stream, timestamp)
     }
 
-    /// The format level of the log. From level 5 on, its records may have envelopes.
-    #[doc(hidden)]
+    /// Whether an operation has turned compaction on.
     #[must_use]
-    pub fn level(&self) -> u8 {
-        self.reader.snapshot().level
+    pub fn is_compaction_on(&self) -> bool {
+        self.streams.with_table(|table| table.erase_lsn().is_some())
     }
 
     /// Measures the directory, and ranks the selected streams by size.
@@ -371,6 +369,5 @@ fn newest_stored_table(reader: &LogReader) -> Result<StoredTable, StreamError> {
     let lsn_max = snapshot.end_lsn.max(reader.horizon_lsn()?);
     lsns.retain(|lsn| *lsn <= lsn_max);
     let (checkpoint, _) = newest(disk, Kind::State, &lsns, snapshot.superblock.log_id, &|| ());
-    let has_streams = snapshot.level >= LEVEL_STREAMS;
-    Ok(StoredTable { checkpoint, has_streams })
+    Ok(StoredTable { checkpoint, has_streams: reader.has_streams() })
 }

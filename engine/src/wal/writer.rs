@@ -61,7 +61,7 @@ use super::replication_buffer::ReplicationBuffer;
 use super::scan::LogPosition;
 use super::steps::{ActiveSegment, Content, NoSegment, Poll, PreparedSegment, Start};
 use crate::disk::{Appendable, DiskFile, Pool, Write};
-use crate::format::version::LEVEL_MIN;
+use crate::format::version::LEVEL_PLAIN;
 use crate::format::{EpochStart, file_name, to_u64};
 use crate::segment_lengths::SegmentLengths;
 use crate::{AppendError, Config, Epoch, IoFailure, Lsn};
@@ -164,7 +164,7 @@ impl Writer {
             leader_plan: LeaderPlan::default(),
             has_refused_remedy: false,
             log_id: start.log_id,
-            level: LEVEL_MIN,
+            level: LEVEL_PLAIN,
             epoch: start.epoch,
             leads: start.epoch_start.is_some(),
             epoch_start: start.epoch_start,

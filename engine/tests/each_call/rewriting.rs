@@ -1,4 +1,4 @@
-//! The operations that replace sealed segments: packing, unpacking and compaction.
+//! The operations that replace sealed segments: packing and compaction.
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::offline::verify_on;
@@ -23,23 +23,6 @@ fn packing() {
     pack(&packed).unwrap();
     assert!(packed_segments(&packed) > 0);
     sweep("pack", || copy(&plain), pack, |disk, ()| Content::of(disk));
-}
-
-#[test]
-fn unpacking() {
-    let packed = plain_log(Form::Packed);
-    assert!(packed_segments(&packed) > 0);
-    let unpack = |disk: &SimDisk| -> Result<(), Error> {
-        let log = Form::WithParity.open(disk)?;
-        log.unpack()?;
-        Ok(log.close()?)
-    };
-    sweep(
-        "unpack",
-        || copy(&packed),
-        unpack,
-        |disk, ()| (Content::of(disk), packed_segments(disk)),
-    );
 }
 
 #[test]

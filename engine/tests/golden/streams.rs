@@ -1,14 +1,15 @@
 //! The format of streams does not change: the directory `fixtures/streams` has the original
-//! streams, and the same calls write the same bytes. The directory `fixtures/logs` has the same
-//! streams, and a list of logs. The directory `fixtures/envelopes` adds a stream with envelopes,
-//! and `fixtures/compacted` has the streams after an erasure. `fixtures/keys` adds holes, and
-//! `fixtures/transactions` adds transactional ids in each phase.
+//! streams, and the same calls write the same bytes, apart from the level. The directory
+//! `fixtures/logs` has the same streams, and a list of logs. The directory `fixtures/envelopes`
+//! adds a stream with envelopes, and `fixtures/compacted` has the streams after an erasure.
+//! `fixtures/keys` adds holes, and `fixtures/transactions` adds transactional ids in each phase.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::format::batch::HEADER_BYTES;
 use cairnlog_engine::format::parity::Layout;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::streams::{
@@ -295,21 +296,65 @@ fn a_compacted_log_can_be_read() {
     check(&log, Contents::Compacted);
 }
 
-/// The counters in superblock and watermark may differ.
+/// Old batches are part of the chain of checksums, which replicas and backups share.
+#[test]
+fn an_open_raises_the_level_and_rewrites_no_batch() {
+    for (fixture, contents) in FIXTURES {
+        let disk = SimDisk::new(2);
+        for (name, bytes) in read_fixture(fixture) {
+            disk.write_file(&name, &bytes);
+        }
+        let first_segment = || disk.read_file("00000000000000000001.seg");
+        let old = first_segment();
+        let level = || disk.read_file("superblock")[4..8].to_vec();
+        assert!(verify_on(&disk, &mut |_, _| {}).expect("it is a log").is_whole());
+        assert_ne!(level(), [4, 0, 9, 0], "only a writer raises the level");
+
+        let log = open(Arc::new(disk.clone()));
+        assert_eq!(level(), [4, 0, 9, 0]);
+        check(&log, contents);
+        log.close().expect("nothing fails");
+        let old_end = batch_offsets(&old).last().expect("it has batches") + HEADER_BYTES;
+        assert!(first_segment()[..old_end] == old[..old_end], "{fixture}");
+        assert!(verify_on(&disk, &mut |_, _| {}).expect("it is a log").is_whole());
+    }
+}
+
+fn batch_offsets(segment: &[u8]) -> Vec<usize> {
+    (0..segment.len()).step_by(512).filter(|at| segment[*at..].starts_with(b"CLbt")).collect()
+}
+
+/// Clears the version of each batch, and the two checksums that cover it.
+fn clear_levels(segment: &mut [u8]) {
+    for offset in batch_offsets(segment) {
+        for field in [4..6, 96..100, 124..128] {
+            segment[offset..][field].fill(0);
+        }
+    }
+}
+
+/// The superblock and the counters in the watermark may differ.
 #[test]
 fn the_format_of_streams_is_unchanged() {
     for (fixture, contents) in FIXTURES {
         let disk = written_now(contents);
-        for (name, old) in read_fixture(fixture) {
-            let new = disk.read_file(&name);
+        for (name, mut old) in read_fixture(fixture) {
+            let mut new = disk.read_file(&name);
+            if name.ends_with(".seg") {
+                clear_levels(&mut old);
+                clear_levels(&mut new);
+            }
             if name.ends_with(".streams") {
                 // The index is derived, and has a new format. It covers the same range.
                 assert!(new.starts_with(b"CLir"), "{name} of {fixture}");
-                assert_eq!(old[4..72], new[4..72], "{name} of {fixture}");
+                assert_eq!(old[4..64], new[4..64], "{name} of {fixture}");
                 continue;
             }
-            let is_counted = name == "superblock" || name == "watermark";
-            let compared = if is_counted { 8 } else { old.len() };
+            let compared = match name.as_str() {
+                "superblock" => 4,
+                "watermark" => 8,
+                _ => old.len(),
+            };
             let differs = (0..compared).find(|at| old.get(*at) != new.get(*at));
             assert_eq!(differs, None, "{name} of {fixture} differs at this byte");
             // Parity follows the bytes of a checkpoint, and the fixtures have none.

@@ -183,15 +183,6 @@ fn an_interrupted_removal_leaves_the_newest_records() {
 }
 
 #[test]
-fn a_limit_on_the_level_prevents_the_marker_too() {
-    let mut config = config();
-    config.level_max = Some(7);
-    let log = StreamLog::open_on(sim(&SimDisk::new(1)), config).unwrap();
-    put(&log, "s", &[MARKER]);
-    assert_refused(&log, "s", "level_max");
-}
-
-#[test]
 fn the_losses_of_a_repair_are_reported_each_time() {
     let disk = SimDisk::new(1);
     let mut config = config();

@@ -61,7 +61,7 @@ pub(super) const COMPACTING: &[Mutation] = &[
     },
     Mutation {
         what: "compaction: a segment that an erasure has ended counts in full",
-        edits: &[("log/retention.rs", "< LEVEL_COMPACTION", "<= u8::MAX")],
+        edits: &[("log/retention.rs", "if log.superblock.has_streams() {", "if false {")],
         test: "all::streams::compaction::an_erasure_pushes_no_record_out_of_retention",
     },
     Mutation {

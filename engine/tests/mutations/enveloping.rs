@@ -126,20 +126,11 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         test: "all::streams::options::a_refused_trim_cancels_the_deletion",
     },
     Mutation {
-        what: "envelopes: a record that is too large raises the level",
-        edits: &[(
-            "streams/append/submit.rs",
-            "shared.check_sizes(plan.records(), plan.runs())?;",
-            "",
-        )],
-        test: "all::streams::levels::a_refused_append_keeps_the_level",
-    },
-    Mutation {
         what: "envelopes: a snapshot leaves the level of the superblock",
         edits: &[(
             "streams/checkpoint/copied.rs",
-            "Ok(level) => shared.raise_level(level)?,",
-            "Ok(level) => shared.raise_level(level.min(4))?,",
+            "Ok(true) => shared.enable_streams()?,",
+            "Ok(true) => {}",
         )],
         test: "all::streams::levels::a_snapshot_raises_the_level_before_it_is_installed",
     },
@@ -148,7 +139,7 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         edits: &[(
             "offline/repair/rebuild.rs",
             "level: plan.level,",
-            "level: plan.level.min(crate::format::version::LEVEL_MIN),",
+            "level: plan.level.min(crate::format::version::LEVEL_PLAIN),",
         )],
         test: "all::streams::levels::a_rebuilt_superblock_has_the_level",
     },

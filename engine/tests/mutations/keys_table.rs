@@ -71,15 +71,6 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
         test: "unit::table::holes::tests::a_former_leader",
     },
     Mutation {
-        what: "keys: a checkpoint raises no level",
-        edits: &[(
-            "streams/table/encoding.rs",
-            "needs_skips |= stream.needs_level_of_skips();",
-            "needs_skips |= false;",
-        )],
-        test: "unit::table::holes::tests::the_option_and_holes",
-    },
-    Mutation {
         what: "keys: saved holes have the limit of the JSON",
         edits: &[(
             "streams/table/encoding.rs",
@@ -151,16 +142,7 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
     Mutation {
         what: "keys: an unchanged option is logged as null",
         edits: &[("streams/append/planner.rs", "change.to_stored(&options)", "change.clone()")],
-        test: "all::streams::key_storage::only_setting",
-    },
-    Mutation {
-        what: "keys: the option raises no level",
-        edits: &[(
-            "streams/append/plan.rs",
-            "options.touches_keys()",
-            "options.touches_keys() && false",
-        )],
-        test: "all::streams::key_storage::only_setting",
+        test: "all::streams::key_storage::a_change_that_leaves_the_option_off",
     },
     Mutation {
         what: "keys: a deleted stream keeps its holes in memory",

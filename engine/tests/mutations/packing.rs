@@ -4,11 +4,6 @@ use super::Mutation;
 
 pub(super) const PACKING: &[Mutation] = &[
     Mutation {
-        what: "packing: the superblock says that no file is packed before the plain ones have their names",
-        edits: &[("log/scrubber/replacing.rs", "        self.health.sync_directory()?;\n", "")],
-        test: "all::packing::an_interrupted_unpack_can_be_repeated",
-    },
-    Mutation {
         what: "packing: the new file is not read back",
         edits: &[(
             "segment/rewriter.rs",
@@ -22,7 +17,7 @@ pub(super) const PACKING: &[Mutation] = &[
         edits: &[
             (
                 "log/scrubber/replacing.rs",
-                "        let flag_result = maintenance.superblock.set_packing(true);\n",
+                "        let flag_result = maintenance.superblock.allow_packing();\n",
                 "",
             ),
             (
@@ -33,7 +28,7 @@ pub(super) const PACKING: &[Mutation] = &[
             (
                 "log/scrubber/replacing.rs",
                 "        segment.handle_replaced();\n",
-                "        segment.handle_replaced();\n        let _ = maintenance.superblock.set_packing(true);\n",
+                "        segment.handle_replaced();\n        let _ = maintenance.superblock.allow_packing();\n",
             ),
         ],
         test: "all::packing::a_power_cut_at_every_operation_of_packing",
@@ -42,7 +37,7 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: retention counts packed lengths",
         edits: &[(
             "log/retention.rs",
-            "let total_bytes = counted_log_bytes(log, level);",
+            "let total_bytes = measure.log_bytes(log);",
             "let total_bytes: u64 = log.reads.segments().iter_from(0).map(|one| one.file_bytes()).sum();",
         )],
         test: "all::packing::retention_keeps_the_same_records",

@@ -31,7 +31,7 @@ fn followers_get_the_level_with_the_first_batch() {
     streams.lead(Epoch::new(1)).expect("readable");
     submit(&streams, 1, StreamAppend::to("a").creating(StreamSettings::default()));
     follower.catch_up(&leader, &mut random);
-    assert_eq!((level(&leader), level(&follower)), (vec![3, 0, 0, 0], vec![3, 0, 0, 0]));
+    assert_eq!((level(&leader), level(&follower)), (vec![4, 0, 9, 0], vec![4, 0, 9, 0]));
 
     let folder = Some("debug/".to_owned());
     let number = 2;
@@ -44,7 +44,6 @@ fn followers_get_the_level_with_the_first_batch() {
     submit(&streams, 1, StreamAppend::set_logs(1, &list));
     assert_eq!(streams.logs(), Arc::default(), "it is not committed");
     follower.catch_up(&leader, &mut random);
-    assert_eq!((level(&leader), level(&follower)), (vec![4, 0, 4, 0], vec![4, 0, 4, 0]));
     for (node, streams) in [(&leader, &streams), (&follower, &followed)] {
         node.replica.set_commit_lsn(leader.log().durable_lsn());
         streams.follow().expect("readable");

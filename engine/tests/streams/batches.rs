@@ -5,8 +5,7 @@ use std::ops::Range;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{ProducerBatch, StreamAppend, StreamError, StreamLog};
 
-use super::{create, level_of, open, read_all, remove_checkpoints_and_index};
-use crate::common::{config, sim};
+use super::{create, open, read_all, remove_checkpoints_and_index};
 
 /// Appends batches of two records, given by producer, epoch and number, in one part.
 fn send(log: &StreamLog, batches: &[(u64, u16, u32)]) -> Result<Range<u64>, StreamError> {
@@ -32,10 +31,8 @@ fn a_batch_is_stored_once_and_in_order() {
     let log = open(&disk);
     create(&log, &["a"]);
     assert_eq!(expected_number(send(&log, &[(1, 0, 2)])), 0);
-    assert_eq!(level_of(&disk), 3, "a refused batch raises no level");
     assert_eq!(send(&log, &[(1, 0, 0), (2, 0, 0), (1, 0, 2)]), Ok(0..6));
     assert_eq!(send(&log, &[(1, 0, 4), (1, 0, 6), (1, 0, 8), (1, 0, 10)]), Ok(6..14));
-    assert_eq!(level_of(&disk), 7);
 
     let check = |log: &StreamLog| {
         assert_eq!(send(log, &[(1, 0, 2)]), Ok(4..6));
@@ -92,7 +89,6 @@ fn an_evicted_producer_is_recognized() {
     check(&log, 4);
     assert_eq!(send(&log, &[(1, 1, 4)]), Ok(2204..2206));
     check(&log, 6);
-    assert_eq!(level_of(&disk), 7);
 
     // Now it is evicted as idle, so its entry in the overflow lacks the last batch.
     disk.pass_ms(16 * MINUTE_MS);
@@ -169,15 +165,12 @@ fn the_batches_of_several_streams_are_one_append() {
 }
 
 #[test]
-fn batches_cover_their_part_and_obey_level_max() {
-    let mut config = config();
-    config.level_max = Some(6);
-    let log = StreamLog::open_on(sim(&SimDisk::new(1)), config).unwrap();
+fn batches_cover_their_part() {
+    let log = open(&SimDisk::new(1));
     create(&log, &["a"]);
     let batch = ProducerBatch::new(1, 0, 0, 2);
     let short = log.append_all(&[StreamAppend::to("a").record("x").with_batch(batch)]);
     assert!(matches!(short, Err(StreamError::Setting { .. })), "{short:?}");
-    assert_eq!(send(&log, &[(1, 0, 0)]), Err(StreamError::LevelMax { needed: 7, level_max: 6 }));
 }
 
 #[test]
@@ -189,9 +182,7 @@ fn a_position_keeps_its_metadata_until_the_next_commit() {
         log.append_all(&[StreamAppend::to("a").committing_with(consumer, 0, metadata)]).map(drop)
     };
     commit(&log, "c", "").unwrap();
-    assert_eq!(level_of(&disk), 3);
     commit(&log, "c", "é\"").unwrap();
-    assert_eq!(level_of(&disk), 7);
     commit(&log, "c", &"m".repeat(4097)).unwrap_err();
     log.checkpoint().unwrap();
     log.close().unwrap();

@@ -11,8 +11,7 @@ use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::internals::{
-    Cleaner, CleaningLimits, CleaningStep, DueOperation, Prerequisite, ReplicaStreams,
-    StreamSubmission,
+    Cleaner, CleaningLimits, CleaningStep, DueOperation, ReplicaStreams, StreamSubmission,
 };
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::streams::{
@@ -80,7 +79,6 @@ impl Leader {
         ReplicaStreams::switch_on(&node.replica).expect("the disk works");
         let streams = ReplicaStreams::open(&node.replica).expect("the log is new");
         streams.lead(Epoch::new(1)).expect("it leads");
-        streams.fulfill(Prerequisite::Level(8)).expect("the disk works");
         let leader = Leader { node, streams, cleaner: Cleaner::new(small_limits()) };
         leader.submit(StreamAppend::to_log().resuming_expiry());
         leader.append(new_stream("s", letters));

@@ -7,7 +7,7 @@ use cairnlog_engine::sim::read_segment;
 use cairnlog_engine::streams::{CompactionWait, StreamAppend, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn};
 
-use super::{create, level_of, read_all};
+use super::{create, read_all};
 use crate::common::{Random, config_of, sim};
 
 const SEGMENT_BYTES: u64 = 256 << 10;
@@ -74,13 +74,13 @@ fn first_file_bytes(disk: &SimDisk) -> u64 {
 fn dead_records_go_and_live_ones_stay() {
     let disk = SimDisk::new(1);
     let (log, kept) = log_with_dead_stream(&disk);
-    assert_eq!((first_file_bytes(&disk), level_of(&disk)), (SEGMENT_BYTES, 3));
+    assert_eq!(first_file_bytes(&disk), SEGMENT_BYTES);
 
     let status = log.compact().unwrap();
     assert_eq!((status.segments_compacted, &status.waits_for), (4, &None), "{status:?}");
     assert!(status.written_bytes < status.freed_bytes / 3, "{status:?}");
     assert!(first_file_bytes(&disk) <= 48 << 10);
-    assert_eq!((log.log().first_lsn(), level_of(&disk)), (Lsn::FIRST, 6));
+    assert_eq!(log.log().first_lsn(), Lsn::FIRST);
     assert_eq!(read_all(&log, "kept"), kept);
     assert_eq!(log.compact().unwrap().segments_compacted, 4, "nothing more has died");
 

@@ -1,7 +1,6 @@
 //! The power is cut at every operation of random work on streams. Afterwards every acknowledged
 //! operation is there, and an append to several streams is in all of them or in none. The work
-//! includes envelopes, commands and the batches of producers, so the power is also cut while the
-//! format level rises.
+//! includes envelopes, commands and the batches of producers.
 
 use cairnlog_engine::Config;
 use cairnlog_engine::sim::{Explorer, Scenario, SimDisk};

@@ -119,13 +119,10 @@ fn packed_segments_keep_envelopes() {
     StreamLog::open_on(sim(&disk), packing).unwrap().close().unwrap();
     assert!(disk.read_file(&file_name(1)).starts_with(b"CLpk"));
     assert_intact(&disk);
-    assert_eq!(super::level_of(&disk), 5);
+    assert_eq!(super::level_of(&disk), 9);
 
     let log = open(&disk);
     assert_eq!(described(&log, "a"), expected);
-    log.log().unpack().unwrap();
-    assert_eq!(described(&log, "a"), expected);
-    assert_eq!(super::level_of(&disk), 5);
 }
 
 #[test]

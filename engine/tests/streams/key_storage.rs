@@ -233,7 +233,7 @@ fn a_later_retention_of_the_log_is_reported() {
 }
 
 #[test]
-fn only_setting_the_option_raises_the_level() {
+fn a_change_that_leaves_the_option_off_does_not_mention_it() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     create(&log, &["a"]);
@@ -241,7 +241,4 @@ fn only_setting_the_option_raises_the_level() {
     configure(&log, "a", OptionsChange::default().keys(None).uncapped(true)).unwrap();
     let stored = br#"{"operation":"configure","stream":"a","options":{"uncapped":true}}"#;
     assert_eq!(log.log().read(lsn).unwrap().bytes(), stored);
-    assert_eq!(level_of(&disk), 5);
-    configure(&log, "a", with_keys()).unwrap();
-    assert_eq!(level_of(&disk), 8);
 }

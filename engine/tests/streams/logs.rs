@@ -11,12 +11,6 @@ pub(super) fn entry(number: u32, folder: &str, first: u32, count: u32) -> LogEnt
     LogEntry { number, log_id, folder, first, count, retain_seconds: None, retain_bytes: None }
 }
 
-/// Version, and level behind it, in a copy of the superblock.
-fn level(disk: &SimDisk) -> [u8; 4] {
-    let superblock = disk.read_file("superblock");
-    superblock[4..8].try_into().unwrap()
-}
-
 #[test]
 fn new_streams_begin_where_the_list_says() {
     let disk = SimDisk::new(1);
@@ -24,12 +18,9 @@ fn new_streams_begin_where_the_list_says() {
     create(&log, &["debug/old", "orders"]);
     let list = LogList { version: 1, logs: vec![entry(2, "debug/", 2, 1)] };
     let set = |list: &LogList| log.append_all(&[StreamAppend::set_logs(1, list)]).map(drop);
-    // A list that is refused changes nothing, also not for older versions.
     let wrong = LogList { version: 1, logs: vec![entry(2, "debug", 2, 1)] };
     assert!(matches!(set(&wrong), Err(StreamError::Setting { .. })));
-    assert_eq!(level(&disk), [3, 0, 0, 0]);
     set(&list).unwrap();
-    assert_eq!(level(&disk), [4, 0, 4, 0]);
     let end_lsn = log.log().end_lsn();
     set(&list).unwrap();
     assert_eq!(log.log().end_lsn(), end_lsn, "it is known");

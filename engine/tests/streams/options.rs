@@ -3,7 +3,7 @@
 use cairnlog_engine::Log;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::{DueOperation, Prerequisite, ReplicaStreams, StreamSubmission};
+use cairnlog_engine::internals::{DueOperation, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{
     OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings, TimestampMode,
 };
@@ -140,7 +140,7 @@ impl Leader {
         let node = Node::new(1, LOG);
         node.lead(EPOCH.get());
         let streams = ReplicaStreams::open(&node.replica).unwrap();
-        streams.fulfill(Prerequisite::Level(5)).unwrap();
+        ReplicaStreams::switch_on(&node.replica).unwrap();
         streams.lead(EPOCH).unwrap();
         let leader = Leader { node, streams };
         let part = StreamAppend::to("a").creating(StreamSettings::default()).record("old");

@@ -3,8 +3,7 @@
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 
-use super::{create, level_of, open, remove_checkpoints_and_index};
-use crate::common::{config, sim};
+use super::{create, open, remove_checkpoints_and_index};
 
 fn beginning_at(name: &str, sequence: u64) -> StreamAppend<'_> {
     StreamAppend::to(name).creating(StreamSettings::default()).skipping_to(sequence)
@@ -15,10 +14,8 @@ fn a_skip_survives_a_checkpoint_and_a_replay() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     log.append_all(&[beginning_at("zero", 0)]).unwrap();
-    assert_eq!(level_of(&disk), 3);
     let created = log.append_all(&[beginning_at("a", 70), beginning_at("empty", 5)]);
     assert_eq!(created.unwrap(), [70..70, 5..5]);
-    assert_eq!(level_of(&disk), 8);
     log.append("a", &["x", "y"]).unwrap();
 
     let check = |log: StreamLog| {
@@ -37,7 +34,7 @@ fn a_skip_survives_a_checkpoint_and_a_replay() {
 }
 
 #[test]
-fn a_refused_skip_raises_no_level() {
+fn an_invalid_skip_is_refused() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     create(&log, &["a"]);
@@ -52,15 +49,7 @@ fn a_refused_skip_raises_no_level() {
     ] {
         log.append_all(&[part]).unwrap_err();
     }
-    log.close().unwrap();
-
-    let mut config = config();
-    config.level_max = Some(7);
-    let log = StreamLog::open_on(sim(&disk), config).unwrap();
-    let refused = log.append_all(&[beginning_at("b", 7)]);
-    assert_eq!(refused, Err(StreamError::LevelMax { needed: 8, level_max: 7 }));
     log.info("b").unwrap_err();
-    assert_eq!(level_of(&disk), 3);
 }
 
 /// SKIPPING-1.
@@ -73,7 +62,6 @@ fn an_append_leaves_holes() {
     let part = StreamAppend::to("a").leaving_hole(2).record("2").record("3");
     let part = part.leaving_hole(3).record("7").committing("reader", 8);
     assert_eq!(log.append_all(&[part]).unwrap()[0], 2..8);
-    assert_eq!(level_of(&disk), 8);
     let part = StreamAppend::to("a").record("8").leaving_hole(FAR - 9);
     log.append_all(&[part.record(&FAR.to_string())]).unwrap();
 
@@ -99,7 +87,7 @@ fn an_append_leaves_holes() {
 }
 
 #[test]
-fn a_refused_hole_raises_no_level() {
+fn an_invalid_hole_is_refused() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     create(&log, &["a"]);
@@ -116,5 +104,4 @@ fn a_refused_hole_raises_no_level() {
     ] {
         log.append_all(&[part]).unwrap_err();
     }
-    assert_eq!(level_of(&disk), 3);
 }

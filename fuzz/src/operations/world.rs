@@ -147,7 +147,6 @@ impl World {
                 self.packs = true;
                 self.close();
             }
-            Operation::Unpack => self.unpack(),
             Operation::CutPower { operations } => {
                 self.has_faults = true;
                 self.disk.cut_at(self.disk.operations() + 1 + u64::from(operations));
@@ -302,20 +301,6 @@ impl World {
         self.checkpoints.note_truncated(lsn);
         self.model.acknowledged = lsn;
         self.truncate(lsn);
-    }
-
-    /// Opens the log without packing, and makes all its segments plain.
-    fn unpack(&mut self) {
-        self.packs = false;
-        self.close();
-        match self.log().unpack() {
-            Ok(()) => assert_eq!(self.log().archive().packed, 0, "O9"),
-            Err(ChangeError::Full(_)) => {}
-            Err(ChangeError::NotTaken(failure) | ChangeError::Poisoned(failure)) => {
-                self.reopen_if_failed(&failure);
-            }
-            Err(error) => panic!("unpack: {error}"),
-        }
     }
 
     fn set_cell(&mut self, bytes: u8) {

@@ -47,7 +47,7 @@ use super::edit::{Change, edit_manifest};
 use super::elements::disk_order;
 use super::fetch::{if_usable, read_checkpoint, read_intact, read_outline, retry_if_busy};
 use super::free_space::SpaceMaker;
-use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, ManifestError, Object, Span};
+use super::manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 use super::outline::Outline;
 use super::pages::PageCache;
 use super::parallel::{in_order, readers_of};
@@ -265,9 +265,7 @@ impl<'a> Round<'a> {
     ) -> Result<Compacted, BackupError> {
         let Round { store, cut, .. } = *self;
         let cache = PageCache::knowing(before_cut);
-        // The new format makes older programs refuse the backup before it has a compacted object.
-        let edited =
-            edit_manifest(store, cache, FORMAT_COMPACTED, &Change::of_cut(cut), &mut |_| ())?;
+        let edited = edit_manifest(store, cache, &Change::of_cut(cut), &mut |_| ())?;
         let block_bytes = read_block_bytes(store, &edited.outline.sparse)
             .map_err(|error| busy_if_replaced(store, before_cut, error))?;
         let filter = Filter { live: &self.live, block_bytes };
@@ -395,7 +393,7 @@ impl<'a> Round<'a> {
         let change =
             Change::new(rewritten.values().map(|new| new.object.start.lsn).collect(), replace);
         let cache = PageCache::knowing(&work.compacted.outline);
-        let edited = edit_manifest(self.store, cache, FORMAT_COMPACTED, &change, &mut |_| ())?;
+        let edited = edit_manifest(self.store, cache, &change, &mut |_| ())?;
         uploaded.lock().retain(|name| !edited.outline.sparse.lists(name));
         work.committed_at = Instant::now();
         let compacted = &mut work.compacted;

@@ -17,9 +17,6 @@
 //!          Test: `a_store_that_forbids_deletion_gets_no_endless_list`.
 //!  COPY-3. A backup keeps records that the log has lost since.
 //!          Test: `a_backup_keeps_what_the_log_has_lost`.
-//!  COPY-4. Both manifests have the format for a level before an object of that level is written.
-//!          Otherwise an older program would salvage the records before it, and report success.
-//!          Test: `both_manifests_are_raised_before_the_first_envelope` in tests/envelopes.rs.
 //!  COPY-5. A copy that adds compacted objects also adds a checkpoint at or after their horizon, or
 //!          fails. Test: `a_copy_through_gaps_brings_its_checkpoint` in tests/backup_compaction.rs.
 //!  COPY-6. No replay can check that checkpoint, so it is the one that the log has checked itself.
@@ -52,10 +49,7 @@ use super::BackupError;
 use super::compact::delete_late_uploads;
 use super::elements::disk_order;
 use super::free_space::Uploader;
-use super::manifest::{
-    FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST_COPY, Manifest, PageId,
-    Span,
-};
+use super::manifest::{Head, MANIFEST_COPY, Manifest, PageId, Span};
 use super::pages::{PageCache, delete_removed};
 use super::parallel::try_each;
 use super::source::{Source, SourceError, SourceStart, SourceState};
@@ -122,17 +116,11 @@ pub struct Copier {
     /// The nice value of an upload that is all that the backup lacks. `None` to leave it alone.
     unhurried_nice: Option<i32>,
     compression: Compression,
-    /// The format version in which the manifest is saved. It never decreases.
-    format: u32,
-    /// This copier has made sure that both manifests have at least this format.
-    raised_format: u32,
     /// `None` until the manifest is loaded, and after an attempt has failed.
     cached: Option<CachedManifest>,
-    /// Whether to page a manifest that is not paged yet.
-    begins_paging: bool,
     /// The pages that were read or written for a head that is not stored yet.
     page_cache: PageCache,
-    head_info: HeadInfo,
+    head_bytes: u64,
     /// See [`Copier::found_complete_ms`].
     found_complete_ms: Option<u64>,
     /// `None` unless this is the copier of a server.
@@ -156,15 +144,6 @@ pub struct Copier {
     /// The same for the last write of pages.
     last_paging_failed: bool,
     notes: Vec<String>,
-}
-
-/// Describes `manifest.json` as a copier has last read or written it.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct HeadInfo {
-    /// Its length.
-    pub bytes: u64,
-    /// Whether it lists pages.
-    pub is_paged: bool,
 }
 
 /// The manifest as it was last read or written, with the changes of the current copy.
@@ -213,12 +192,9 @@ impl Copier {
             upload_limit: UploadLimit::new(UploadSlots::new(1)),
             unhurried_nice: None,
             compression: Compression::Off,
-            format: FORMAT_UNCOMPRESSED,
-            raised_format: FORMAT_UNCOMPRESSED,
             cached: None,
-            begins_paging: false,
             page_cache: PageCache::default(),
-            head_info: HeadInfo::default(),
+            head_bytes: 0,
             found_complete_ms: None,
             leaseholder: None,
             may_edit: false,
@@ -247,15 +223,10 @@ impl Copier {
         self.has_backup
     }
 
-    /// Makes the next copy move the old entries of the manifest into immutable pages, so that no
-    /// copy has to rewrite them. Versions before 0.1.3 can then no longer use the backup.
-    pub fn begin_paging(&mut self) {
-        self.begins_paging = true;
-    }
-
-    /// Describes the manifest as this copier last saw it.
-    pub fn head_info(&self) -> HeadInfo {
-        self.head_info
+    /// The size of `manifest.json` as this copier last read or wrote it.
+    #[must_use]
+    pub fn head_bytes(&self) -> u64 {
+        self.head_bytes
     }
 
     /// Until when the backup of this log was complete when this copier first read it. Later values
@@ -297,16 +268,11 @@ impl Copier {
         Copier { unhurried_nice: Some(nice), ..self }
     }
 
-    /// Compresses new objects. Older versions of Cairnlog can then no longer read the backup.
-    /// Default: false.
+    /// Compresses new objects. Default: false.
     #[must_use]
     pub fn with_packing(self, packs: bool) -> Copier {
-        if packs {
-            let format = self.format.max(FORMAT_COMPRESSED);
-            Copier { compression: Compression::On, format, ..self }
-        } else {
-            Copier { compression: Compression::Off, ..self }
-        }
+        let compression = if packs { Compression::On } else { Compression::Off };
+        Copier { compression, ..self }
     }
 
     /// Copies everything that is committed and not yet in the backup. If `with_checkpoint` is set,
@@ -404,9 +370,6 @@ impl Copier {
         let mut copied_bytes = 0;
         let can_copy = self.prepare_span(source, &state)?;
         self.may_edit = can_copy && self.has_backup;
-        if self.begins_paging {
-            self.lock_out_programs_before(FORMAT_PAGED)?;
-        }
         if can_copy {
             let copied = self.copy_batches(source, &state, progress);
             if matches!(&copied, Err(BackupError::Store(error)) if error.is_full())
@@ -462,18 +425,6 @@ impl Copier {
         let result = self.store.put(MANIFEST_COPY, bytes);
         self.manifest_copy_saved_at = Some(Instant::now());
         result
-    }
-
-    /// Stores both manifests in at least this format (COPY-4). Each copier does so once, even if
-    /// the manifest has that format, because another one may have stopped between the two writes.
-    fn lock_out_programs_before(&mut self, format: u32) -> Result<(), BackupError> {
-        if self.raised_format < format {
-            self.format = self.format.max(format);
-            self.save()?;
-            self.save_manifest_copy()?;
-            self.raised_format = format;
-        }
-        Ok(())
     }
 
     fn head(&mut self) -> &mut Head {
@@ -586,7 +537,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut copier = Copier::new(Arc::new(LocalStore::new(folder.path())));
         let removed = vec![("segments/1-0".to_owned(), 0)];
-        let head = Head::new(Manifest { removed, ..manifest(&[]) }, FORMAT_UNCOMPRESSED);
+        let head = Head::new(Manifest { removed, ..manifest(&[]) });
         copier.cached = Some(CachedManifest { head, version: None, stored_removed_count: 0 });
         copier.delete_unlisted_objects(now_ms(), ExtrasPolicy::Always);
     }

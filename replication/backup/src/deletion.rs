@@ -99,7 +99,7 @@ impl<'a> Deleter<'a> {
 mod tests {
     use super::*;
     use crate::manifest::tests::manifest;
-    use crate::manifest::{Checkpoint, FORMAT_PAGED, MANIFEST, PageId, SpanPages, digest};
+    use crate::manifest::{Checkpoint, MANIFEST, PageId, SpanPages, digest};
     use crate::pages::delete_removed;
     use crate::store::LocalStore;
 
@@ -112,7 +112,7 @@ mod tests {
         let mut manifest = manifest(&[(1, 8192, 3), (2, 8192, 9), (2, 16384, 12)]);
         let parts = vec![(1, digest(b"a")), (1, digest(b"b"))];
         manifest.spans[0].checkpoints.push(Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts });
-        let mut head = Head::new(manifest, FORMAT_PAGED);
+        let mut head = Head::new(manifest);
         head.pages.push(SpanPages { epochs: vec![page()], ..SpanPages::default() });
         head
     }

@@ -192,12 +192,10 @@ impl Unlisted {
 /// that had to read these pages again could never overtake a copier.
 type FoldedPages = BTreeMap<(u64, PageId), Vec<String>>;
 
-/// Changes both manifests, and deletes the objects that they no longer list. Raises their format to
-/// at least `format_min`.
+/// Changes both manifests, and deletes the objects that they no longer list.
 pub(super) fn edit_manifest(
     store: &dyn Store,
     mut cache: PageCache,
-    format_min: u32,
     change: &Change<'_>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Edited, BackupError> {
@@ -206,11 +204,7 @@ pub(super) fn edit_manifest(
         let Loaded { outline, head: replaced, version } = cache.load(store, MANIFEST)?;
         let mut edited = Edited::of(store, outline, change)?;
         let generation = replaced.generation.saturating_add(1);
-        let mut names = if replaced.is_paged() {
-            edited.unlisted.fold(store, &mut cache, generation, &mut folded_pages)?
-        } else {
-            edited.unlisted.other_names()
-        };
+        let mut names = edited.unlisted.fold(store, &mut cache, generation, &mut folded_pages)?;
 
         // Backdate the removal by the grace period, so that the objects are due for deletion now.
         // If this process is interrupted, the next copy then deletes them.
@@ -218,14 +212,12 @@ pub(super) fn edit_manifest(
         let removed = names.iter().map(|name| (name.clone(), due_ms));
         edited.outline.sparse.removed.extend(removed);
         let Edited { outline, unlisted } = &edited;
-        let mut head = Head::new(outline.sparse.clone(), replaced.format.max(format_min));
+        let mut head = Head::new(outline.sparse.clone());
         head.lease.clone_from(&replaced.lease);
         head.dates_ahead.clone_from(&replaced.dates_ahead);
-        if head.is_paged() {
-            head.generation = generation;
-            let writer = PageWriter::new(store, &mut cache);
-            writer.write_edit(&replaced, outline, &mut head, now_ms())?;
-        }
+        head.generation = generation;
+        let writer = PageWriter::new(store, &mut cache);
+        writer.write_edit(&replaced, outline, &mut head, now_ms())?;
         let Some(deleter) = store_manifests(store, &head, &outline.sparse, &version)? else {
             // Another process has replaced the manifest, so start over.
             continue;
@@ -238,12 +230,10 @@ pub(super) fn edit_manifest(
             }
             deleted => deleted?,
         }
-        if head.is_paged() {
-            // Without the lists, a copier does not repeat these deletions.
-            names.retain(|name| PageId::of_removal_list(name).is_some());
-            deleter.delete_all(&names)?;
-            delete_unlisted_pages(store, deleter, &replaced, &head)?;
-        }
+        // Without the lists, a copier does not repeat these deletions.
+        names.retain(|name| PageId::of_removal_list(name).is_some());
+        deleter.delete_all(&names)?;
+        delete_unlisted_pages(store, deleter, &replaced, &head)?;
         return Ok(edited);
     }
     Err(BackupError::Busy)

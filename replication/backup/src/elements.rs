@@ -8,17 +8,10 @@ use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::format::batch::{
-    BatchHeader, EpochStart, may_be_compacted, may_have_envelopes, may_have_skips,
-    may_have_transactions,
-};
+use cairnlog_engine::format::batch::{BatchHeader, EpochStart, may_be_compacted};
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
-
-use super::manifest::{
-    FORMAT_COMPACTED, FORMAT_ENVELOPES, FORMAT_SKIPS, FORMAT_TRANSACTIONS, FORMAT_UNCOMPRESSED,
-};
 
 /// A cursor over elements, which checks that each element continues the previous one.
 #[derive(Debug)]
@@ -138,8 +131,8 @@ pub(super) struct CommittedPrefix {
     pub(super) epochs: Vec<EpochEntry>,
     /// Whether a repair has marked records in the prefix as lost.
     pub(super) has_lost: bool,
-    /// The oldest format of a manifest that may list the prefix.
-    pub(super) format: u32,
+    /// Whether the log of these batches may be compacted.
+    pub(super) may_be_compacted: bool,
     /// The greatest horizon of its batches; 0 if none is compacted.
     pub(super) horizon_lsn: Lsn,
 }
@@ -166,35 +159,20 @@ pub(super) fn committed_prefix(
             last_ms: 0,
             epochs: Vec::new(),
             has_lost: false,
-            format: FORMAT_UNCOMPRESSED,
+            may_be_compacted: false,
             horizon_lsn: Lsn::NONE,
         });
         prefix.bytes = element.range.end;
         prefix.end = element.end;
         if let Some(batch) = &element.batch {
             prefix.has_lost |= batch.is_lost_range();
-            prefix.format = prefix.format.max(format_for(&bytes[element.range.clone()]));
+            prefix.may_be_compacted |= may_be_compacted(&bytes[element.range.clone()]);
             prefix.horizon_lsn = prefix.horizon_lsn.max(batch.horizon_lsn());
             prefix.last_ms = batch.last_time_ms();
         }
         prefix.epochs.extend(element.epoch_start);
     }
     Ok(prefix)
-}
-
-/// The oldest format of a manifest whose readers support the format level of a batch.
-fn format_for(batch: &[u8]) -> u32 {
-    if may_have_transactions(batch) {
-        FORMAT_TRANSACTIONS
-    } else if may_have_skips(batch) {
-        FORMAT_SKIPS
-    } else if may_be_compacted(batch) {
-        FORMAT_COMPACTED
-    } else if may_have_envelopes(batch) {
-        FORMAT_ENVELOPES
-    } else {
-        FORMAT_UNCOMPRESSED
-    }
 }
 
 /// Returns the total length of the leading intact batches in `bytes`, and the log position after

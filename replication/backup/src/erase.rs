@@ -71,8 +71,6 @@ impl From<BackupErasure> for ErasureProgress {
 /// Erases what was dead at `end_lsn` from the backup of one log, after it has copied what the
 /// backup lacks. Call it when the log has committed the erasure. Never creates a backup.
 ///
-/// Versions without compaction can no longer use the backup afterwards.
-///
 /// # Errors
 /// [`BackupError`]. The backup still has all live records, and another call continues.
 pub fn erase(

@@ -22,6 +22,7 @@
 //! Crash: up to step 3, the backup stays whole. After step 4, the manifest lists missing objects
 //! before the cut. The next prune removes their entries.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -33,8 +34,7 @@ use super::edit::Edited;
 use super::fetch::{if_usable, read_outline};
 use super::listing::visit_stretches;
 use super::manifest::{
-    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, end_in,
-    number_in,
+    CHECKPOINTS, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, end_in, number_in,
 };
 use super::pages::PageCache;
 use super::store::{Replaced, Store, StoreError, Version};
@@ -57,6 +57,7 @@ const STILL_FULL: &str = "What can go without a write is deleted. If the store c
 /// Writes the objects of a copier, and keeps the reserve beside them (BACKUPFULL-2).
 #[derive(Debug, Default)]
 pub(super) struct Uploader {
+    keeps_reserve: AtomicBool,
     bucket_reserve: Mutex<BucketReserve>,
 }
 
@@ -69,15 +70,19 @@ struct BucketReserve {
 }
 
 impl Uploader {
-    /// `format` is that of the copier's manifest.
+    /// Keeps a reserve from now on. Only a log that may be compacted needs one.
+    pub(super) fn keep_reserve(&self) {
+        self.keeps_reserve.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn upload(
         &self,
         store: &dyn Store,
         name: &str,
         bytes: Vec<u8>,
-        format: u32,
     ) -> Result<(), StoreError> {
-        let needs_reserve = format >= FORMAT_COMPACTED && bytes.len() >= RESERVED_OBJECT_BYTES_MIN;
+        let needs_reserve =
+            self.keeps_reserve.load(Ordering::Relaxed) && bytes.len() >= RESERVED_OBJECT_BYTES_MIN;
         // The space is measured first. Otherwise it could be that of a reserve which a prune has
         // just deleted.
         if let Some(free_bytes) = store.free_bytes() {

@@ -26,9 +26,6 @@ mod erase;
 mod fetch;
 mod folders;
 mod free_space;
-#[cfg(test)]
-#[path = "../../tests/common/golden.rs"]
-mod golden_tests;
 mod history;
 mod lacking;
 mod listing;
@@ -55,7 +52,7 @@ use cairnlog_engine::format::version::Fault;
 pub use addresses::BackupPlace;
 pub use addresses::{KnownExtent, repair_known_backups};
 pub use copy::{Copied, Copier, Progress};
-pub use copy::{HeadInfo, PeerWriters, UploadSlots};
+pub use copy::{PeerWriters, UploadSlots};
 #[doc(hidden)]
 pub use erase::count_key;
 pub use erase::erase_copied;
@@ -68,8 +65,8 @@ pub use folders::url_of_lineage;
 pub use history::{LogBackup, Replayed};
 #[doc(hidden)]
 pub use lacking::lacking_records;
+pub use logs::has_log;
 pub use logs::{LogStore, directories, directory_of, logs_in};
-pub use logs::{PACKING_FILE_NAME, allow_default_packing, has_log};
 pub use manifest::fuzzing;
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 #[doc(hidden)]

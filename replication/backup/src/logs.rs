@@ -2,14 +2,12 @@
 //! self-contained backup in the folder `logs/2` inside the backup of log 1.
 
 use std::fmt;
-use std::fs::File;
 use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use cairnlog_client::transport::LOG_MAX;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::internals::sync_directory;
 
 use super::manifest::{MANIFEST, MANIFEST_COPY};
 use super::store::{Replaced, Store, StoreError, Version};
@@ -18,8 +16,6 @@ use super::store::{Replaced, Store, StoreError, Version};
 pub(super) const NONEXISTENT_OBJECT: &str = "none";
 /// How often [`has_log`] asks a disk that fails.
 const STAT_ATTEMPTS_MAX: usize = 3;
-/// A server packs a log by default if the log's directory has a file of this name.
-pub const PACKING_FILE_NAME: &str = "packing";
 
 /// A view of a store that is restricted to the objects of one log.
 #[derive(Clone, Debug)]
@@ -165,10 +161,4 @@ pub fn has_log(directory: &Path) -> bool {
         }
     }
     true
-}
-
-/// Lets servers pack the log in this directory by default.
-pub fn allow_default_packing(directory: &Path) -> io::Result<()> {
-    File::create(directory.join(PACKING_FILE_NAME))?.sync_all()?;
-    sync_directory(directory)
 }

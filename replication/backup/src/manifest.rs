@@ -43,22 +43,12 @@ pub(super) const SEGMENTS: &str = "segments";
 pub(super) const CHECKPOINTS: &str = "checkpoints";
 /// The folder of the pages of the manifest.
 pub(super) const PAGES: &str = "pages";
-/// The newest format version that this build reads.
-pub(super) const FORMAT: u32 = FORMAT_TRANSACTIONS;
-/// The format of a paged backup whose objects may have the format level of transactions.
-pub(super) const FORMAT_TRANSACTIONS: u32 = 7;
-/// The format of a paged backup whose objects may have the format level of skips.
-pub(super) const FORMAT_SKIPS: u32 = 6;
-/// The format of a backup whose manifest may have pages. It allows the objects of all lower ones.
-pub(super) const FORMAT_PAGED: u32 = 5;
-/// The format of a backup whose objects may have the format level of compaction.
-pub(super) const FORMAT_COMPACTED: u32 = 4;
-/// The format of a backup whose records may have envelopes, and whose objects may be compressed.
-pub(super) const FORMAT_ENVELOPES: u32 = 3;
-/// The format of a backup whose objects may be compressed.
-pub(super) const FORMAT_COMPRESSED: u32 = 2;
-/// The format of a backup without compressed objects.
-pub(super) const FORMAT_UNCOMPRESSED: u32 = 1;
+/// The format version that this build writes. It also reads all earlier ones.
+const FORMAT: u32 = 7;
+/// The oldest format version.
+const FORMAT_MIN: u32 = 1;
+/// The oldest format version in which each span lists its pages.
+const FORMAT_PAGED: u32 = 5;
 /// Length of a digest in the manifest, in hexadecimal digits.
 const DIGEST_DIGITS: usize = 32;
 /// Length of a digest in the name of an object, in hexadecimal digits.
@@ -411,6 +401,18 @@ pub(super) mod tests {
         }
     }
 
+    /// Manifests that earlier versions have written.
+    fn golden_manifests() -> Vec<Vec<u8>> {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/manifest");
+        let lines = std::fs::read_to_string(path).unwrap();
+        let mut manifests = Vec::new();
+        for (_, digits) in lines.lines().filter_map(|line| line.split_once(' ')) {
+            let byte_at = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+            manifests.push((0..digits.len()).step_by(2).map(byte_at).collect());
+        }
+        manifests
+    }
+
     #[test]
     fn a_manifest_decodes_to_itself() {
         let mut manifest = manifest(&[(1, 8192, 3), (1, 16384, 9), (2, 8192, 12)]);
@@ -422,13 +424,13 @@ pub(super) mod tests {
         manifest.spans[0].checkpoints.push(checkpoint);
         let at = position(5, 4096, 40);
         manifest.spans.push(Span::new(Some(LogStart { at, time_ms: 3, started })));
-        let formats = [manifest.encode(), Head::new(manifest.clone(), FORMAT_COMPRESSED).encode()];
-        let newest = Head::new(manifest.clone(), FORMAT_ENVELOPES).encode();
-        assert_eq!(Head::decode(&newest), Ok(Head::new(manifest.clone(), 3)));
-        for (bytes, format) in formats.iter().zip(1..) {
-            assert_eq!(Head::decode(bytes), Ok(Head::new(manifest.clone(), format)));
+        assert!(manifest.encode().starts_with(br#"{"format":7,"#));
+        assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest.clone()));
+        let of_formats_1_and_2 = golden_manifests();
+        assert_eq!(of_formats_1_and_2.len(), 2);
+        for old in of_formats_1_and_2 {
+            assert_eq!(Head::decode(&old).unwrap().encode(), manifest.encode());
         }
-        crate::golden_tests::assert_kept("manifest", formats.map(|bytes| ("Manifest", bytes)));
         let names: Vec<_> = manifest.all().map(|(name, ..)| name).collect();
         assert_eq!(names[0], "segments/00000000000000000001-0-8192-00002000");
         assert_eq!(names[1], "segments/00000000000000000001-8192-16384-00004000");
@@ -446,7 +448,7 @@ pub(super) mod tests {
         assert_eq!(name, format!("{range}-11-{}", &digest(b"living")[..8]));
         assert_eq!(Object::range_and_horizon_in(&name), Some((range, 11)));
         assert_eq!(Object::range_and_horizon_in(range), None);
-        assert_eq!(Head::decode(&manifest.encode()), Ok(Head::new(manifest, 4)));
+        assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
 
     #[test]

@@ -28,7 +28,7 @@ use super::edit::{Change, Edited, edit_manifest};
 use super::free_space::{SpaceMaker, sweep_if_full};
 use super::lacking::dropped_by_cut;
 use super::logs::logs_in;
-use super::manifest::{FORMAT_COMPACTED, Head, MANIFEST, Manifest};
+use super::manifest::{MANIFEST, Manifest};
 use super::outline::Outline;
 use super::pages::{Loaded, PageCache};
 use super::plan::Cut;
@@ -238,8 +238,7 @@ fn prune_log(
     mode: Mode,
     observer: &mut Observer<'_>,
 ) -> Result<LogPrune, BackupError> {
-    let Loaded { outline, head: Head { format, .. }, .. } =
-        PageCache::default().load(store, MANIFEST)?;
+    let Loaded { outline, .. } = PageCache::default().load(store, MANIFEST)?;
     if mode != Mode::DryRun {
         sweep_if_full(store)?;
     }
@@ -252,8 +251,7 @@ fn prune_log(
 
     let mut report = LogPrune::unchanged(planned.outline.clone());
     let mut round = None;
-    // Turning compaction on raises the format, so a lower format means that compaction is off.
-    if is_old_enough && format >= FORMAT_COMPACTED {
+    if is_old_enough {
         match checked_round(&space_maker, &outline, &planned, &cut, observer) {
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
@@ -294,7 +292,7 @@ fn prune_log(
         // The deletions are not interrupted, because the manifest has already changed.
         let progress = &mut |current| _ = observer(current);
         let cache = PageCache::knowing(&outline);
-        report.outline = edit_manifest(&space_maker, cache, format, &change, progress)?.outline;
+        report.outline = edit_manifest(&space_maker, cache, &change, progress)?.outline;
     }
     Ok(report)
 }

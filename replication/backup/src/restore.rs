@@ -53,7 +53,7 @@ use cairnlog_engine::{LogReader, Lsn, LsnRange, setters};
 use cairnlog_protocol::node_id::NodeId;
 
 use super::fetch::{if_usable, is_manifest_damaged, read_intact, read_outline, salvage_outline};
-use super::logs::{LogStore, allow_default_packing, directories, directory_of, logs_in};
+use super::logs::{LogStore, directories, directory_of, logs_in};
 use super::manifest::{MANIFEST, Manifest, ObjectRef, Span};
 use super::omitted::load_listing;
 use super::outline::{Outline, Pages};
@@ -444,8 +444,7 @@ fn reload_manifests(
     Ok(was_replaced)
 }
 
-/// Makes `node` the only member of a new cluster in each log. Like any new directory of a server,
-/// the logs are packed by default. Otherwise they would outgrow the disk of a source that was.
+/// Makes `node` the only member of a new cluster in each log.
 fn prepare_for_serving(
     folder: &Path,
     built: &[Restored],
@@ -453,7 +452,6 @@ fn prepare_for_serving(
 ) -> Result<(), RestoreError> {
     for Restored { log, .. } in built {
         let folder = directory_of(folder, *log);
-        allow_default_packing(&folder).map_err(to_log_error)?;
         go_on_alone(&folder, Some(node), false).map_err(to_log_error)?;
     }
     Ok(())

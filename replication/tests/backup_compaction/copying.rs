@@ -8,7 +8,7 @@ use cairnlog_replication::backup::{
     Target, read_manifest, verify,
 };
 
-use super::{Fixture, MARKER, config, failing_after, hooked, store_at, streams_in};
+use super::{Fixture, MARKER, config, failing_after, store_at, streams_in};
 
 /// A log that has erased records which its backup has not copied. The backup ends inside a gap.
 pub(super) fn erased_ahead_of_its_backup() -> Fixture {
@@ -110,22 +110,4 @@ fn an_interrupted_copy_through_gaps_leaves_the_last_complete_one() {
     let fixture = erased_ahead_of_its_backup();
     interrupt_copies(&fixture, &mut fixture.source());
     assert!(interrupt_copies(&fixture, &mut WithoutHorizon(fixture.source())) > 0);
-}
-
-#[test]
-fn both_manifests_are_raised_before_the_first_object_of_compaction() {
-    let fixture = Fixture::paused();
-    fixture.append("kept", b"first");
-    fixture.back_up();
-    let has_format_4 = |bytes: Vec<u8>| bytes.starts_with(b"{\"format\":4,");
-    assert!(!has_format_4(std::fs::read(fixture.backup().join("manifest.json")).unwrap()));
-
-    fixture.turn_compaction_on();
-    let backup = fixture.backup();
-    let store = hooked(&fixture.store, move |operation, name, _| {
-        let is_raised = |name: &str| has_format_4(std::fs::read(backup.join(name)).unwrap());
-        let writes_object = operation == "write" && name.starts_with("segments/");
-        !writes_object || (is_raised("manifest.json") && is_raised("manifest-copy.json"))
-    });
-    assert!(fixture.copy_to(store, false).unwrap().bytes > 0);
 }

@@ -285,7 +285,6 @@ fn a_failed_copy_keeps_the_object_that_another_one_is_about_to_list() {
     prune_all(&*fixture.store).unwrap();
     fixture.append("kept", b"both copy this record");
     let before = files_in(&fixture.backup()).len();
-    // A new copier stores the manifest once before its first upload, and that has to succeed.
     let has_uploaded = AtomicBool::new(false);
     let failing = hooked(&fixture.store, move |operation, name, _| {
         let uploads = operation == "write" && name.starts_with("segments/");

@@ -4,7 +4,7 @@ use cairnlog_engine::offline;
 use cairnlog_engine::streams::{KeyOptions, NewRecord, OptionsChange, StreamAppend};
 use cairnlog_replication::backup::{RestoreOptions, Target, verify};
 
-use super::{Fixture, hooked, prune_all, streams_in};
+use super::{Fixture, prune_all, streams_in};
 
 fn keep_last_per_key(fixture: &Fixture) {
     let change = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
@@ -20,27 +20,6 @@ fn update_keys(fixture: &Fixture) {
         let part = StreamAppend::to("prices").whole(NewRecord::new(&value).key(key));
         fixture.log.append_all(&[part]).unwrap();
     }
-}
-
-#[test]
-fn both_manifests_are_raised_before_the_first_object_with_the_option_keys() {
-    let fixture = Fixture::paused();
-    fixture.append("prices", b"no key");
-    update_keys(&fixture);
-    fixture.back_up();
-    let backup = fixture.backup();
-    let is_raised =
-        move |name: &str| std::fs::read(backup.join(name)).unwrap().starts_with(b"{\"format\":6,");
-    assert!(!is_raised("manifest.json"));
-
-    keep_last_per_key(&fixture);
-    fixture.log.checkpoint().unwrap();
-    let store = hooked(&fixture.store, move |operation, name, _| {
-        let is_object = name.starts_with("segments/") || name.starts_with("checkpoints/");
-        let writes_object = operation == "write" && is_object;
-        !writes_object || (is_raised("manifest.json") && is_raised("manifest-copy.json"))
-    });
-    assert!(fixture.copy_to(store, true).unwrap().bytes > 0);
 }
 
 #[test]

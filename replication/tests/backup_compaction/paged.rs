@@ -1,5 +1,5 @@
 //! Backups whose objects are in pages, so that each job gets an outline with gaps. The twin with
-//! which a result is compared is the same backup without pages.
+//! which a result is compared is the same backup with the few pages that its copier wrote.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ fn long_fixture() -> Fixture {
 fn paged_clone(fixture: &Fixture, page_objects: usize) -> PathBuf {
     let clone = fixture.clone_backup();
     let store = store_at(&clone);
-    let stored = std::fs::read_to_string(clone.join("manifest.json")).unwrap();
+    let stored = String::from_utf8(fixture.manifest().encode()).unwrap();
     let mut head: Value = serde_json::from_str(stored.lines().next().unwrap()).unwrap();
     let span = &mut head["spans"][0];
     let mut objects = span["objects"].as_array().unwrap().clone();
@@ -74,7 +74,6 @@ fn paged_clone(fixture: &Fixture, page_objects: usize) -> PathBuf {
         "objects": ids, "checkpoints": [], "epochs": [],
         "horizon_lsn": horizon_lsn, "bytes_after_checkpoint": 0,
     });
-    head["format"] = head["format"].as_u64().unwrap().max(5).into();
     let text = head.to_string();
     let text = format!("{text}\n{}\n", &blake3::hash(text.as_bytes()).to_hex()[..32]);
     for name in ["manifest.json", "manifest-copy.json"] {

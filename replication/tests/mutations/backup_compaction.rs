@@ -4,15 +4,6 @@ use super::Mutation;
 
 pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     Mutation {
-        what: "backups: the copier does not raise the manifests for compaction",
-        edits: &[(
-            "backup/src/elements.rs",
-            "if may_be_compacted(batch) {",
-            "if false && may_be_compacted(batch) {",
-        )],
-        test: "all::both_manifests_are_raised_before_the_first_object_of_compaction",
-    },
-    Mutation {
         what: "backups: a copy through gaps ends without a checkpoint",
         edits: &[(
             "backup/src/copy/checkpoints.rs",
@@ -42,11 +33,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a prune gives up restore points within the kept time",
-        edits: &[(
-            "backup/src/prune.rs",
-            "if is_old_enough && format",
-            "if (is_old_enough || true) && format",
-        )],
+        edits: &[("backup/src/prune.rs", "if is_old_enough {", "if is_old_enough || true {")],
         test: "all::a_prune_compacts_nothing_within_the_kept_time",
     },
     Mutation {

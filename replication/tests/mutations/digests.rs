@@ -21,8 +21,8 @@ pub(super) const DIGESTS: &[Mutation] = &[
         what: "digests: a new file gets version 1 although the log has envelopes",
         edits: &[(
             "commands/digest/subject.rs",
-            "if level >= Some(LEVEL_ENVELOPES)",
-            "if level > Some(LEVEL_ENVELOPES)",
+            "return Ok(Version::WholeRecords);",
+            "return Ok(Version::Bodies);",
         )],
         test: "all::a_digest_file_keeps_its_version",
     },

@@ -4,15 +4,6 @@ use super::Mutation;
 
 pub(super) const ENVELOPES: &[Mutation] = &[
     Mutation {
-        what: "envelopes: the level rises although a node is missing",
-        edits: &[(
-            "server/src/node/streams.rs",
-            "self.require_version(version, None, feature)?;",
-            "let _ = self.require_version(version, None, feature);",
-        )],
-        test: "all::the_level_waits_for_every_node",
-    },
-    Mutation {
         what: "envelopes: an older backup program gets batches that it cannot read",
         edits: &[(
             "server/src/server/copying.rs",
@@ -20,11 +11,6 @@ pub(super) const ENVELOPES: &[Mutation] = &[
             "if false && level > level_max {",
         )],
         test: "all::older_requests_get_bodies_or_a_reason",
-    },
-    Mutation {
-        what: "envelopes: the spare manifest keeps its format",
-        edits: &[("backup/src/copy.rs", "self.save_manifest_copy()?;", "")],
-        test: "all::both_manifests_are_raised_before_the_first_envelope",
     },
     Mutation {
         what: "envelopes: a claim contains a command",

@@ -6,15 +6,6 @@ const NODE: &str = "../../replication/server/src/node/operator/erasure.rs";
 
 pub(super) const ERASE: &[Mutation] = &[
     Mutation {
-        what: "erase: the level of compaction needs no newer node",
-        edits: &[(
-            "../../replication/server/src/node/streams.rs",
-            "(COMPACTION_VERSION, \"compaction or erasure\")",
-            "(STREAMS_VERSION, \"compaction or erasure\")",
-        )],
-        test: "all::compaction_waits_until_the_last_old_node_is_upgraded",
-    },
-    Mutation {
         what: "erase: a node that is down is left out",
         edits: &[(
             "../../replication/server/src/node/operator/asking.rs",
@@ -63,14 +54,5 @@ pub(super) const ERASE: &[Mutation] = &[
             "!has_votes",
         )],
         test: "all::a_replica_is_not_erased_without_its_cluster",
-    },
-    Mutation {
-        what: "erase: a log with compaction accepts an older node",
-        edits: &[(
-            "../../replication/server/src/node/peers/mod.rs",
-            "LEVEL_COMPACTION => COMPACTION_VERSION,",
-            "LEVEL_COMPACTION => STREAMS_VERSION,",
-        )],
-        test: "all::a_log_with_compaction_refuses_an_old_node",
     },
 ];

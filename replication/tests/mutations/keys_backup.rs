@@ -2,28 +2,6 @@
 
 use super::Mutation;
 
-/// Tests of this crate notice these.
-pub(super) const KEYS_BACKUP: &[Mutation] = &[
-    Mutation {
-        what: "keys: the copier does not raise the manifests for holes",
-        edits: &[(
-            "backup/src/elements.rs",
-            "if may_have_skips(batch) {",
-            "if false && may_have_skips(batch) {",
-        )],
-        test: "all::both_manifests_are_raised_before_the_first_object_with_the_option_keys",
-    },
-    Mutation {
-        what: "keys: a released backup copies a log with holes",
-        edits: &[(
-            "server/src/server/copying.rs",
-            "RecordForm::Whole => LEVEL_PRODUCER_BATCHES,",
-            "RecordForm::Whole => u8::MAX,",
-        )],
-        test: "server::a_client_that_states_no_level_gets_no_holes",
-    },
-];
-
 /// Tests of the program notice these.
 pub(super) const KEYS_COMMANDS: &[Mutation] = &[
     Mutation {

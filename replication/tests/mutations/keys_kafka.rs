@@ -37,11 +37,6 @@ pub(super) const KEYS_KAFKA: &[Mutation] = &[
         test: "all::an_existing_topic_gets_the_option_keys_only_with_a_change",
     },
     Mutation {
-        what: "keys: a compacted topic is refused below the format level",
-        edits: &[(TOPICS, "if !is_ruled_out {", "if !is_ruled_out || true {")],
-        test: "all::a_topic_that_cannot_have_the_option_keys_gets_a_warning",
-    },
-    Mutation {
         what: "keys: the average of a Fetch counts removed records",
         edits: &[(
             "../kafka/src/fetch/response.rs",

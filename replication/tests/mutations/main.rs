@@ -76,7 +76,6 @@ static REPLICATION: Subject = Subject {
         space::SPACE,
         survival::SURVIVAL,
         keys_clusters::KEYS_CLUSTERS,
-        keys_backup::KEYS_BACKUP,
     ],
 };
 

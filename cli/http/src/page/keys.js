@@ -35,7 +35,7 @@ export function openKeys(name, present, onDone) {
         const apply = async () => void (await change("PATCH", `v1/streams/${encodeURIComponent(name)}`, { keep_last_per_key: times }));
         if (!times) return { effect: ["No more records will be deleted by key. Deleted ones do not come back."], apply };
         const warning = `A record will be deleted once a later one with its key is ${exactDuration(times.lag_secs)} old.`;
-        const rest = `Tombstones then stay for ${exactDuration(times.tombstone_secs)}. Versions before 0.1.3 can no longer open the log.`;
+        const rest = `Tombstones then stay for ${exactDuration(times.tombstone_secs)}.`;
         const preview = await change("POST", "page/api/preview-stream", { stream: name, change: "keep_last_per_key" });
         return planOf(preview, [element("p", { class: "bad" }, warning), rest], apply);
     }

@@ -26,8 +26,7 @@ use crate::wire::ErrorCode;
 
 /// This many commits may add positions at a time. They fit between [`FULL`] and the limits.
 pub(super) const NEWCOMERS_MAX: usize = 16;
-/// From this load on, a partition is *crowded*. Earlier groups get no label, because it raises the
-/// format level, and older versions show it to clients.
+/// From this load on, a partition is *crowded*. Earlier groups get no label.
 const CROWDED: Load = Load { consumers: 400, metadata_bytes: 64 << 10 };
 /// Eviction begins at `FULL`, and ends below `EVICTION_TARGET`.
 const FULL: Load = Load { consumers: 980, metadata_bytes: 184 << 10 };

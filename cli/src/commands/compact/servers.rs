@@ -25,7 +25,7 @@ This frees the space of deleted, expired and trimmed records on all nodes, and l
   - Readers of the whole log meet gaps, and fail there unless they ask to skip them. Readers of
     streams, topics and prefixes notice nothing.
   - The undo window of all earlier deletions ends: `rollback` cannot bring their records back.
-  - There is no way back: versions without compaction can no longer open or back up the log.
+  - There is no way back: compaction cannot be turned off again.
 The backup keeps its restore points. `cairnlog du` shows how many bytes are dead.
 ";
 

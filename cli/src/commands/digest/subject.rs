@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_STREAMS};
+use cairnlog_engine::format::version::LEVEL_STREAMS;
 use cairnlog_engine::internals::RecordOrigin;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_http::health::replicas_of;
@@ -19,7 +19,6 @@ use cairnlog_replication::internals::ParsedStatus;
 use super::file::{DigestFile, Version};
 use crate::commands::partitions::Partition;
 use crate::commands::read::format::OutputRecord;
-use crate::commands::status::LEVEL_ENVELOPES;
 use crate::commands::streams::{ReadEvent, ReadRange, Streams};
 use crate::commands::{connecting, open};
 use crate::exit::Failure;
@@ -131,36 +130,31 @@ impl<'a> Subject<'a> {
         })
     }
 
-    /// The version of a file that is created now. Older programs read only version 1, so a later
-    /// one is used only for a log that may have operations or envelopes.
+    /// The version of a file that is created now: the lowest that covers all that the log may have.
     pub(super) fn version_of_new_file(&self) -> Result<Version, Failure> {
-        let level = self.level()?;
-        Ok(if self.stream.is_none() && level >= Some(LEVEL_STREAMS.into()) {
-            Version::WithoutOperations
-        } else if level >= Some(LEVEL_ENVELOPES) {
-            Version::WholeRecords
-        } else {
-            Version::Bodies
-        })
+        if self.stream.is_some() {
+            return Ok(Version::WholeRecords);
+        }
+        Ok(if self.has_streams()? { Version::WithoutOperations } else { Version::Bodies })
+    }
+
+    fn has_streams(&self) -> Result<bool, Failure> {
+        if let Streams::Directory(directory) = self.streams {
+            return Ok(open::log_reader(directory)?.has_streams());
+        }
+        let level = self.log_status()?.and_then(|status| status.format_level);
+        Ok(level >= Some(LEVEL_STREAMS.into()))
     }
 
     /// Whether compaction may remove records from the log.
     pub(super) fn may_be_compacted(&self) -> Result<bool, Failure> {
-        Ok(self.level()? >= Some(LEVEL_COMPACTION.into()))
-    }
-
-    /// The format level of the log, if it is known.
-    fn level(&self) -> Result<Option<u64>, Failure> {
-        let level = match self.streams {
+        if let Streams::Directory(directory) = self.streams {
             // The records outside of streams can be readable although the streams are not.
-            Streams::Directory(directory) => {
-                let reader = open::unless_damaged(directory, StreamReader::open(directory))?;
-                reader.map(|reader| u64::from(reader.level()))
-            }
-            // Older servers report no level.
-            Streams::Servers { .. } => self.log_status()?.and_then(|status| status.format_level),
-        };
-        Ok(level)
+            let reader = open::unless_damaged(directory, StreamReader::open(directory))?;
+            return Ok(reader.is_some_and(|reader| reader.is_compaction_on()));
+        }
+        let compaction = self.log_status()?.and_then(|status| status.compaction);
+        Ok(self.has_streams()? && compaction.is_some_and(|compaction| compaction.on == Some(true)))
     }
 
     /// The status of the subject's log. `None` for a directory, or if the server lacks that log.

@@ -7,8 +7,6 @@
 //! Invariants
 //!  EXACT-1. A run deletes no record that a client has appended. It replaces only empty streams,
 //!      and unfinished ones that end at the noted offset. Test: `an_unfinished_topic_is_replaced`.
-//!  EXACT-2. Without `--confirm`, no log rises to format level 8.
-//!      Test: `a_deleted_topic_comes_back_as_it_was`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -22,7 +20,7 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
-use super::confirming::{ask_nodes, check_space, refuse_unconfirmed, rise_of_level};
+use super::confirming::{ask_nodes, check_space};
 use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
 use super::selection::Selected;
 use super::space_watch::SpaceWatch;
@@ -205,24 +203,21 @@ impl Destination<'_> {
         Ok(())
     }
 
-    /// Refuses before anything is changed, and names all that needs `--confirm`.
+    /// Refuses before anything is changed.
     async fn check(&self, streams: &[Selected], bundle_length: usize) -> Result<(), Failure> {
         let mut empty = None;
         for bundle in streams.chunks(bundle_length) {
             let existing = self.replaceable(bundle).await?;
             empty = empty.or(existing.into_iter().find(|info| !is_untouched_copy(info)));
         }
-        if self.args.confirm {
-            return Ok(());
+        match empty {
+            Some(StreamInfo { name, .. }) if !self.args.confirm => Err(Failure::no(format!(
+                "nothing was copied. {name:?} already exists, but never had a record, and would be \
+                 replaced. Stop its consumers first, or they continue at their present offsets. To \
+                 proceed, add --confirm"
+            ))),
+            _ => Ok(()),
         }
-        let mut effects = Vec::from_iter(rise_of_level(&self.client, streams, self.args).await?);
-        if let Some(StreamInfo { name, .. }) = empty {
-            effects.push(format!(
-                "{name:?} already exists, but never had a record, and would be replaced. Stop its \
-                 consumers first, or they continue at their present offsets"
-            ));
-        }
-        refuse_unconfirmed(&effects)
     }
 
     /// The streams that are in the place of a bundle. Fails if one of them must stay (EXACT-1).

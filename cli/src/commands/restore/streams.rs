@@ -12,7 +12,7 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
-use super::confirming::{ask_nodes, check_space, refuse_unconfirmed, rise_of_level};
+use super::confirming::{ask_nodes, check_space};
 use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
 use super::search::{Search, SearchedLog};
 use super::selection::Selected;
@@ -33,9 +33,6 @@ pub(super) fn copy(
     let nodes = ask_nodes(cluster, spool)?;
     let records = connecting::run(async {
         let client = connecting::connect(cluster).await?;
-        if !args.confirm {
-            refuse_unconfirmed(rise_of_level(&client, streams, args).await?.as_slice())?;
-        }
         let mut watch = check_space(&client, nodes, streams, spool).await?;
         let mut records = 0;
         for (copied, stream) in streams.iter().enumerate() {

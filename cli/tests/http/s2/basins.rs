@@ -5,7 +5,7 @@ use std::io::Read;
 use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, event, field, follow, get, open, records};
-use crate::common::replicas::{Cluster, Loopback, logs_of};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, bare, stdout_of};
 
@@ -285,19 +285,17 @@ fn only_put_adopts_streams_and_only_then_are_they_deleted() {
 }
 
 #[test]
-fn a_basin_that_was_not_created_keeps_the_format_level() {
+fn a_basin_that_was_not_created_takes_streams_and_is_not_listed() {
     let scratch = Scratch::new();
-    let node = serve(&scratch, &["--level-max", "4"]);
+    let node = serve(&scratch, &[]);
     let express = json!({"storage_class": "express", "timestamping": {"mode": "arrival"}});
     assert_eq!(ask_with(&node, "POST", "streams/a/records", IN_BASIN, &one_record()).0, 404);
     assert_eq!(in_basin(&node, "PUT", "streams/a", &express).0, 201);
     assert_eq!(in_basin(&node, "PATCH", "streams/a", &express).0, 200);
     assert_eq!(ask_with(&node, "POST", "streams/a/records", IN_BASIN, &one_record()).0, 200);
     assert!(listed(&node, "basins", "").0.is_empty());
-    assert_error(ask(&node, "PUT", BASIN, Value::Null), 422, "invalid", "level_max");
 }
 
-/// S2CONFIG-1.
 #[test]
 #[ignore = "slow"]
 fn a_follower_serves_a_basin_in_two_logs() {
@@ -317,8 +315,6 @@ fn a_follower_serves_a_basin_in_two_logs() {
 
     succeed(first, "PUT", BASIN, &json!({"config": {"create_stream_on_append": true}}));
     succeed(second, "POST", "streams/eu%2Fplain/records", &batch);
-    let status = cluster.status(leader);
-    assert!(logs_of(&status).nth(1).unwrap()["format_level"].as_u64().unwrap() < 5, "{status}");
 
     for (age, stream) in (60..).zip(["us", "eu%2Fa", "eu%2Fb"]) {
         let timestamping = json!({"mode": "arrival", "uncapped": false});

@@ -161,7 +161,6 @@ fn a_witness_counts_kept_records() {
     cluster.start_all();
     let leader = cluster.leader();
     let leader = &cluster.nodes[&leader];
-    // The format level rises only after the leader has heard from all nodes.
     eventually("the option", || {
         match ask(leader, "PUT", "streams/b", json!({"keep_last_per_key": {}})) {
             (200 | 201, _) => Ok(()),

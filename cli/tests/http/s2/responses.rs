@@ -314,7 +314,7 @@ fn a_witness_responds_for_several_logs() {
     let (status, read) = get(&cluster.nodes[&3], "log/records?prefix=us/");
     assert_eq!((status, read["records"].as_array().map(Vec::len)), (200, Some(6)), "{read}");
 
-    // Nor does it know the format level, on which it depends whether `arrival` is stored.
+    // It also passes headers and options on.
     let witness = &cluster.nodes[&3];
     let with_header = json!({"records": [{"headers": [["h", "v"]]}]}).to_string();
     eventually("the first header", || {
@@ -323,10 +323,10 @@ fn a_witness_responds_for_several_logs() {
             response => Err(response),
         }
     });
-    for (name, mode) in [("us%2Fnew", "arrival"), ("eu", "client-prefer")] {
+    for name in ["us%2Fnew", "eu"] {
         let path = format!("streams/{name}");
         assert_eq!(ask(witness, "PUT", &path, json!({"timestamping": {"mode": "arrival"}})).0, 201);
-        assert_eq!(get(witness, &path).1["timestamping"]["mode"], mode, "{name}");
+        assert_eq!(get(witness, &path).1["timestamping"]["mode"], "arrival", "{name}");
     }
 }
 

@@ -36,11 +36,6 @@ fn configure(node: &Node, config: Value) -> Value {
     config
 }
 
-fn format_level(node: &Node) -> u64 {
-    let status: Value = serde_json::from_str(&node.get("/status").unwrap().1).unwrap();
-    status["format_level"].as_u64().unwrap()
-}
-
 /// An append with one `trim` command, in base64.
 fn trim(offset: u8) -> String {
     let body = BASE64_STANDARD.encode([0, 0, 0, 0, 0, 0, 0, offset]);
@@ -117,7 +112,6 @@ fn invalid_records_are_refused() {
         assert!(status == 422 && error["message"].as_str().unwrap().contains(named), "{error}");
     }
     assert_eq!(get(&node, "streams/a/records/tail").1["tail"]["seq_num"], 0);
-    assert!(format_level(&node) < 5);
 }
 
 #[test]
@@ -227,51 +221,22 @@ fn patch_changes_fields_and_put_replaces_them() {
     }
 }
 
-/// S2CONFIG-1.
 #[test]
-fn old_requests_keep_the_format_level() {
+fn the_storage_class_and_the_mode_arrival_are_stored() {
     let scratch = Scratch::new();
-    let old = json!({
+    let config = json!({
         "storage_class": "express",
         "timestamping": {"mode": "arrival", "uncapped": false},
         "delete_on_empty": {"min_age_secs": 0},
     });
-    let node = serve_stream(&scratch, old.clone());
-    assert_eq!(ask(&node, "PUT", "streams/a", old.clone()).0, 200);
-    assert_eq!(ask(&node, "POST", "streams", json!({"stream": "b", "config": old})).0, 201);
-    let shown = configure(&node, old.clone());
-    assert_eq!(shown["storage_class"], "standard");
-    assert_eq!(shown["timestamping"]["mode"], "client-prefer");
+    let node = serve_stream(&scratch, config.clone());
+    let shown = get(&node, "streams/a").1;
+    assert_eq!(shown["storage_class"], "express");
+    assert_eq!(shown["timestamping"]["mode"], "arrival");
+    assert_eq!(configure(&node, config), shown);
     let record = json!({"body": "a", "headers": [], "timestamp": null});
     let body = json!({"records": [record], "fencing_token": null});
     assert_eq!(ask(&node, "POST", "streams/a/records", body).0, 200);
-    assert!(format_level(&node) < 5);
-
-    assert_eq!(append(&node, &json!([{"headers": [["h", "v"]]}])).0, 200);
-    assert_eq!(format_level(&node), 5);
-    let shown = configure(&node, old.clone());
-    assert_eq!(shown["storage_class"], "express");
-    assert_eq!(shown["timestamping"]["mode"], "arrival");
-    assert_eq!(ask(&node, "PUT", "streams/c", old).0, 201);
-    assert_eq!(get(&node, "streams/c").1, shown);
-}
-
-#[test]
-fn level_max_refuses_headers_and_options() {
-    let scratch = Scratch::new();
-    let node = serve(&scratch, &["--level-max", "4"]);
-    assert_eq!(ask(&node, "PUT", "streams/a", Value::Null).0, 201);
-    let uncapped = json!({"timestamping": {"uncapped": true}});
-    for (status, error) in [
-        append(&node, &json!([{"headers": [["h", "v"]]}])),
-        ask(&node, "PUT", "streams/b", uncapped),
-    ] {
-        assert!(
-            status == 422 && error["message"].as_str().unwrap().contains("level_max"),
-            "{error}"
-        );
-    }
-    assert_eq!(get(&node, "streams/b").0, 404);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use cairnlog_engine::format::checkpoint::{Kind, parse_file_name};
 use kafka_protocol::error::ResponseError as Error;
 use serde_json::Value;
 
-use super::producer::{HOUR_MS, Producer, read_committed};
+use super::producer::{Producer, read_committed};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
@@ -106,16 +106,8 @@ fn assert_fenced(node: &Node, producer: &mut Producer, kept: &[&str]) {
     assert_eq!(read_committed(node, "a", 0), [kept, &["new"]].concat());
 }
 
-/// Returns the formats of both manifests.
-fn back_up(node: &Node, scratch: &Scratch) -> Vec<u64> {
-    let backup = scratch.path().join("backup");
-    stdout_of(node.client("backup").arg("--to").arg(&backup));
-    let format_of = |name| {
-        let manifest = std::fs::read_to_string(backup.join(name)).unwrap();
-        let head: Value = serde_json::from_str(manifest.lines().next().unwrap()).unwrap();
-        head["format"].as_u64().unwrap()
-    };
-    vec![format_of("manifest.json"), format_of("manifest-copy.json")]
+fn back_up(node: &Node, scratch: &Scratch) {
+    stdout_of(node.client("backup").arg("--to").arg(scratch.path().join("backup")));
 }
 
 fn restore(mut command: Command, scratch: &Scratch, directory: &str) -> String {
@@ -129,36 +121,6 @@ fn restore(mut command: Command, scratch: &Scratch, directory: &str) -> String {
 fn seal_segment(node: &Node) {
     let lines = format!("{}\n", "x".repeat(999)).repeat(200);
     text(feed(&mut node.client("append --stream filler --create"), lines.as_bytes()));
-}
-
-/// COPY-4.
-#[test]
-fn only_a_transactional_id_raises_the_level_and_the_manifests() {
-    let scratch = Scratch::new();
-    let node = start(&scratch.log(), &["--level-max", "8"]);
-    create_topic(&node, "a");
-    eventually("a refusal", || {
-        match Producer::try_init(Connection::to(&node), "shop", HOUR_MS).err() {
-            Some(code) if code == Error::TransactionalIdAuthorizationFailed.code() => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
-    node.wait_for_log(&["need format level 9, but `level_max` is 8"]);
-    node.stop();
-
-    let node = start(&scratch.log(), &["--level-max", "9"]);
-    assert_eq!(Connection::to(&node).produce("a", 0, &record("plain")), (0, 0));
-    assert_eq!(read_committed(&node, "a", 0), ["plain"]);
-    assert_eq!(status(&node)["format_level"], 5);
-    assert_eq!(back_up(&node, &scratch), [3, 3]);
-
-    Producer::init(&node, "shop");
-    assert_eq!(back_up(&node, &scratch), [7, 7]);
-    let printed = run(&node, "status", &[]);
-    assert!(
-        printed.contains("level 9. Versions without support for Kafka's transactions"),
-        "{printed}"
-    );
 }
 
 #[test]

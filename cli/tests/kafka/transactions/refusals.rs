@@ -9,14 +9,14 @@ use super::start_with_topic;
 use crate::common::Scratch;
 use crate::common::serving::Node;
 use crate::kafka::client::{Connection, numbered, text};
-use crate::kafka::{run, start};
+use crate::kafka::start;
 
 fn code_of_init(node: &Node, id: &str, timeout_ms: i32) -> i16 {
     Connection::to(node).call(4, init_request(id, timeout_ms)).error_code
 }
 
 #[test]
-fn an_invalid_id_or_timeout_takes_no_format_level() {
+fn an_invalid_id_or_timeout_is_refused() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let invalid = Error::InvalidRequest.code();
@@ -34,22 +34,18 @@ fn an_invalid_id_or_timeout_takes_no_format_level() {
     let find = FindCoordinatorRequest::default().with_key(text("t"));
     let codes = [1, 2].map(|kind| kafka.call(3, find.clone().with_key_type(kind)).error_code);
     assert_eq!(codes, [0, invalid]);
-    assert!(!run(&node, "status", &[]).contains("format level 9"));
 
     for id in [&"x".repeat(1000), "/", "../a//b/", " Sink: größe~1 -> \"*\" "] {
         assert_eq!(code_of_init(&node, id, HOUR_MS), 0, "{id}");
     }
-    assert!(run(&node, "status", &[]).contains("format level 9"));
 }
 
 #[test]
-fn flags_limit_the_timeout_and_rule_transactions_out() {
+fn a_flag_limits_the_timeout() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &["--kafka-transaction-timeout-max", "2h", "--level-max", "8"]);
+    let node = start(&scratch, &["--kafka-transaction-timeout-max", "2h"]);
     assert_eq!(code_of_init(&node, "t", 2 * HOUR_MS + 1), Error::InvalidTransactionTimeout.code());
-    let refused = Error::TransactionalIdAuthorizationFailed.code();
-    assert_eq!(code_of_init(&node, "t", 2 * HOUR_MS), refused);
-    node.wait_for_log(&["Kafka's transactions", "level"]);
+    assert_eq!(code_of_init(&node, "t", 2 * HOUR_MS), 0);
 }
 
 /// An id that has made room for others is as unknown as that of another server.

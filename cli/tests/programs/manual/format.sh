@@ -14,8 +14,9 @@ verdicts=$(sed 's/100 to Ada/900 to Ada/' records.json | python3 check_digests.p
 equal "$verdicts" $'changed\nwhole'
 
 # A file of version 1 covers only the bodies, and one of version 2 also the envelopes.
+head -n 1 payments.txt | sed 's/digests 2/digests 1/' >bodies.txt
 echo '{"key":"Ada","data":"1"}' | cairnlog append --dir log --stream payments --input-format json
-for file in payments.txt whole.txt; do
+for file in bodies.txt whole.txt; do
     cairnlog digest --dir log --stream payments --file $file
     verdicts=$(cairnlog read --dir log --stream payments --format json | python3 check_digests.py $file | cut -d ' ' -f 4 | sort -u)
     equal "$verdicts" whole

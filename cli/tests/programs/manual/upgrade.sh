@@ -1,6 +1,5 @@
 # shellcheck shell=bash
 # Runs the examples of cli/docs/run/upgrade.md on a cluster of three nodes of the last release.
-# `.ci/deep upgrade` repeats this with releases 0.1.3 and 0.1.2, for which the page describes a downgrade.
 
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
@@ -56,6 +55,6 @@ start_cluster 3 "$(code downgrade)"
 echo 0 | cairnlog append --stream orders/eu --create
 
 roll_out "$PROGRAM"
-if cairnlog stream create prices --keep-last-per-key; then fail "level_max has allowed compaction by key"; fi
+cairnlog stream create prices --keep-last-per-key
 roll_out "$RELEASED_CAIRNLOG"
 equal "$(cairnlog read --stream orders/eu | xargs)" '0 1 2 3 1 2 3'

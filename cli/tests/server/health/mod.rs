@@ -227,12 +227,6 @@ fn commands_for_one_log_name_the_others() {
     }
     stdout_of(&mut cairnlog("stream info hot/1", &scratch.log()));
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
-    let unpacked = cairnlog("unpack", &scratch.log()).output().unwrap();
-    assert!(stderr(&unpacked).contains("log 2 is skipped"), "{unpacked:?}");
-    assert!(
-        text(unpacked)
-            .contains("versions that support only one log still cannot open this directory")
-    );
     let resumed = cairnlog("stream resume-expiry", &scratch.log()).output().unwrap();
     assert_code(&resumed, 2);
     assert!(stderr(&resumed).contains("log 2: "), "{resumed:?}");

@@ -149,7 +149,7 @@ fn a_batch_has_every_prefix() {
 fn places_by_lengths_validates_only_the_length_of_an_envelope() {
     let both_ways = |record: &[u8]| {
         let (mut batch, header) = sample(&[record.to_vec()], &[]);
-        batch[VERSION_AT] = LEVEL_ENVELOPES;
+        batch[VERSION_AT] = crate::format::version::LEVEL_ENVELOPES;
         let prefix = record_prefix(record.len(), true);
         batch[HEADER_BYTES..][..prefix.len()].copy_from_slice(&prefix);
         (places_by_lengths(&header, &batch), record_places(&header, &batch))

@@ -11,8 +11,6 @@
 //!  PACKING-2. A new file is renamed into place only after it has been read back, and the old
 //!      file's parity is kept until that rename is durable. Test:
 //!      `a_power_cut_at_every_operation_of_packing`.
-//!  PACKING-3. The superblock keeps its flag for packed segments until no packed segment is left.
-//!      Test: `an_interrupted_unpack_can_be_repeated`.
 //!
 //! Bounds: those of `segment::rewriter`; the pace of the scrub.
 //! Threads: the holder of the scrub lock.

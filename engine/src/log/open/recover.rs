@@ -8,6 +8,7 @@ use crate::directory::file_names::{Name, classify};
 use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::directory::watermark::{self, WatermarkStore};
 use crate::disk::{Access, Entry, EntryKind};
+use crate::format::version::LEVEL_CURRENT;
 use crate::format::{Cut, Restore, Superblock};
 use crate::log::create::list;
 use crate::recovery::{
@@ -65,7 +66,11 @@ impl Opening {
         if found.segments.iter().any(|segment| segment.packed_bytes().is_some()) {
             // The superblock must record that the log has compressed ("packed") segments. An
             // offline repair may have created a new superblock without this flag.
-            self.superblock.set_packing(true)?;
+            self.superblock.allow_packing()?;
+        }
+        if self.superblock.has_streams() {
+            // Only new batches get this level. The old ones are part of the chain of checksums.
+            self.superblock.raise_level(LEVEL_CURRENT)?;
         }
         self.store_epoch_and_settings(&found, &report)?;
 

@@ -30,9 +30,8 @@ impl Scrubber {
         if self.state.lock().closed || !self.reads.segments().has(segment) {
             return Ok(false);
         }
-        // PACKING-1. When unpacking, the flag stays set until `Log::unpack` has finished
-        // (PACKING-3).
-        let flag_result = maintenance.superblock.set_packing(true);
+        // PACKING-1.
+        let flag_result = maintenance.superblock.allow_packing();
         flag_result
             .map_err(|failure| io::Error::other(self.health.handle_superblock_failure(failure)))?;
         // The old file is not recycled, because a program that copies the directory may still read

@@ -14,7 +14,6 @@ use crate::directory::file_names::{Name, classify};
 use crate::disk::{Disk, Entry};
 use crate::format::BatchHeader;
 use crate::format::checkpoint::Kind;
-use crate::format::version::LEVEL_STREAMS;
 use crate::segment::batches::Window;
 use crate::streams::CheckpointAudit;
 
@@ -51,7 +50,7 @@ pub(super) fn add_damaged(disk: &dyn Disk, entries: &[Entry], plan: &mut Plan) {
             _ => {}
         }
     }
-    plan.are_streams_lost = plan.level >= LEVEL_STREAMS && !can_restore_state;
+    plan.are_streams_lost = plan.has_streams() && !can_restore_state;
     // Without the streams, the files stay, so that `verify` and the server can report them.
     if !plan.are_streams_lost {
         plan.damaged_files.extend(unusable);

@@ -82,7 +82,7 @@ fn replace(disk: &dyn Disk, plan: &Plan, segment: &Surveyed, storage: Storage) -
     if !segment.is_packed() {
         let mut superblock = SuperblockStore::open(disk).map_err(io::Error::other)?;
         superblock.repair_copies(disk).map_err(io::Error::other)?;
-        superblock.set_packing(true).map_err(io::Error::other)?;
+        superblock.allow_packing().map_err(io::Error::other)?;
     }
     remove_segment_tables(disk)?;
     rename_durably(disk, file)?;

@@ -14,7 +14,7 @@ use crate::disk::DiskFile;
 use crate::disk::{Access, Disk, Entry};
 use crate::format::BLOCK_BYTES_MAX;
 use crate::format::to_usize;
-use crate::format::version::{LEVEL_COMPACTION, LEVEL_MIN, LEVEL_STREAMS};
+use crate::format::version::{LEVEL_PLAIN, has_streams, level_to_write};
 use crate::format::{Cut, SegmentHeader, Superblock, Trailer, file_name};
 use crate::log::first_superblock;
 use crate::recovery::{read_trailer, segment_files};
@@ -68,16 +68,15 @@ pub(super) fn derive(disk: &dyn Disk) -> Result<Superblock, RepairError> {
 /// older versions would misread its batches. Without the horizon, a rollback could revive a stream
 /// whose records are gone.
 pub(super) fn level_and_horizon(segments: &[Surveyed], entries: &[Entry]) -> (u8, Lsn) {
+    let level = segments.iter().map(|segment| segment.level).fold(LEVEL_PLAIN, u8::max);
     let of_batches = segments.iter().map(|segment| segment.horizon_lsn);
     // Only streams are compacted. In another log, a second copy was made to free a full disk.
-    let has_streams = segments.iter().any(|segment| segment.level >= LEVEL_STREAMS);
     let of_copies = entries.iter().filter_map(|entry| match classify(&entry.name) {
-        Name::Horizon(lsn) if has_streams => Some(lsn),
+        Name::Horizon(lsn) if has_streams(level) => Some(lsn),
         _ => None,
     });
     let horizon_lsn = of_batches.chain(of_copies).max().unwrap_or(Lsn::NONE);
-    let level_min = if horizon_lsn > Lsn::NONE { LEVEL_COMPACTION } else { LEVEL_MIN };
-    (segments.iter().map(|segment| segment.level).fold(level_min, u8::max), horizon_lsn)
+    (level_to_write(level), horizon_lsn)
 }
 
 /// The newest epoch in the checkpoints and the watermark.

@@ -15,7 +15,7 @@ use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::error::fault_of;
-use crate::format::version::{LEVEL_COMPACTION, LEVEL_TRANSACTIONS};
+use crate::format::version::has_streams;
 use crate::format::{Cut, CutKind, Superblock, file_name, parity, parse_file_name};
 use crate::recovery::{evidence, observe_idle, segment_files};
 use crate::segment::parity::Parity;
@@ -149,20 +149,25 @@ impl Plan {
         !self.has_new_superblock() && (self.early_end.is_some() || self.clears_data_loss())
     }
 
-    /// Whether a transaction may have lost records that no lost range marks.
+    pub(super) fn has_streams(&self) -> bool {
+        has_streams(self.level)
+    }
+
+    /// Whether a transaction may have lost records that no lost range marks. The fence has no
+    /// effect on a log without transactional ids.
     pub(super) fn needs_fence(&self) -> bool {
         let may_lack_end = self.early_end.is_some()
             || self.clears_data_loss()
             || !matches!(tail_after(self.verdict.as_ref()), Tail::TornAtWorst);
-        may_lack_end && self.level >= LEVEL_TRANSACTIONS
+        may_lack_end && self.has_streams()
     }
 
-    /// Replays a log that may be compacted, to find the checkpoints that compaction would refuse.
+    /// Replays a log with streams, to find the checkpoints that compaction would refuse.
     pub(super) fn discard_mismatching_checkpoints(
         &mut self,
         disk: &dyn Disk,
     ) -> Result<(), IoFailure> {
-        if self.level >= LEVEL_COMPACTION {
+        if self.has_streams() {
             self.mismatching_checkpoints = checkpoints::mismatching(disk, self)
                 .map_err(|error| IoFailure::new("check", "the checkpoints", error))?;
             let discarded = &self.mismatching_checkpoints;

@@ -10,7 +10,7 @@ use super::{DamagedFile, VerifyReport};
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::{Kind, file_name};
-use crate::format::version::LEVEL_STREAMS;
+use crate::format::version::has_streams;
 use crate::format::{BatchHeader, Superblock};
 use crate::recovery::read_superblock;
 use crate::streams::server::LivingCheck;
@@ -40,7 +40,7 @@ impl StreamsCheck {
         // The checkpoint of a snapshot gets its name at the end of the installation.
         let has_trimmed_streams = superblock.first_lsn > Lsn::FIRST
             && !superblock.cut.installs_snapshot()
-            && SuperblockStore::read_requirements(disk)?.level >= LEVEL_STREAMS;
+            && has_streams(SuperblockStore::read_requirements(disk)?.level);
         if horizon_lsn == Lsn::NONE && !has_trimmed_streams {
             return Ok(StreamsCheck::default());
         }

@@ -19,8 +19,6 @@ impl<'a> StreamAppend<'a> {
     /// A batch is stored only if it continues its producer's previous one. If the append is one
     /// batch, and that is among the producer's last five, nothing is written, and the result has
     /// the sequence numbers of the first attempt. In any other append, a repeated one is refused.
-    ///
-    /// The first batch raises the log to format level 7, which older versions cannot open.
     pub fn with_batch(self, batch: ProducerBatch) -> StreamAppend<'a> {
         self.with_change(Change::ProduceBatch(batch))
     }

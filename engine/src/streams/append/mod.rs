@@ -434,9 +434,6 @@ impl<'a> StreamAppend<'a> {
 
     /// Like [`StreamAppend::committing`], and keeps a text of up to 4 KiB with the position in a
     /// stream, until the consumer's next commit. The consumers of a stream have 256 KiB together.
-    ///
-    /// The first text that is not empty raises the log to format level 7, which older versions
-    /// cannot open.
     pub fn committing_with(
         self,
         consumer: &'a str,

@@ -12,9 +12,6 @@ use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
 use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
-use crate::format::version::{
-    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS, LEVEL_TRANSACTIONS,
-};
 use crate::streams::operation::Operation;
 use crate::streams::shared::last_times::LastTimes;
 use crate::streams::table::{PendingEnds, Stream, StreamTable};
@@ -34,8 +31,6 @@ pub(in crate::streams) struct Plan<'a> {
     steps: Vec<Step<'a>>,
     /// True if the append is a duplicate or changes nothing, so that nothing is written.
     is_noop: bool,
-    /// The format level that the records need, if it is above that of streams.
-    level: u8,
     /// The `end_lsn` of an erasure among the operations, or 0.
     erase_lsn: Lsn,
     /// The least helpful use of space among the records so far. `None` while no record counts.
@@ -142,11 +137,6 @@ impl<'a> Plan<'a> {
         &self.records
     }
 
-    /// The format level that the log must have for this append, or 0 for any log with streams.
-    pub(super) fn level(&self) -> u8 {
-        self.level
-    }
-
     pub(super) fn erase_lsn(&self) -> Lsn {
         self.erase_lsn
     }
@@ -168,11 +158,6 @@ impl<'a> Plan<'a> {
             Some(earlier) => Some(earlier.min(space_use)),
             None => Some(space_use),
         };
-    }
-
-    /// Notes that the append uses a feature of the level for envelopes.
-    pub(super) fn require_envelopes(&mut self) {
-        self.level = self.level.max(LEVEL_ENVELOPES);
     }
 
     pub(super) fn runs(&self) -> &[ProducerRun] {
@@ -199,24 +184,7 @@ impl<'a> Plan<'a> {
     /// Like [`Plan::push_operation`], with another right to the reserve of a full disk.
     pub(super) fn push_operation_as(&mut self, operation: Operation, space_use: SpaceUse) -> u32 {
         let first_record = self.record_count();
-        if matches!(operation, Operation::Fence { .. } | Operation::Configure { .. }) {
-            self.require_envelopes();
-        }
-        let has_metadata =
-            matches!(&operation, Operation::Commit { metadata, .. } if !metadata.is_empty());
-        if has_metadata || matches!(operation, Operation::ProduceBatch { .. }) {
-            self.level = self.level.max(LEVEL_PRODUCER_BATCHES);
-        }
-        let has_keys =
-            matches!(&operation, Operation::Configure { options, .. } if options.touches_keys());
-        if has_keys || matches!(operation, Operation::Skip { .. } | Operation::Remove(_)) {
-            self.level = self.level.max(LEVEL_SKIPS);
-        }
-        if matches!(operation, Operation::Transaction { .. }) {
-            self.level = LEVEL_TRANSACTIONS;
-        }
         if let Operation::Erase { end_lsn } = operation {
-            self.level = self.level.max(LEVEL_COMPACTION);
             self.erase_lsn = self.erase_lsn.max(Lsn::new(end_lsn));
         }
         self.note_space_use(space_use);
@@ -327,9 +295,6 @@ impl<'a> Plan<'a> {
             return;
         }
 
-        if envelopes.iter().any(|envelope| !envelope.is_empty()) {
-            self.require_envelopes();
-        }
         self.records.extend(envelopes.into_iter().zip(bodies).map(|(envelope, body)| {
             WholeRecord { envelope, body: Cow::Borrowed(body), batch_ms_min }
         }));

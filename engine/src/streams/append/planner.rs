@@ -177,10 +177,6 @@ impl<'a: 't, 't> Planner<'a, 't> {
             Target::Existing(stream) => StreamRef::Existing { id: stream.id },
             Target::New { settings, branch } => {
                 self.created_streams += 1;
-                if part.is_reserved {
-                    // Older versions would show the stream to their clients.
-                    self.plan.require_envelopes();
-                }
                 let record = self.plan.push_operation(Operation::Create {
                     stream: name.to_owned(),
                     time_ms: self.now_ms,

@@ -7,7 +7,6 @@ use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::ReadError;
 use crate::format::envelope::StreamTime;
-use crate::format::version::LEVEL_LOGS;
 use crate::log::shared::LogShared;
 use crate::streams::error::{Prerequisite, StreamError};
 use crate::streams::replica_streams::ReplicaStreams;
@@ -25,7 +24,7 @@ impl StreamAppend<'_> {
     }
 
     /// Fills in the fields whose lookup needs disk I/O, or a lock other than the table's. For a new
-    /// list of logs, also validates the list and raises the log's format level.
+    /// list of logs, also validates the list.
     ///
     /// A missing stream is not an error here. The planner refuses the append later.
     pub(in crate::streams) fn prepare(
@@ -54,7 +53,6 @@ impl StreamAppend<'_> {
                 Change::SetLogs(logs) => {
                     logs.timeline = timeline_of(shared);
                     streams.with_table(|table| logs.check_after(table.logs()))?;
-                    shared.raise_level(LEVEL_LOGS)?;
                 }
                 _ => {}
             }
@@ -100,7 +98,7 @@ impl ReplicaStreams {
     /// The superblock cannot be written, or the record cannot be read.
     pub fn fulfill(&self, prerequisite: Prerequisite) -> Result<(), StreamError> {
         match prerequisite {
-            Prerequisite::Level(level) => Ok(self.log.shared().raise_level(level)?),
+            Prerequisite::Streams => Ok(self.log.shared().enable_streams()?),
             Prerequisite::LastRecord(lsn) => self.load_last_time(lsn),
         }
     }

@@ -22,8 +22,6 @@ const HOLE_BYTES_MAX: u64 = 64 << 20;
 impl<'a> StreamAppend<'a> {
     /// Gives the next record of the stream this sequence number. The part must create the stream,
     /// without records and not as a branch. A skip to 0 adds nothing to the part.
-    ///
-    /// The first skip raises the log to format level 8, which older versions cannot open.
     #[doc(hidden)]
     pub fn skipping_to(self, next_sequence: u64) -> StreamAppend<'a> {
         if next_sequence == 0 { self } else { self.with_change(Change::Skip(next_sequence)) }

@@ -182,7 +182,7 @@ pub(in crate::streams) fn admit_append<'a>(
     if let Some(id) = &plan.committed_id {
         check_not_torn(live, shared, id)?;
     }
-    check_level(shared, &plan)?;
+    check_streams_enabled(shared, &plan)?;
     if plan.erase_lsn() > Lsn::NONE {
         shared.end_segment_before(plan.erase_lsn());
     }
@@ -251,18 +251,12 @@ fn check_no_retention(live: &LiveTable, shared: &LogShared, name: &str) -> Resul
     Ok(())
 }
 
-/// Checks that the log has the format level that a valid append needs. So an append that would be
-/// refused never raises the level.
-fn check_level(shared: &LogShared, plan: &Plan<'_>) -> Result<(), StreamError> {
-    let needed = plan.level();
-    if needed <= shared.superblock.level() {
-        return Ok(());
+/// Checks that the log has streams, unless the append has only records of no stream.
+fn check_streams_enabled(shared: &LogShared, plan: &Plan<'_>) -> Result<(), StreamError> {
+    if !shared.superblock.has_streams() && plan.operations().next().is_some() {
+        return Err(StreamError::Unprepared(Prerequisite::Streams));
     }
-    shared.check_sizes(plan.records(), plan.runs())?;
-    match shared.config.level_max {
-        Some(level_max) if level_max < needed => Err(StreamError::LevelMax { needed, level_max }),
-        _ => Err(StreamError::Unprepared(Prerequisite::Level(needed))),
-    }
+    Ok(())
 }
 
 /// Checks one operation, appends it and applies it to the table. Returns false if the log has no
@@ -275,7 +269,6 @@ pub(super) fn admit_operation(
 ) -> Result<bool, StreamError> {
     live.table.check(operation)?;
     let mut plan = Plan::of_operation(operation.clone());
-    check_level(shared, &plan)?;
     let caller = Caller::default().unless_refused_since(live.refusals());
     let Some((first_lsn, _)) = shared.try_submit(plan.records(), plan.runs(), space_use, caller)?
     else {

@@ -9,9 +9,6 @@ use crate::streams::operation::options::OptionsChange;
 
 impl<'a> StreamAppend<'a> {
     /// Adds a record with its key, headers and timestamp. Only streams accept these.
-    ///
-    /// The first such record raises the log to format level 5, which older versions cannot open.
-    /// So do commands and options. [`Config::level_max`](crate::Config::level_max) prevents that.
     #[expect(clippy::needless_pass_by_value, reason = "callers build the record in the argument")]
     #[inline]
     pub fn whole(mut self, record: NewRecord<'a>) -> StreamAppend<'a> {

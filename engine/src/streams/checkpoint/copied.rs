@@ -1,14 +1,13 @@
-//! Raises the format level of a log for a checkpoint that was copied from another log. No batch of
-//! the log may have that level yet, and an older version must not open the log.
+//! Enables the streams of a log for a checkpoint that was copied from another log. The log may have
+//! no batch with streams yet.
 //!
-//! Invariant COPIED-1. The superblock has the level that a transfer needs before it refers to the
-//! transfer. Test: `a_snapshot_raises_the_level_before_it_is_installed`.
+//! Invariant COPIED-1. The superblock says that the log has streams before it refers to a transfer
+//! with their table. Test: `a_snapshot_raises_the_level_before_it_is_installed`.
 
 use std::io;
 
 use crate::checkpoint::open_transfer;
 use crate::directory::file_names::transfer_name;
-use crate::format::version::LEVEL_COMPACTION;
 use crate::log::Truncated;
 use crate::replica::{LogStart, Replica};
 use crate::streams::error::StreamError;
@@ -17,11 +16,11 @@ use crate::streams::table::StreamTable;
 use crate::{ChangeError, IoFailure, Lsn};
 
 impl ReplicaStreams {
-    /// Like [`Replica::install_snapshot`], for a log that may have streams: first raises its format
-    /// level to what the streams in the received checkpoint need.
+    /// Like [`Replica::install_snapshot`], for a log that may have streams: first enables them, if
+    /// the received checkpoint has their table.
     ///
     /// # Errors
-    /// As for [`Replica::install_snapshot`]. The level may have risen nevertheless.
+    /// As for [`Replica::install_snapshot`]. Streams may be enabled nevertheless.
     pub fn install_snapshot(
         replica: &Replica,
         beginning: &LogStart,
@@ -29,10 +28,11 @@ impl ReplicaStreams {
         state_lsn: Lsn,
     ) -> Result<Truncated, ChangeError> {
         let shared = replica.log().shared();
-        let level = open_transfer(&*shared.disk, state_lsn, shared.log_id)
-            .and_then(|mut transfer| StreamTable::needed_level(&mut transfer));
-        match level {
-            Ok(level) => shared.raise_level(level)?,
+        let has_table = open_transfer(&*shared.disk, state_lsn, shared.log_id)
+            .and_then(|mut transfer| StreamTable::is_saved_in(&mut transfer));
+        match has_table {
+            Ok(true) => shared.enable_streams()?,
+            Ok(false) => {}
             // The snapshot has no checkpoint, or the installation refuses it for lack of one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
@@ -49,26 +49,29 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if no valid checkpoint was received for `lsn`, and
-    /// [`ChangeError::Outdated`] if the horizon is later. The level may have risen nevertheless.
+    /// [`ChangeError::Outdated`] if the horizon is later. Streams may be enabled nevertheless.
     pub fn install_checkpoint(replica: &Replica, lsn: Lsn) -> Result<(), ChangeError> {
         let shared = replica.log().shared();
         let failed = |error| IoFailure::new("read", &transfer_name(lsn), error);
-        let level = open_transfer(&*shared.disk, lsn, shared.log_id)
-            .and_then(|mut transfer| StreamTable::needed_level(&mut transfer))
+        open_transfer(&*shared.disk, lsn, shared.log_id)
+            .and_then(|mut transfer| StreamTable::is_saved_in(&mut transfer))
             .map_err(|error| ChangeError::NotTaken(failed(error)))?;
-        shared.raise_level(level.max(LEVEL_COMPACTION))?;
+        shared.enable_streams()?;
         shared.horizon.install_checkpoint(shared, lsn)
     }
 
-    /// Raises the format level of the log to what its newest checkpoint needs. Call it after saving
-    /// a checkpoint from a backup.
+    /// Enables streams if the newest checkpoint of the log has their table. Call it after saving a
+    /// checkpoint from a backup.
     ///
     /// # Errors
     /// The checkpoint cannot be read, or the superblock cannot be written.
-    pub fn raise_level_for_checkpoint(replica: &Replica) -> Result<(), StreamError> {
+    pub fn switch_on_for_checkpoint(replica: &Replica) -> Result<(), StreamError> {
         let Some(mut checkpoint) = replica.log().newest_checkpoint()? else { return Ok(()) };
-        let level = StreamTable::needed_level(&mut checkpoint)
+        let has_table = StreamTable::is_saved_in(&mut checkpoint)
             .map_err(|error| IoFailure::new("read", "the newest checkpoint", error))?;
-        Ok(replica.log().shared().raise_level(level)?)
+        if has_table {
+            ReplicaStreams::switch_on(replica)?;
+        }
+        Ok(())
     }
 }

@@ -25,10 +25,8 @@ use crate::checkpoint::{ChunkWriter, Protection};
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, transfer_name};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::to_u64;
-use crate::format::version::LEVEL_COMPACTION;
 use crate::log::later_checkpoint::LaterCheckpoint;
 use crate::log::space;
-use crate::streams::table::StreamTable;
 use crate::sync::Arc;
 
 /// The segments before `end_segment`, as judged by the later checkpoint at `lsn`.
@@ -122,8 +120,7 @@ impl LaterRound {
         let Some(content) = self.checkpoint.content.as_ref().filter(|_| is_needed) else {
             return Err(CompactionWait::CatchUp);
         };
-        let level = StreamTable::needed_level(&mut content.as_slice()).map_err(failure)?;
-        shared.raise_level(level.max(LEVEL_COMPACTION)).map_err(failure)?;
+        shared.enable_streams().map_err(failure)?;
         let claim = shared.space.claim(space::Purpose::Checkpoint, to_u64(content.len()));
         let install = || {
             // The suffix differs from that of a snapshot, which may arrive at the same time.

@@ -149,8 +149,6 @@ impl OptionsChange {
     }
 
     /// Sets [`StreamOptions::keys`], or clears it with `None`. Removed records do not return.
-    ///
-    /// Setting it raises the log to format level 8, which older versions cannot open.
     pub fn keys(mut self, keys: impl Into<Option<KeyOptions>>) -> OptionsChange {
         self.keys = Some(NewLimit(keys.into()));
         self
@@ -167,13 +165,6 @@ impl OptionsChange {
     pub fn remove_note(mut self, name: impl Into<String>) -> OptionsChange {
         self.notes.insert(name.into(), None);
         self
-    }
-
-    /// Whether the change mentions [`StreamOptions::keys`]. Older versions refuse such a change.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn touches_keys(&self) -> bool {
-        self.keys.is_some()
     }
 
     /// The change as the log stores it. It mentions `keys` only if they differ from `current`.

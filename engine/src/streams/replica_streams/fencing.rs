@@ -11,7 +11,6 @@ use super::ReplicaStreams;
 use crate::directory::fence;
 use crate::epoch::Epoch;
 use crate::error::IoFailure;
-use crate::format::version::LEVEL_TRANSACTIONS;
 use crate::replica::Replica;
 use crate::streams::error::StreamError;
 
@@ -48,8 +47,7 @@ impl ReplicaStreams {
     /// A standalone log needs no fence: it gets another timeline when it is truncated.
     pub(super) fn is_fence_requested(&self) -> Result<bool, IoFailure> {
         let shared = self.shared();
-        let may_have_ids =
-            shared.config.is_replica && shared.superblock.level() >= LEVEL_TRANSACTIONS;
+        let may_have_ids = shared.config.is_replica && shared.superblock.has_streams();
         Ok(may_have_ids && fence::is_requested(&*shared.disk)?)
     }
 }

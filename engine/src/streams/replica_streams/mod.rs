@@ -41,7 +41,6 @@ use super::shared::{LiveTable, Streams, TableGuard, leads, timeline_of};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, PendingEnds, StreamInfo, StreamPage};
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
-use crate::format::version::{LEVEL_ENVELOPES, LEVEL_STREAMS};
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::Replica;
@@ -122,26 +121,18 @@ impl ReplicaStreams {
         replica.log().has_streams()
     }
 
-    /// Whether records of the log may have envelopes: keys, headers and timestamps. Versions
-    /// without these can then neither open the log nor follow it.
-    #[must_use]
-    pub fn have_envelopes(replica: &Replica) -> bool {
-        replica.log().shared().superblock.level() >= LEVEL_ENVELOPES
-    }
-
     /// The format level of the log: which features of the on-disk format it may use.
     #[must_use]
     pub fn format_level(replica: &Replica) -> u8 {
         replica.log().shared().superblock.level()
     }
 
-    /// Durably enables streams on the log. Versions that do not support streams can no longer open
-    /// it.
+    /// Durably enables streams on the log.
     ///
     /// # Errors
     /// The superblock cannot be written.
     pub fn switch_on(replica: &Replica) -> Result<(), ChangeError> {
-        replica.log().shared().raise_level(LEVEL_STREAMS)
+        replica.log().shared().enable_streams()
     }
 
     /// Applies the committed records to the table.
@@ -536,10 +527,6 @@ impl ReplicaStreams {
     /// # Errors
     /// As for [`ReplicaStreams::read`].
     pub fn sequence_at_timestamp(&self, stream: &str, timestamp: u64) -> Result<u64, StreamError> {
-        if self.shared().superblock.level() < LEVEL_ENVELOPES {
-            // All records have the time of their arrival, for which there is a faster search.
-            return self.sequence_at_time(stream, timestamp);
-        }
         sequence_at_timestamp(&self.streams, stream, timestamp)
     }
 

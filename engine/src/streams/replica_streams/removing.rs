@@ -86,7 +86,7 @@ impl ReplicaStreams {
     }
 
     /// Whether compaction could soon have something to remove. A log that compacts by default turns
-    /// compaction on only then, because that takes an LSN and raises the format level.
+    /// compaction on only then, because that takes an LSN.
     #[doc(hidden)]
     #[must_use]
     pub fn may_have_garbage(&self) -> bool {

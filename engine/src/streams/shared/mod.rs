@@ -28,7 +28,6 @@ use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::IoFailure;
 use crate::format::Superblock;
-use crate::format::version::LEVEL_TRANSACTIONS;
 use crate::log::shared::LogShared;
 use crate::log::state::RefusalCount;
 use crate::read::View;
@@ -242,20 +241,11 @@ impl Streams {
     pub(super) fn stable_end(&self, id: Lsn) -> u64 {
         let live = self.lock();
         // Most reads take this path, which clones no stream.
-        if live.table.unsettled() == 0 || !self.may_have_transactions() {
+        if live.table.unsettled() == 0 || !live.table.has_had_transactional_ids() {
             return live.table.find_by_id(id).map_or(0, Stream::stable_end);
         }
         drop(live);
         self.final_streams(&[id]).pop().map_or(0, |stream| stream.stable_end())
-    }
-
-    /// Whether the log has the format level that transactions need.
-    pub(super) fn may_have_transactions(&self) -> bool {
-        let level = match &*self.view.lock() {
-            View::Live(shared) => shared.superblock.level(),
-            View::Snapshot(snapshot) => snapshot.level,
-        };
-        level >= LEVEL_TRANSACTIONS
     }
 
     /// Like [`Streams::committed_streams`], for the stream with this name.

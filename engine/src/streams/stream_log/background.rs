@@ -231,10 +231,7 @@ impl Work {
     fn turn_compaction_on(&self) -> Result<(), StreamError> {
         let refusals = self.refusals();
         let parts = [StreamAppend::to_log().compacting()];
-        while let Err(error) = self.streams.submit(self.streams.led(), &parts, None) {
-            let StreamError::Unprepared(prerequisite) = error else { return Err(error) };
-            self.streams.fulfill(prerequisite)?;
-        }
+        self.streams.submit(self.streams.led(), &parts, None)?;
         self.streams.log.shared().sync(Some(refusals))?;
         self.streams.follow()
     }

@@ -24,7 +24,7 @@ impl StreamLog {
     /// Turns compaction on, and now removes the records that have been dead for
     /// [`Config::undo_seconds`](crate::Config::undo_seconds). Returns when it is done.
     ///
-    /// Compaction cannot be turned off again, and versions without it can no longer open the log.
+    /// Compaction cannot be turned off again.
     ///
     /// # Errors
     /// [`StreamError::Append`] or [`StreamError::Change`]. What keeps a segment from being

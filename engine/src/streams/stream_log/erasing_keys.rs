@@ -12,9 +12,8 @@ impl StreamLog {
     /// appended meanwhile stay.
     ///
     /// If the newest record has the key, the stream first gets a
-    /// [`Command::Trim`](crate::streams::Command::Trim) that trims nothing. The log is raised to
-    /// format level 8, which older versions cannot open. After an interruption, call this again,
-    /// and [`StreamLog::erase`] if no record has the key any more.
+    /// [`Command::Trim`](crate::streams::Command::Trim) that trims nothing. After an
+    /// interruption, call this again, and [`StreamLog::erase`] if no record has the key any more.
     ///
     /// ```
     /// # use cairnlog_engine::streams::{StreamError, StreamLog};
@@ -69,10 +68,6 @@ impl StreamLog {
         self.streams.follow()?;
         let next = match search.step(&self.streams, key)? {
             KeyStep::Next(next) => next,
-            KeyStep::Unprepared(prerequisite) => {
-                self.streams.fulfill(prerequisite)?;
-                search.clone()
-            }
             KeyStep::NeedsMarker => {
                 self.change(search.marker())?;
                 search.clone()

@@ -40,7 +40,6 @@ use super::shared::LiveTable;
 use super::table::{ConsumerInfo, StreamInfo, StreamTable};
 use crate::disk::Disk;
 use crate::error::{AppendError, OpenError};
-use crate::format::version::LEVEL_STREAMS;
 use crate::log::shared::LogShared;
 use crate::log::{Manager, Ticket};
 use crate::read::Waiter;
@@ -179,8 +178,6 @@ impl StreamLog {
 
     /// Creates a stream. It exists durably when this returns.
     ///
-    /// The first stream of a log makes it unreadable for versions that do not support streams.
-    ///
     /// # Errors
     /// [`StreamError::Name`], [`StreamError::Exists`], [`StreamError::Setting`] or
     /// [`StreamError::TooMany`].
@@ -290,7 +287,7 @@ impl StreamLog {
         let shared = self.log().shared();
         shared.health.check_process().map_err(AppendError::Poisoned)?;
         if appends.iter().any(StreamAppend::may_begin_streams) {
-            shared.raise_level(LEVEL_STREAMS)?;
+            shared.enable_streams()?;
         }
         let mut appends = Cow::Borrowed(appends);
         if appends.iter().any(StreamAppend::needs_preparation) {

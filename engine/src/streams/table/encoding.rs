@@ -22,11 +22,6 @@ use crate::format::COUNT_MAX;
 use crate::format::bytes::{to_u32, to_u64};
 use crate::format::consumer::is_name;
 use crate::format::layout::{Decoder, Layout, put};
-use crate::format::version::{
-    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS,
-    LEVEL_STREAMS, LEVEL_TRANSACTIONS,
-};
-use crate::streams::names::RESERVED_PREFIX;
 use crate::{Lsn, layout};
 
 /// The start of a saved table. The last byte is the version.
@@ -216,34 +211,12 @@ impl StreamTable {
         }
     }
 
-    /// The format level that a log needs if `input` is its checkpoint. Does not keep the streams in
-    /// memory.
+    /// Whether `input` is a saved table. Checks its streams, and does not keep them in memory.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
-    pub(crate) fn needed_level(input: &mut dyn Read) -> io::Result<u8> {
-        let mut needs_envelopes = false;
-        let mut needs_batches = false;
-        let mut needs_skips = false;
-        let mut needs_transactions = false;
-        let table = StreamTable::read_with(input, |_, stream| {
-            needs_transactions |= stream.id_state().is_some() || stream.abort_lsn().is_some();
-            needs_skips |= stream.needs_level_of_skips();
-            needs_batches |= stream.needs_level_of_batches();
-            needs_envelopes |= stream.name.starts_with(RESERVED_PREFIX)
-                || stream.extras.is_some_and(|extras| extras.needs_level_of_envelopes());
-            Ok(())
-        })?;
-        Ok(match table {
-            None => LEVEL_MIN,
-            Some(_) if needs_transactions => LEVEL_TRANSACTIONS,
-            Some(_) if needs_skips => LEVEL_SKIPS,
-            Some(_) if needs_batches => LEVEL_PRODUCER_BATCHES,
-            Some(table) if table.erase_lsn().is_some() => LEVEL_COMPACTION,
-            Some(_) if needs_envelopes => LEVEL_ENVELOPES,
-            Some(table) if table.metadata.logs.is_some() => LEVEL_LOGS,
-            Some(_) => LEVEL_STREAMS,
-        })
+    pub(crate) fn is_saved_in(input: &mut dyn Read) -> io::Result<bool> {
+        Ok(StreamTable::read_with(input, |_, _| Ok(()))?.is_some())
     }
 
     /// Whether `input` is this table, apart from what checkpoints do not store exactly: the names

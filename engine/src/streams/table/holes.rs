@@ -120,11 +120,6 @@ impl Stream {
         self.cleaning()?.dated
     }
 
-    /// Whether the stream has state that versions without holes cannot read.
-    pub(super) fn needs_level_of_skips(&self) -> bool {
-        self.cleaning().is_some()
-    }
-
     /// Makes `lsn` the revision, and returns the state for the operation at that LSN to change.
     pub(super) fn revise(&mut self, lsn: Lsn) -> &mut Cleaning {
         let cleaning = self.extras.get_or_insert_default().cleaning.get_or_insert_default();

@@ -137,6 +137,8 @@ pub(crate) struct StreamTable {
     /// See [`StreamTable::hole_bytes`].
     hole_bytes: u64,
     transactions: TransactionIndex,
+    /// Whether an id was removed since the table was loaded. That may not be committed.
+    has_removed_transactional_id: bool,
     pub(super) recent: RecentChanges,
 }
 
@@ -178,6 +180,7 @@ impl StreamTable {
             removal_lsn: Lsn::NONE,
             hole_bytes: 0,
             transactions: TransactionIndex::default(),
+            has_removed_transactional_id: false,
             recent: RecentChanges::default(),
         }
     }

@@ -88,13 +88,6 @@ pub(super) struct Extras {
     pub(super) shares: Shares,
 }
 
-impl Extras {
-    /// Whether a field is set that versions without envelopes cannot read.
-    pub(super) fn needs_level_of_envelopes(&self) -> bool {
-        self.options.is_some() || self.fencing_token.is_some() || self.was_uncapped
-    }
-}
-
 impl Stream {
     pub(super) fn new(
         id: Lsn,
@@ -261,12 +254,6 @@ impl Stream {
 
     pub(in crate::streams) fn batch_producers(&self) -> Option<&BatchProducers> {
         self.extras.as_ref().map(|extras| &extras.batch_producers)
-    }
-
-    /// Whether the stream has state that versions without producer batches cannot read.
-    pub(super) fn needs_level_of_batches(&self) -> bool {
-        self.batch_producers().is_some_and(|producers| !producers.is_empty())
-            || self.consumers.iter().any(|consumer| !consumer.position.metadata.is_empty())
     }
 
     /// Removes the records before `first_sequence`. No remaining record is before `first_lsn`.

@@ -175,6 +175,11 @@ impl StreamTable {
         self.transactions.open.len() + self.transactions.idle.len()
     }
 
+    /// Whether the table has had an id since it was loaded. If not, all its records are stable.
+    pub(in crate::streams) fn has_had_transactional_ids(&self) -> bool {
+        self.has_removed_transactional_id || self.transactional_id_count() > 0
+    }
+
     pub(in crate::streams) fn open_transaction_count(&self) -> usize {
         self.transactions.open.len()
     }
@@ -431,6 +436,8 @@ impl StreamTable {
         }
         if let Some(state) = stream.id_state() {
             self.transactions.add_id(stream, state);
+        } else if before.is_some() {
+            self.has_removed_transactional_id = true;
         }
         before
     }

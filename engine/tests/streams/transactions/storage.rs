@@ -1,38 +1,22 @@
-//! Transactions and the disk: the format level, a full disk, erasure and packing.
+//! Transactions and the disk: a full disk, erasure and packing.
 
 use cairnlog_engine::Config;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::internals::TransactionFault;
-use cairnlog_engine::streams::{
-    StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
-};
+use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
 
 use super::fixture::{Leader, PRODUCER, Producer, Writer, init, letters, records};
 use crate::common::{config, config_of, sim};
-use crate::streams::{create, level_of, open, remove_checkpoints_and_index};
+use crate::streams::{create, open, remove_checkpoints_and_index};
 
 #[test]
-fn only_the_first_id_raises_the_level() {
-    let disk = SimDisk::new(1);
-    let mut limited = config();
-    limited.level_max = Some(8);
-    let log = StreamLog::open_on(sim(&disk), limited).unwrap();
+fn a_log_without_ids_knows_no_producer() {
+    let log = open(&SimDisk::new(1));
     create(&log, &["s"]);
-    let refused = log.attempt(init("x", PRODUCER));
-    assert_eq!(refused, Err(StreamError::LevelMax { needed: 9, level_max: 8 }));
-    log.close().unwrap();
-
-    let log = open(&disk);
     let x = Producer::new("x", 0);
     for part in [x.begin(), x.send("s", "a"), x.offset("s", "g", 0), x.commit()] {
         assert_eq!(log.fault(part), TransactionFault::UnknownProducer);
     }
-    log.run([records("s", "ab")]);
-    log.erase_key("s", b"b").unwrap();
-    assert_eq!(level_of(&disk), 8);
-    log.run([init("x", PRODUCER)]);
-    disk.restart_losing_all();
-    assert_eq!(level_of(&disk), 9);
 }
 
 /// Each append takes 4 KiB of a segment of 1 MiB.

@@ -18,9 +18,7 @@ use crate::BackupError;
 use crate::deletion::Deleter;
 use crate::fetch::read_outline;
 use crate::listing::visit_stretches;
-use crate::manifest::{
-    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, Manifest, Object, SEGMENTS, number_in,
-};
+use crate::manifest::{CHECKPOINTS, MANIFEST, Manifest, Object, SEGMENTS, number_in};
 use crate::outline::Outline;
 use crate::pages::read_head;
 use crate::store::{OBJECT_BYTES_MAX, Store};
@@ -62,8 +60,8 @@ pub(crate) fn delete_late_uploads(
         return Ok(());
     }
     let head = read_head(store, MANIFEST)?;
-    // Without this format or without a checkpoint, no erasure has run on the backup.
-    if head.format < FORMAT_COMPACTED || !may_be_settled(&head.recent, &names) {
+    // Without a checkpoint, no erasure has run on the backup.
+    if !may_be_settled(&head.recent, &names) {
         return Ok(());
     }
     let mut outline = read_outline(store)?;

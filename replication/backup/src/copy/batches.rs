@@ -46,8 +46,8 @@ struct ObjectMetadata {
     replaced_count: usize,
     /// Whether a repair has marked records in the object as lost.
     has_lost: bool,
-    /// The oldest format of a manifest that may list the object.
-    format: u32,
+    /// Whether the log of its batches may be compacted.
+    may_be_compacted: bool,
     /// The greatest horizon of its batches; 0 if none is compacted.
     horizon_lsn: Lsn,
 }
@@ -91,7 +91,9 @@ impl Copier {
             let mut uploads = VecDeque::new();
             while let Some(ObjectToUpload { new, content }) = next {
                 self.take_upload_slot(&mut uploads)?;
-                self.lock_out_programs_before(new.format)?;
+                if new.may_be_compacted {
+                    uploader.keep_reserve();
+                }
                 let end = new.object.end;
                 // A thread cannot raise its priority again, so each upload gets its own.
                 let is_only_object = copied_bytes == 0 && end.lsn >= state.commit_lsn;
@@ -104,7 +106,6 @@ impl Copier {
                 // Compacted batches are mostly padding.
                 let compression =
                     if horizon_lsn > Lsn::NONE { Compression::On } else { compression };
-                let format = self.format;
                 let (store, uploader, name_sender) = (&store, &uploader, &name_sender);
                 let thread = thread::Builder::new().spawn_scoped(scope, move || {
                     if let Some(nice) = nice {
@@ -114,7 +115,7 @@ impl Copier {
                     name_sender.send(object.name()).expect("the receiver outlives the threads");
                     let stored = compression.apply(content);
                     let start = Instant::now();
-                    uploader.upload(&**store, &object.name(), stored, format)?;
+                    uploader.upload(&**store, &object.name(), stored)?;
                     Ok(Uploaded { object, time: start.elapsed() })
                 });
                 let thread = thread.map_err(|error| {
@@ -252,7 +253,7 @@ fn read_object(
         epochs: committed.epochs,
         replaced_count: 0,
         has_lost: committed.has_lost,
-        format: committed.format,
+        may_be_compacted: committed.may_be_compacted,
         horizon_lsn: committed.horizon_lsn,
     };
     Ok(Some(ObjectToUpload { new, content }))

@@ -118,7 +118,7 @@ impl Copier {
             let name = checkpoint.names().last().expect("a part was added");
             self.uploaded.push(name.clone());
             let stored = self.compression.apply(content);
-            self.uploader.upload(&*self.store, &name, stored, self.format)?;
+            self.uploader.upload(&*self.store, &name, stored)?;
         }
         self.add_checkpoint(checkpoint);
         Ok(())

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use cairnlog_datadir::wall_clock::now_ms;
 
-use super::{CachedManifest, Copier, HeadInfo, is_within};
+use super::{CachedManifest, Copier, is_within};
 use crate::BackupError;
-use crate::manifest::{FORMAT_COMPACTED, Head, MANIFEST, MANIFEST_COPY, Manifest, SpanPages};
+use crate::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, SpanPages};
 use crate::pages::{PageCache, PageWriter, fold_removed};
 use crate::scrub::ScrubState;
 use crate::source::SourceState;
@@ -81,13 +81,9 @@ impl Copier {
     fn fetch_manifest(&mut self, state: &SourceState) -> Result<CachedManifest, BackupError> {
         if let Some((bytes, version)) = self.store.get(MANIFEST)? {
             let head = Head::decode(&bytes)?;
-            // This may be the manifest of another log, which must not turn paging on.
-            self.format = self.format.max(head.format.min(FORMAT_COMPACTED));
-            self.head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
-            if head.is_paged() {
-                // A spare copy that has raced with a prune may list deleted pages.
-                self.manifest_copy_saved_at = None;
-            }
+            self.head_bytes = bytes.len() as u64;
+            // A spare copy that has raced with a prune may list deleted pages.
+            self.manifest_copy_saved_at = None;
             let stored_removed_count = head.recent.removed.len();
             return Ok(CachedManifest { head, version: Some(version), stored_removed_count });
         }
@@ -95,7 +91,7 @@ impl Copier {
             return Err(BackupError::Gone);
         }
         Ok(CachedManifest {
-            head: Head::new(Manifest::new(state.log_id, state.lineage_id), self.format),
+            head: Head::new(Manifest::new(state.log_id, state.lineage_id)),
             version: None,
             stored_removed_count: 0,
         })
@@ -120,14 +116,11 @@ impl Copier {
     pub(super) fn save(&mut self) -> Result<(), BackupError> {
         let CachedManifest { head, version, stored_removed_count } =
             self.cached.as_mut().expect("the manifest is loaded");
-        head.format = head.format.max(self.format);
         let mut paging_error = None;
-        if head.is_paged() {
-            head.pages.resize_with(head.recent.spans.len(), SpanPages::default);
-            match shrunk(&*self.store, &mut self.page_cache, head) {
-                Ok(smaller) => *head = smaller,
-                Err(error) => paging_error = Some(error),
-            }
+        head.pages.resize_with(head.recent.spans.len(), SpanPages::default);
+        match shrunk(&*self.store, &mut self.page_cache, head) {
+            Ok(smaller) => *head = smaller,
+            Err(error) => paging_error = Some(error),
         }
         if let Some(leaseholder) = &self.leaseholder {
             leaseholder.renew(&mut head.lease, now_ms());
@@ -135,7 +128,7 @@ impl Copier {
 
         let start = Instant::now();
         let bytes = head.encode();
-        let head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
+        let head_bytes = bytes.len() as u64;
         let new_version = self.store.replace(MANIFEST, bytes, version.as_ref())?;
         self.save_times.record(start.elapsed());
         self.saved_at = Some(Instant::now());
@@ -151,7 +144,7 @@ impl Copier {
         }
         *version = Some(new_version);
         *stored_removed_count = head.recent.removed.len();
-        self.head_info = head_info;
+        self.head_bytes = head_bytes;
         self.page_cache = PageCache::default();
         self.note_paging(paging_error);
         Ok(())

@@ -15,9 +15,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_COMPACTED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head,
-    Lease, Manifest, ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon,
-    hex, parse_hex,
+    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_MIN, FORMAT_PAGED, Head, Lease, Manifest,
+    ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon, hex, parse_hex,
 };
 
 pub(crate) const CONTRADICTION: ManifestError =
@@ -27,12 +26,10 @@ pub(crate) const CONTRADICTION: ManifestError =
 pub(crate) type PageTexts = BTreeMap<PageId, String>;
 
 impl Manifest {
-    /// Encodes the manifest of a backup in which only compacted objects are compressed.
+    /// Encodes the manifest as a head that has all entries.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let is_compacted = self.spans.iter().any(|span| span.horizon_lsn() > Lsn::NONE);
-        let format = if is_compacted { FORMAT_COMPACTED } else { FORMAT_UNCOMPRESSED };
-        Head::new(self.clone(), format).encode()
+        Head::new(self.clone()).encode()
     }
 
     /// Decodes a manifest without pages. [`read_manifest`](crate::read_manifest) reads any
@@ -54,8 +51,8 @@ impl Head {
         let manifest = &self.recent;
         let spans = manifest.spans.iter().enumerate();
         let stored = StoredManifest {
-            format: self.format,
-            generation: self.is_paged().then_some(self.generation),
+            format: FORMAT,
+            generation: Some(self.generation),
             log_id: hex(manifest.log_id),
             lineage_id: hex(manifest.lineage_id),
             cell: manifest.cell.clone(),
@@ -80,7 +77,7 @@ impl Head {
     pub(super) fn from_json(json: &[u8]) -> Result<Head, ManifestError> {
         let not_a_manifest = |_| ManifestError::Damaged("it is not valid manifest JSON");
         let StoredFormat { format } = serde_json::from_slice(json).map_err(not_a_manifest)?;
-        if !(FORMAT_UNCOMPRESSED..=FORMAT).contains(&format) {
+        if !(FORMAT_MIN..=FORMAT).contains(&format) {
             return Err(ManifestError::Newer(format));
         }
 
@@ -248,11 +245,13 @@ struct StoredManifest {
 impl StoredManifest {
     /// `None` if an id is invalid, or the parts of a span do not fit together.
     fn decode(self) -> Option<Head> {
-        let pages: Vec<_> = self.spans.iter().filter_map(|span| span.pages.clone()).collect();
+        let mut pages: Vec<_> = self.spans.iter().filter_map(|span| span.pages.clone()).collect();
         let paged_count = if self.format >= FORMAT_PAGED { self.spans.len() } else { 0 };
         if pages.len() != paged_count {
             return None;
         }
+        // An older format is like a head whose entries have not been moved into pages yet.
+        pages.resize_with(self.spans.len(), SpanPages::default);
         let recent = Manifest {
             log_id: parse_hex(&self.log_id)?,
             lineage_id: parse_hex(&self.lineage_id)?,
@@ -262,14 +261,7 @@ impl StoredManifest {
             removed: self.removed,
         };
         let generation = self.generation.unwrap_or(0);
-        Some(Head {
-            format: self.format,
-            generation,
-            recent,
-            pages,
-            lease: self.lease,
-            dates_ahead: self.dates_ahead,
-        })
+        Some(Head { generation, recent, pages, lease: self.lease, dates_ahead: self.dates_ahead })
     }
 }
 
@@ -292,7 +284,7 @@ impl StoredSpan {
         let first_after_pages = span.objects.first().filter(|_| has_paged_objects);
         StoredSpan {
             start: span.start.as_ref().map(StoredStart::of),
-            pages: pages.cloned(),
+            pages: Some(pages.cloned().unwrap_or_default()),
             pages_end: first_after_pages.map(|first| StoredPosition::of(&first.start)),
             objects: span.objects.iter().map(StoredObject::of).collect(),
             checkpoints: span.checkpoints.clone(),

@@ -1,7 +1,7 @@
 //! The *head* of a manifest: the content of `manifest.json`. No I/O.
 //!
-//! In a paged manifest, the oldest objects, checkpoints and epochs of each span are in *pages*,
-//! which the head only names. In any other manifest, the head has all entries.
+//! The oldest objects, checkpoints and epochs of each span are in *pages*, which the head only
+//! names.
 //!
 //! Invariants
 //!  HEAD-1. The head keeps the newest entry of each list, and all objects that a new one can
@@ -14,7 +14,7 @@ use cairnlog_datadir::dates_ahead::NotedDates;
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT_PAGED, Manifest, PAGES, digest};
+use super::{Manifest, PAGES, digest};
 
 /// The end of the name of a page's spare copy.
 const COPY_SUFFIX: &str = "-copy";
@@ -25,8 +25,7 @@ const PAGE_DIGEST_DIGITS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    pub(crate) format: u32,
-    /// The number of edits since paging began. A copier does not change it.
+    /// The number of edits. A copier does not change it.
     pub(crate) generation: u64,
     /// The manifest without the entries that are in pages.
     pub(crate) recent: Manifest,
@@ -73,19 +72,14 @@ pub(crate) struct PageId {
 
 impl Head {
     /// A head that has all entries of the manifest.
-    pub(crate) fn new(manifest: Manifest, format: u32) -> Head {
+    pub(crate) fn new(manifest: Manifest) -> Head {
         Head {
-            format,
             generation: 0,
             recent: manifest,
             pages: Vec::new(),
             lease: None,
             dates_ahead: NotedDates::default(),
         }
-    }
-
-    pub(crate) fn is_paged(&self) -> bool {
-        self.format >= FORMAT_PAGED
     }
 
     pub(crate) fn page_ids(&self) -> impl Iterator<Item = PageId> {

@@ -14,8 +14,7 @@ use crate::fetch::if_usable;
 use crate::listing::visit_stretches;
 use crate::manifest::tests::{manifest, position};
 use crate::manifest::{
-    Checkpoint, FORMAT_PAGED, Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PAGES, PageId, Span,
-    digest,
+    Checkpoint, Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PAGES, PageId, Span, digest,
 };
 use crate::store::{MemoryStore, Replaced, Store, StoreError, Version};
 use crate::{BackupError, Copier, DirectorySource, Source, read_manifest, read_outline, verify};
@@ -125,7 +124,7 @@ fn save(store: &dyn Store, head: &mut Head, now_ms: u64) {
 /// A backup that has grown in steps of 20 objects.
 fn grown_store(steps: usize) -> MeteredStore {
     let store = MeteredStore::default();
-    let mut head = Head::new(manifest_of(0), FORMAT_PAGED);
+    let mut head = Head::new(manifest_of(0));
     for _ in 0..steps {
         for _ in 0..20 {
             extend(&mut head.recent.spans[0]);
@@ -142,7 +141,7 @@ fn compact(store: &dyn Store, index: usize) -> Result<Manifest, BackupError> {
         Ok(())
     };
     let change = Change::new(Vec::new(), change);
-    let edited = edit_manifest(store, PageCache::default(), FORMAT_PAGED, &change, &mut |_| ())?;
+    let edited = edit_manifest(store, PageCache::default(), &change, &mut |_| ())?;
     edited.outline.into_whole(store)
 }
 
@@ -153,7 +152,7 @@ fn page_ids(store: &dyn Store) -> Vec<PageId> {
 /// Runs 2,400 rounds, 2 s apart, each of which replaces an object. Together they add `added` ones.
 fn assert_rounds_within(objects: usize, added: u64, bytes_max: usize) {
     let store = MeteredStore::default();
-    let mut head = Head::new(manifest_of(objects), FORMAT_PAGED);
+    let mut head = Head::new(manifest_of(objects));
     save(&store, &mut head, START_MS);
     let first_bytes = store.take_traffic().written_bytes;
     let mut written = Vec::new();
@@ -214,10 +213,7 @@ fn a_round_writes_and_reads_little() {
 
     let mut copier = Copier::new(store.clone());
     copier.copy(&mut append(), true, &mut |_| ()).unwrap();
-    assert!(!read_head(&*store, MANIFEST).unwrap().is_paged());
-    copier.begin_paging();
-    copier.copy(&mut append(), false, &mut |_| ()).unwrap();
-    assert!(read_head(&*store, MANIFEST_COPY).unwrap().is_paged(), "COPY-4");
+    assert!(read_head(&*store, MANIFEST_COPY).unwrap().page_ids().next().is_some());
 
     store.take_traffic();
     let mut source = append();
@@ -247,7 +243,6 @@ fn the_copy_goes_on_without_pages() {
 
     store.fails_page_writes.store(true, Ordering::Relaxed);
     let mut copier = Copier::new(store.clone());
-    copier.begin_paging();
     assert_eq!(copier.copy(&mut source, true, &mut |_| ()).unwrap().end_lsn, state.end_lsn);
     let notes = copier.take_notes();
     assert!(matches!(&notes[..], [note] if note.contains("it is denied")), "{notes:?}");
@@ -375,7 +370,7 @@ fn a_large_prune_leaves_a_small_head_and_a_copier_can_finish_it() {
     // The prune stops after its first deletion.
     let interrupt = &mut |_| store.inner.fail_after(Some(0));
     let change = Change::new(Vec::new(), change);
-    assert!(edit_manifest(&store, PageCache::default(), FORMAT_PAGED, &change, interrupt).is_err());
+    assert!(edit_manifest(&store, PageCache::default(), &change, interrupt).is_err());
     store.inner.fail_after(None);
 
     let head = read_head(&store, MANIFEST).unwrap();
@@ -389,7 +384,7 @@ fn a_large_prune_leaves_a_small_head_and_a_copier_can_finish_it() {
 /// A backup with several full pages of objects.
 fn long_store() -> MeteredStore {
     let store = MeteredStore::default();
-    save(&store, &mut Head::new(manifest_of(8000), FORMAT_PAGED), START_MS);
+    save(&store, &mut Head::new(manifest_of(8000)), START_MS);
     store
 }
 
@@ -407,10 +402,10 @@ fn a_prune_finishes_its_deletions_after_another_edit() {
     let mut other = Some(Change::new(Vec::new(), |_| Ok(())));
     let overtake = &mut |_| {
         if let Some(other) = other.take() {
-            edit_manifest(&store, PageCache::default(), 0, &other, &mut |_| ()).unwrap();
+            edit_manifest(&store, PageCache::default(), &other, &mut |_| ()).unwrap();
         }
     };
-    edit_manifest(&store, PageCache::default(), 0, &prune, overtake).unwrap();
+    edit_manifest(&store, PageCache::default(), &prune, overtake).unwrap();
     assert!(names.iter().all(|name| store.head(name).unwrap().is_none()));
 }
 
@@ -438,7 +433,7 @@ fn an_edit_holds_and_writes_only_the_pages_that_it_changes() {
 
     store.take_traffic();
     let change = Change::new(vec![old.start.lsn], replace);
-    edit_manifest(&store, PageCache::knowing(&outline), 0, &change, &mut |_| ()).unwrap();
+    edit_manifest(&store, PageCache::knowing(&outline), &change, &mut |_| ()).unwrap();
     let traffic = store.take_traffic();
     assert!(traffic.written_bytes < 400 << 10, "{traffic:?}");
     assert_eq!(read_manifest(&store).unwrap().spans, expected.spans);

@@ -229,7 +229,7 @@ impl<'a> Builder<'a> {
         });
         written?;
         saved.map_err(to_log_error)?;
-        ReplicaStreams::raise_level_for_checkpoint(replica).map_err(to_log_error)
+        ReplicaStreams::switch_on_for_checkpoint(replica).map_err(to_log_error)
     }
 
     /// Opens the log as a follower's replica, at the start of the plan.

@@ -19,7 +19,7 @@ use crate::BackupError;
 use crate::compact::delete_late_uploads;
 use crate::copy::Compression;
 use crate::fetch::{Fetched, fetch_object};
-use crate::manifest::{FORMAT_COMPRESSED, MANIFEST, ObjectRef, PAGES, PageId, digest, hex};
+use crate::manifest::{MANIFEST, ObjectRef, PAGES, PageId, digest, hex};
 use crate::pages::{FetchedPage, fetch_page, read_head};
 use crate::parallel::screen;
 use crate::store::{StoreError, Version};
@@ -91,8 +91,7 @@ impl Round<'_> {
     fn rewrite(&mut self, entry: &Entry<'_>, content: Vec<u8>) -> Result<bool, BackupError> {
         let name = &entry.stored.name;
         assert_restores_object(&entry.stored, &content);
-        let allows_packing = read_head(self.store, MANIFEST)?.format >= FORMAT_COMPRESSED;
-        let packs = allows_packing && (self.settings.is_packed || entry.is_compacted());
+        let packs = self.settings.is_packed || entry.is_compacted();
         let compression = if packs { Compression::On } else { Compression::Off };
         if let Some(version) = self.version_to_replace(name)?
             && self.look_up_in_manifest(entry)?

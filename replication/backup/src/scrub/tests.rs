@@ -14,9 +14,7 @@ use tempfile::TempDir;
 use super::{DAMAGED_MAX, Round, ScrubHost, ScrubSettings, ScrubState};
 use crate::edit::{Change, edit_manifest};
 use crate::manifest::tests::{manifest, position};
-use crate::manifest::{
-    Checkpoint, FORMAT_PAGED, Head, MANIFEST, Manifest, Object, PAGES, SEGMENTS, digest,
-};
+use crate::manifest::{Checkpoint, Head, MANIFEST, Manifest, Object, PAGES, SEGMENTS, digest};
 use crate::pages::{PageCache, PageWriter, read_head};
 use crate::store::{COLD_STORAGE, LocalStore, Replaced, Store, StoreError, Version};
 use crate::{BackupError, read_manifest, verify};
@@ -84,7 +82,7 @@ impl Backup {
             inner.put(&name, content.into()).unwrap();
         }
         first.spans[0].checkpoints.push(checkpoint);
-        let mut head = Head::new(first, FORMAT_PAGED);
+        let mut head = Head::new(first);
         head.pages.resize_with(1, Default::default);
         inner.put(MANIFEST, head.encode()).unwrap();
         std::fs::create_dir(folder.path().join(SEGMENTS)).unwrap();
@@ -148,8 +146,7 @@ impl Backup {
                 self.inner.put(&object.name(), b"living".to_vec()).map_err(BackupError::from)
             };
             let erase = Change::new(Vec::new(), erase);
-            edit_manifest(&self.inner, PageCache::default(), FORMAT_PAGED, &erase, &mut |_| ())
-                .unwrap();
+            edit_manifest(&self.inner, PageCache::default(), &erase, &mut |_| ()).unwrap();
             self.is_erased.store(true, Ordering::Relaxed);
         }
         *left = left.and_then(|left| left.checked_sub(1));
@@ -354,8 +351,7 @@ fn a_repair_that_undoes_an_erasure_deletes_its_object() {
         Ok(())
     };
     let advance = Change::new(Vec::new(), advance);
-    edit_manifest(&backup.inner, PageCache::default(), FORMAT_PAGED, &advance, &mut |_| ())
-        .unwrap();
+    edit_manifest(&backup.inner, PageCache::default(), &advance, &mut |_| ()).unwrap();
     let name = backup.names().remove(0);
     backup.inner.put(&name, b"rotten".to_vec()).unwrap();
     assert_eq!(backup.scrub(&Host::default()).damage(), None);

@@ -19,7 +19,7 @@ impl Client {
     /// [`erasure`](Self::erasure), or `None` if the log has no record of that age.
     ///
     /// These deletions can then no longer be undone, and the backup loses its earlier restore
-    /// points. The call turns compaction on, so older versions can no longer open the log.
+    /// points. The call turns compaction on.
     ///
     /// ```
     /// # use std::time::Duration;

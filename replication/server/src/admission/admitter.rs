@@ -73,8 +73,7 @@ pub(crate) enum Admission {
     WaitForCapacity,
     /// The leader drains for a successor. Retry when the intake has changed.
     WaitForHandover,
-    /// The table of streams needs something from the disk, or a higher format level. Retry after
-    /// [`ReplicaStreams::fulfill`].
+    /// The table of streams needs something from the disk. Retry after [`ReplicaStreams::fulfill`].
     Unprepared(Prerequisite),
 }
 

@@ -13,9 +13,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use cairnlog_engine::format::version::LEVEL_ENVELOPES;
 use cairnlog_engine::internals::ConsumerFilter;
-use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, ReplicaStreams, StreamInfo, StreamUse};
+use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, StreamInfo};
 use cairnlog_engine::{Epoch, Lsn};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -31,7 +30,6 @@ use crate::node::LocalNode;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
-use crate::status::parsed::ParsedStatus;
 use crate::traffic::Requester;
 use crate::traffic::changes::{Change, PendingChanges};
 use crate::wire::prefix::Scan;
@@ -143,34 +141,6 @@ impl NodeStreams {
     #[must_use]
     pub fn lineage(&self, log: u32) -> u32 {
         self.log(log).map_or(0, |log| log.lineage_digest())
-    }
-
-    /// Whether the log that has or would get this stream already has the format level for
-    /// envelopes and options.
-    ///
-    /// # Errors
-    /// The leader of that log does not respond.
-    pub async fn log_has_envelopes(&self, stream: &str) -> Result<bool, ClientError> {
-        let number = match self.look(stream, StreamUse::Look).await {
-            Ok(info) => info.log,
-            Err(ClientError::Stream(_)) => self.list_of_logs().await?.log_of(stream),
-            Err(error) => return Err(error),
-        };
-        let node = self.log(number)?.node()?;
-        // The level never decreases, so only a replica without it can be out of date.
-        if node.log().is_some_and(|log| ReplicaStreams::have_envelopes(log.replica())) {
-            return Ok(true);
-        }
-
-        let status = match status_of_leader(&node).await? {
-            Some(status) => status,
-            // The witness of a new log may not know its leader yet.
-            None if node.context.config.is_witness() => node.client().status().await?,
-            None => return Ok(false),
-        };
-        let status = ParsedStatus::from_text(&status);
-        // Older leaders report no level.
-        Ok(status.format_level >= Some(LEVEL_ENVELOPES.into()))
     }
 
     /// The epoch in which this node leads log 1, as far as it knows. `None` if it does not lead.

@@ -6,15 +6,10 @@
 //!      version that supports streams. See `Log::enable_streams`.
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
-//!  NODESTREAMS-3. The log reaches the format level of envelopes, or a later one, only when every
-//!      other node is known to have a version that supports it. See `Log::fulfill`.
 
 use std::sync::Arc;
 
 use cairnlog_engine::Epoch;
-use cairnlog_engine::format::version::{
-    LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS, LEVEL_TRANSACTIONS,
-};
 use cairnlog_engine::internals::{ConsumerFilter, DueOperation, Prerequisite};
 use cairnlog_engine::streams::{
     CompactionStatus, LogList, ReplicaStreams, StreamAppend, StreamError, StreamInfo,
@@ -25,10 +20,7 @@ use super::other_nodes::RemoteError;
 use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
 use crate::boxed::BoxFuture;
-use crate::transport::{
-    BATCHES_VERSION, COMPACTION_VERSION, SKIPS_VERSION, STREAMS_VERSION, TRANSACTIONS_VERSION,
-};
-use crate::wire::envelopes::ENVELOPES_VERSION;
+use crate::transport::STREAMS_VERSION;
 use crate::wire::messages::Response;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
 use crate::wire::streams::StreamRefusal;
@@ -167,27 +159,7 @@ impl Log {
         self: &Arc<Self>,
         prerequisite: Prerequisite,
     ) -> Result<(), Failure> {
-        if let Prerequisite::Level(level) = prerequisite {
-            let (version, feature) = if level >= LEVEL_TRANSACTIONS {
-                (TRANSACTIONS_VERSION, "Kafka's transactions")
-            } else if level >= LEVEL_SKIPS {
-                (SKIPS_VERSION, "compaction by key, the erasure of a key or restored offsets")
-            } else if level >= LEVEL_PRODUCER_BATCHES {
-                (BATCHES_VERSION, "Kafka's idempotent producers or the metadata of offsets")
-            } else if level >= LEVEL_COMPACTION {
-                (COMPACTION_VERSION, "compaction or erasure")
-            } else {
-                (ENVELOPES_VERSION, "keys, headers, timestamps, commands or stream options")
-            };
-            // A witness counts too: it serves clients, and would return records without envelopes,
-            // which every later level allows.
-            self.require_version(version, None, feature)?;
-        }
-        self.with_streams(move |streams| streams.fulfill(prerequisite)).await?;
-        if let Prerequisite::Level(_) = prerequisite {
-            self.context.peers.require_version_for(self.replica());
-        }
-        Ok(())
+        Ok(self.with_streams(move |streams| streams.fulfill(prerequisite)).await?)
     }
 
     /// Separates the refusals of streams from the failures of this node.

@@ -26,9 +26,7 @@ use crate::events::{Event, EventKind};
 use crate::lineage;
 use crate::node::ServerError;
 use crate::node::config::ServerConfig;
-use crate::node::opening::{
-    FailureReporter, NodeTask, Opening, may_pack_by_default, open_or_create_if_alone,
-};
+use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::traffic::changes::ChangeLog;
@@ -61,9 +59,7 @@ impl Server {
     }
 
     #[inline(never)]
-    fn start_boxed(
-        mut config: ServerConfig,
-    ) -> SyncBoxFuture<'static, Result<Server, ServerError>> {
+    fn start_boxed(config: ServerConfig) -> SyncBoxFuture<'static, Result<Server, ServerError>> {
         Box::pin(async move {
             config.check()?;
             let event_sink = Arc::new(EventSink::new(config.events.clone()));
@@ -76,8 +72,6 @@ impl Server {
             // Opening the log may take long; no connections are accepted meanwhile.
             endpoint.let_in(false);
             lineage::move_logs_back(&config.directory)?;
-            // The logs that are added to a directory follow its first one.
-            config.engine.packs_by_default &= may_pack_by_default(&config.directory);
             let storage = if config.is_witness() {
                 None
             } else {

@@ -240,7 +240,7 @@ async fn serve_lane(
             }
         }
         Request::Copy(part) | Request::WholeCopy(part) => {
-            let level_max = copying::level_for(form);
+            let level_max = cairnlog_engine::format::version::LEVEL_PLAIN;
             return copying::serve(log, client, part, level_max, started, &mut sender).await;
         }
         Request::CopyUpTo { level_max, part } => {

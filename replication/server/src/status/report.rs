@@ -252,9 +252,8 @@ pub struct Status {
     pub disk_total_bytes: Option<u64>,
     /// The part of the free space that new segments may use.
     pub(crate) headroom_bytes: Option<u64>,
-    /// The format level of the log. From level 5 on, versions that do not support keys and headers
-    /// can neither open the log nor join its cluster. From level 6 on, the same holds for versions
-    /// without compaction. `None` while the node has no open log.
+    /// The format level of the log: 9 with streams, otherwise 1.
+    /// `None` while the node has no open log.
     pub format_level: Option<u8>,
     /// The longest record that the log accepts, in bytes. `None` on a witness.
     pub record_bytes_max: Option<usize>,

@@ -1,17 +1,8 @@
 //! Converts between the configuration of a stream in the S2 API, and its `StreamSettings` and
 //! [`StreamOptions`]. A basin's defaults for new streams have the same JSON form.
-//!
-//! Invariants
-//!  S2CONFIG-1. The storage class and the mode `arrival` alone never raise the format level of a
-//!      log, because versions without options accept them too. Below that level they are not
-//!      stored. Those versions have no created basins, so in such a basin `arrival` is always
-//!      stored. Tests: `old_requests_keep_the_format_level` in tests/http/s2/whole.rs, and
-//!      `a_follower_serves_a_basin_in_two_logs` in tests/http/s2/basins.rs.
 
-use cairnlog_replication::frontend::{BasinInfo, NodeStreams, StreamConfig};
-use cairnlog_replication::{
-    ClientError, KeyOptions, OptionsChange, StreamInfo, StreamOptions, TimestampMode,
-};
+use cairnlog_replication::frontend::{BasinInfo, StreamConfig};
+use cairnlog_replication::{KeyOptions, OptionsChange, StreamInfo, StreamOptions, TimestampMode};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -204,28 +195,14 @@ fn of_options(options: &StreamOptions) -> StreamConfig {
     config
 }
 
-/// The change from the `current` options of the stream `name` to those of `wanted`. `None` if it
-/// has no effect, so that nothing is sent that an older leader would refuse, or if it must not
-/// raise the format level (S2CONFIG-1).
-pub(super) async fn options_change(
-    streams: &NodeStreams,
-    basin: Option<&BasinInfo>,
-    name: &str,
+/// The change from the `current` options of a stream to those of `wanted`. `None` if it has no
+/// effect.
+pub(super) fn options_change(
     current: &StreamOptions,
     wanted: StreamConfig,
-) -> Result<Option<OptionsChange>, ClientError> {
+) -> Option<OptionsChange> {
     let change = difference(of_options(current), wanted);
-    if change == OptionsChange::default() {
-        return Ok(None);
-    }
-    let needs_options = wanted.timestamps == TimestampMode::ClientRequire
-        || (wanted.timestamps == TimestampMode::Arrival && basin.is_some())
-        || wanted.uncapped
-        || wanted.keys.is_some()
-        || wanted.delete_empty_seconds.is_some();
-    let may_store =
-        needs_options || !current.is_default() || streams.log_has_envelopes(name).await?;
-    Ok(may_store.then_some(change))
+    (change != OptionsChange::default()).then_some(change)
 }
 
 /// Sets only the options that differ, so that a concurrent change of another option is kept.

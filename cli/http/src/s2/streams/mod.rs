@@ -136,7 +136,7 @@ pub(super) async fn create_or_update(
         if config.is_some() {
             context.permissions.check_operation(Operation::ReconfigureStream, name)?;
         }
-        match update_existing(context.streams, created_basin, named, replace).await {
+        match update_existing(context.streams, named, replace).await {
             Ok((provision, info)) => {
                 return Ok(provision.to_response(&Description::of(info).to_json(basin)));
             }
@@ -171,7 +171,7 @@ pub(super) async fn reconfigure(
 
     let basin = context.streams.basin_of_stream(name).await?;
     let change = |current| config.apply(current, defaults_in(basin.as_ref()));
-    let (_, info) = update_existing(context.streams, basin.as_ref(), named, change).await?;
+    let (_, info) = update_existing(context.streams, named, change).await?;
     Ok(config_response(&info))
 }
 
@@ -211,7 +211,7 @@ async fn create_new(
     let settings = StreamSettings::default().retain_seconds(wanted.retain_seconds);
     let mut create = StreamAppend::to(name).creating_new(settings);
     let current = StreamOptions::default();
-    if let Some(change) = config::options_change(streams, basin, name, &current, wanted).await? {
+    if let Some(change) = config::options_change(&current, wanted) {
         create = create.configuring(change);
     }
     let receipt = streams.append_with_receipt(&[create], Ack::default()).await?;
@@ -223,7 +223,6 @@ async fn create_new(
 /// Fails if its name passes to a newer stream meanwhile.
 async fn update_existing(
     streams: &NodeStreams,
-    basin: Option<&BasinInfo>,
     named: &NamedStream,
     change: impl FnOnce(StreamConfig) -> StreamConfig,
 ) -> Result<(ProvisionResult, StreamInfo), HttpError> {
@@ -232,8 +231,7 @@ async fn update_existing(
     let wanted = change(config::of_stream(&info));
     // S2 has no field for the other settings.
     let settings = info.settings.clone().retain_seconds(wanted.retain_seconds);
-    let options_change =
-        config::options_change(streams, basin, name, &info.options, wanted).await?;
+    let options_change = config::options_change(&info.options, wanted);
     if settings == info.settings && options_change.is_none() {
         return Ok((ProvisionResult::Unchanged, info));
     }

@@ -116,8 +116,7 @@ impl OnDemand {
 
         let wanted = self.requested_config()?.over(basin.config.stream_defaults);
         let current = StreamOptions::default();
-        let options =
-            config::options_change(context.streams, Some(&basin), name, &current, wanted).await?;
+        let options = config::options_change(&current, wanted);
         let settings = StreamSettings::default().retain_seconds(wanted.retain_seconds);
         Ok(NewStream { settings, options })
     }

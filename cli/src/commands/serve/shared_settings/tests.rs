@@ -32,7 +32,7 @@ const MUST_AGREE: &[(&str, &str, &str)] = &[
     ("kafka_session_timeout", "", "--kafka-session-timeout 9s"),
     ("kafka_timestamp_after_max", "", "--kafka-timestamp-after-max 9h"),
     ("kafka_transaction_timeout_max", "", "--kafka-transaction-timeout-max 9m"),
-    ("level_max", "", "--level-max 7"),
+    ("level_max", "", "--level-max 9"),
     ("retain_bytes", "", "--retain-bytes 9GB"),
     ("retain_disk_bytes", "", "--retain-disk-bytes 9GB"),
     ("retain_seconds", "", "--retain-seconds 9d"),

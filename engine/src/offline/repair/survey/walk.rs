@@ -13,7 +13,7 @@ use super::{Loss, Region, Surveyed};
 use crate::Lsn;
 use crate::format::batch::{BatchHeader, Lost, level_of};
 use crate::format::stream_runs::stream_runs;
-use crate::format::version::{LEVEL_MIN, LEVEL_STREAMS};
+use crate::format::version::{LEVEL_PLAIN, LEVEL_STREAMS};
 use crate::format::{Cut, SegmentHeader};
 use crate::segment::batches::Window;
 use crate::segment::rewriter::Sealing;
@@ -42,7 +42,7 @@ impl Walk {
         Walk {
             chain: Chain::at_segment(header, cut),
             regions: Vec::new(),
-            level: LEVEL_MIN,
+            level: LEVEL_PLAIN,
             horizon_lsn: Lsn::NONE,
         }
     }
@@ -194,5 +194,5 @@ impl Walk {
 /// levels above that of streams.
 fn level_needed(header: &BatchHeader, batch: &[u8]) -> u8 {
     let has_streams = !stream_runs(header, batch).is_empty();
-    level_of(batch).max(if has_streams { LEVEL_STREAMS } else { LEVEL_MIN })
+    level_of(batch).max(if has_streams { LEVEL_STREAMS } else { LEVEL_PLAIN })
 }

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::FolderRecord;
 use crate::Lsn;
 use crate::streams::replica_streams::ReplicaStreams;
-use crate::streams::table::Stream;
+use crate::streams::table::{Stream, StreamTable};
 
 impl ReplicaStreams {
     /// Cuts a page of [`ReplicaStreams::read_folder`] before its first record that may still be
     /// aborted, and returns that record. Also drops the records that were removed since the read.
     #[doc(hidden)]
     pub fn keep_stable(&self, page: &mut Vec<FolderRecord>) -> Option<FolderRecord> {
-        if !self.streams.may_have_transactions() {
+        if !self.streams.with_table(StreamTable::has_had_transactional_ids) {
             return None;
         }
         let names: BTreeSet<&str> = page.iter().map(|(name, _)| &**name).collect();

@@ -4,7 +4,6 @@ use std::iter::{once, repeat_n};
 use std::ops::Range;
 
 use super::*;
-use crate::format::version::LEVEL_SKIPS;
 use crate::streams::operation::{Branch, Operation};
 use crate::streams::{KeyOptions, OptionsChange, StreamSettings};
 
@@ -188,18 +187,12 @@ fn a_former_leader_hides_the_holes_that_it_has_not_committed() {
 }
 
 #[test]
-fn the_option_and_holes_raise_the_level_of_a_checkpoint() {
+fn the_option_begins_a_revision() {
     let mut configured = table();
     let options = OptionsChange::default().keys(KeyOptions::default());
     let lsn = apply(&mut configured, Operation::Configure { stream: "a".to_owned(), options });
     assert!(configured.at(0).has_time_limits());
     assert_eq!(configured.at(0).revision(), lsn);
-    let mut erased = table();
-    remove(&mut erased, removing(0..5));
-    for table in [configured, erased] {
-        let saved = table.into_saved(ID);
-        assert_eq!(StreamTable::needed_level(&mut saved.as_slice()).unwrap(), LEVEL_SKIPS);
-    }
 }
 
 /// ENCODING-1.

@@ -4,7 +4,6 @@
 use proptest::prelude::*;
 
 use crate::Lsn;
-use crate::format::version::LEVEL_TRANSACTIONS;
 use crate::streams::StreamSettings;
 use crate::streams::names::stream_of_transactional_id;
 use crate::streams::operation::transaction::{
@@ -169,10 +168,4 @@ fn an_id_whose_creation_is_lost_still_aborts_its_records() {
     assert_eq!(table.find("a").unwrap().stable_end(), 0);
     apply(&mut table, step_of("x", TransactionStep::End(TransactionOutcome::Abort)));
     assert_eq!(table.find("a").unwrap().holes().count(), 2);
-}
-
-#[test]
-fn an_id_raises_the_level_of_a_checkpoint() {
-    let saved = table_of(&[]).into_saved(Lsn::FIRST);
-    assert_eq!(StreamTable::needed_level(&mut saved.as_slice()).unwrap(), LEVEL_TRANSACTIONS);
 }

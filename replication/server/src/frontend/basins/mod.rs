@@ -147,7 +147,7 @@ impl NodeStreams {
         }
     }
 
-    /// Creates a basin that has no streams yet. This raises log 1 to format level 5.
+    /// Creates a basin that has no streams yet.
     ///
     /// # Errors
     /// [`BasinError::HasStreams`], or as for [`adopt_basin`](Self::adopt_basin).
@@ -168,7 +168,7 @@ impl NodeStreams {
     }
 
     /// Creates a basin, even if streams already have its prefix. They keep their settings, and are
-    /// deleted with the basin. This raises log 1 to format level 5.
+    /// deleted with the basin.
     ///
     /// # Errors
     /// The client lacks the permission, the name is invalid, or the basin exists.

@@ -78,7 +78,7 @@ impl NodeStreams {
         Ok(())
     }
 
-    /// Issues a token, and returns its secret. This raises log 1 to format level 5.
+    /// Issues a token, and returns its secret.
     ///
     /// # Errors
     /// The client is no issuer, the request is invalid, or the token cannot be stored.

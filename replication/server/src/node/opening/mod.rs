@@ -3,14 +3,12 @@
 //! | file | does |
 //! | --- | --- |
 //! | `storage` | opens the log in a directory, or creates it there |
-//! | `default_packing` | remembers whether a directory is packed by default |
 //! | `joining` | agrees with the other nodes on the log that this node must have |
 //! | `starting` | starts the event loop and the tasks of an open log |
 //!
 //! Crash: a crash while the log is being created leaves an empty directory, or an empty log of a
 //! cluster that is not formed yet. The next start continues from either state.
 
-mod default_packing;
 mod joining;
 mod starting;
 mod storage;
@@ -27,7 +25,6 @@ use crate::driver::storage::{Storage, StorageError};
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 
-pub(crate) use default_packing::may_pack_by_default;
 pub(crate) use storage::{free_bytes, open_or_create_if_alone};
 
 /// The task that runs the event loop of a node. The first caller that wants to await the task takes

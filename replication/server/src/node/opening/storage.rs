@@ -5,7 +5,6 @@ use std::path::Path;
 use cairnlog_engine::streams::ReplicaStreams;
 use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict, internals};
 
-use super::default_packing::{self, may_pack_by_default};
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
@@ -94,12 +93,7 @@ async fn open(
         // Configured nodes that are not members yet do not have the records.
         engine.gives_up_damage = has_other_replicas && has_other_members(&directory)?;
         engine.is_only_copy = !engine.gives_up_damage;
-        engine.packs_by_default &= may_pack_by_default(&directory);
-        let packs_by_default = engine.packs_by_default;
         let (replica, report) = Replica::open(&directory, engine)?;
-        if report.created && packs_by_default {
-            default_packing::remember(&directory)?;
-        }
         if is_from_snapshot && !report.created {
             ReplicaStreams::request_fence(&replica).map_err(OpenError::Io)?;
         }

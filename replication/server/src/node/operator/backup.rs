@@ -26,7 +26,6 @@
 
 mod divergence;
 mod erasing;
-mod paging;
 mod pruning;
 mod reporting;
 mod restorability;
@@ -57,8 +56,8 @@ use self::verifying::Verifier;
 use self::watching::Watcher;
 use self::writer_id::writer_id;
 use crate::backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, PeerWriters,
-    ScrubState, Store, UploadSlots, has_log, open_store, repair_known_backups, url_of_lineage,
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, PeerWriters, ScrubState, Store,
+    UploadSlots, has_log, open_store, repair_known_backups, url_of_lineage,
 };
 use crate::driver::handle::Handle;
 use crate::driver::storage::Storage;
@@ -97,7 +96,7 @@ pub(in crate::node) struct ServerBackup {
 #[derive(Debug, Default)]
 struct BackupState {
     copied: Copied,
-    head: HeadInfo,
+    manifest_bytes: u64,
     /// When this server began to back up.
     started_ms: u64,
     /// Until when the backup was complete when this server first read it.
@@ -349,12 +348,6 @@ impl BackupThread {
         let address = BackupPlace::new(log.storage.identity().lineage_id, &self.url);
         let directory = log.context.config.directory.clone();
         let is_announced = log.context.peers.knows_backup(&address.fingerprint());
-        if let Some(copier) = &mut self.copier
-            && input.leads
-            && log.should_begin_paging(copier.head_info())
-        {
-            copier.begin_paging();
-        }
         drop(log);
         // A local file lists the addresses that have had a backup. If that file cannot be read,
         // assume that it lists this address.
@@ -385,7 +378,7 @@ impl BackupThread {
             for note in copier.take_notes() {
                 log.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
             }
-            log.backup.state.lock().head = copier.head_info();
+            log.backup.state.lock().manifest_bytes = copier.head_bytes();
         }
         result
     }

@@ -1,9 +1,8 @@
 //! Turns compaction on for a log whose leader has the setting `compact = true`, and for a log that
 //! compacts by default, once that may have garbage.
 //!
-//! The leader appends one operation, which raises the format level. So it must wait until every
-//! other node has connected with a version that supports compaction: see `Log::fulfill`. Meanwhile
-//! it tries again every [`RETRY_INTERVAL`], and reports the reason.
+//! The leader appends one operation. After a refusal, it tries again every [`RETRY_INTERVAL`], and
+//! reports the reason.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -108,16 +107,5 @@ impl CompactionSwitch {
             return Ok(());
         }
         log.append_operation(StreamAppend::to_log().compacting(), Ack::Local).await
-    }
-}
-
-impl Log {
-    /// The lineage of log 1, which tells how the cluster was created. `None` until log 1 is open.
-    pub(super) fn first_log_lineage_id(&self) -> Option<u128> {
-        if self.number() <= 1 {
-            return Some(self.storage.identity().lineage_id);
-        }
-        let first_node = self.context.sibling(1)?;
-        first_node.log().map(|first_log| first_log.storage.identity().lineage_id)
     }
 }

@@ -41,10 +41,6 @@ impl<'a> KeyErasure<'a> {
         let before = KeySearch::clone(&search);
         let next = match log.with_streams(move |streams| search.step(streams, &key)).await? {
             KeyStep::Next(next) => next,
-            KeyStep::Unprepared(prerequisite) => {
-                log.fulfill(prerequisite).await?;
-                before
-            }
             KeyStep::NeedsMarker => {
                 log.append_operation(before.marker(), Ack::Quorum).await?;
                 before

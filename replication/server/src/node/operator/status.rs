@@ -170,7 +170,7 @@ impl Log {
             standbys: self.standby_statuses(protocol),
             certificates,
             archive: Some(self.engine().archive()),
-            backup: self.backup.status(self.all_nodes_read_pages()),
+            backup: self.backup.status(),
             streams: self.streams.get().map(ReplicaStreams::summary),
             compaction: self.compaction_switch.reported_status(self.streams.get()),
             compaction_refused_because: self.compaction_switch.refusal(),

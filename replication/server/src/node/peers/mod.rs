@@ -34,10 +34,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::format::version::{
-    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS,
-    LEVEL_STREAMS,
-};
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use parking_lot::Mutex;
@@ -50,11 +46,7 @@ use crate::protocol::message::FACTS_MAX;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::priorities::Priorities;
-use crate::transport::{
-    BATCHES_VERSION, COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection, PeerLink,
-    SKIPS_VERSION, STREAMS_VERSION, TRANSACTIONS_VERSION,
-};
-use crate::wire::envelopes::ENVELOPES_VERSION;
+use crate::transport::{CertificateStatus, PeerConnection, PeerLink, TRANSACTIONS_VERSION};
 use certificates::Certificates;
 use clocks::Clocks;
 pub(crate) use facts::Ability;
@@ -374,16 +366,10 @@ impl Peers {
     /// Requires the protocol version that supports the format level of the log. Closes the
     /// connections to older nodes, and refuses these nodes from now on.
     pub(super) fn require_version_for(&self, replica: &Replica) {
-        let version = match ReplicaStreams::format_level(replica) {
-            ..LEVEL_STREAMS => return,
-            LEVEL_STREAMS => STREAMS_VERSION,
-            LEVEL_LOGS => LOGS_VERSION,
-            LEVEL_ENVELOPES => ENVELOPES_VERSION,
-            LEVEL_COMPACTION => COMPACTION_VERSION,
-            LEVEL_PRODUCER_BATCHES => BATCHES_VERSION,
-            LEVEL_SKIPS => SKIPS_VERSION,
-            _ => TRANSACTIONS_VERSION,
-        };
+        if !ReplicaStreams::are_on(replica) {
+            return;
+        }
+        let version = TRANSACTIONS_VERSION;
         let mut state = self.state.lock();
         if state.version_min >= version {
             return;

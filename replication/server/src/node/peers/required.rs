@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Ability;
 use crate::driver::node_status::{NodeStatus, list_of};
 use crate::node::{Log, failure};
 use crate::protocol::node_id::NodeId;
@@ -58,16 +57,6 @@ impl Log {
         let keeps_roster =
             |node: &NodeId| *node == config.node || self.context.peers.keeps_roster(*node);
         self.current_peers().keys().eq(members) && members.iter().all(keeps_roster)
-    }
-
-    /// Whether each other node has reported to this process that it can use a paged backup. The
-    /// roster cannot vouch for that, because 0.1.2 has the same protocol version.
-    pub(in crate::node) fn all_nodes_read_pages(&self) -> bool {
-        let mut nodes = self.current_peers().into_keys();
-        nodes.all(|node| {
-            node == self.context.config.node
-                || self.context.peers.is_known_to_have(node, Ability::BackupPages)
-        })
     }
 
     pub(in crate::node) fn all_nodes_are_connected(&self) -> bool {

@@ -91,7 +91,6 @@ impl World {
                 self.keyed.report.erased_keys += 1;
                 return Ok(());
             }
-            (KeyStep::Unprepared(_), _) => {}
             (KeyStep::NeedsMarker, _) => {
                 self.send_keyed_change(id, erasure.stream, Action::Append(Content::Marker))?;
             }

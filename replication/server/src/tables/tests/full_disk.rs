@@ -1,7 +1,6 @@
 //! Checkpoints on a disk that another program has filled.
 
 use cairnlog_engine::answers::JobStatus;
-use cairnlog_engine::internals::Prerequisite;
 
 use super::*;
 
@@ -109,7 +108,6 @@ fn a_stalled_checkpoint_does_not_delay_the_one_that_frees_the_disk() {
 #[test]
 fn a_large_checkpoint_pauses_on_a_full_disk_unless_it_frees_space() {
     let (mut leader, mut tables) = leader();
-    leader.streams.as_ref().unwrap().fulfill(Prerequisite::Level(7)).unwrap();
     let metadata = "m".repeat(4000);
     for number in 0..300 {
         let name = format!("s{number}");

@@ -12,7 +12,7 @@ use crate::status::report::{BackupStatus, Restorability};
 
 impl ServerBackup {
     /// The state of the backup for the status report. `None` if no backup is configured.
-    pub(in crate::node::operator) fn status(&self, paging_supported: bool) -> Option<BackupStatus> {
+    pub(in crate::node::operator) fn status(&self) -> Option<BackupStatus> {
         let url = self.context.config.backup.as_ref()?.to_string();
         let leads = self.handle.led().is_some();
         let settings = self.scrub_settings();
@@ -37,9 +37,9 @@ impl ServerBackup {
             last_record_ms: (last_ms > 0).then_some(last_ms),
             age_ms: if is_complete { 0 } else { now_ms().saturating_sub(state.complete_ms()) },
             error: state.stalls.describe(Instant::now()).or_else(|| state.error.clone()),
-            manifest_bytes: state.head.bytes,
-            paged: state.head.is_paged,
-            paging_supported,
+            manifest_bytes: state.manifest_bytes,
+            paged: true,
+            paging_supported: true,
             verified_ms: scrub.and_then(|scrub| scrub.verified_ms),
             listed_ms: scrub.and_then(|scrub| scrub.listed_ms),
             listing_only: scrub.is_some_and(|scrub| scrub.interval_ms(settings).is_none()),
