@@ -1563,7 +1563,7 @@ components:
         from: {$ref: "#/components/schemas/Offset", description: The consumer offset before the claim.}
         to: {$ref: "#/components/schemas/Offset", description: The offset after the last claimed record.}
         holder:
-          description: Distinguishes this claim from later claims of the same records. It is absent while a node may still run version 0.1.0.
+          description: Distinguishes this claim from later claims of the same records.
           type: string
 
     PrefixRecord:

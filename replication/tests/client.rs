@@ -14,9 +14,6 @@ use cairnlog_replication::{AppendOptions, Client, ClientConfig, ClientError, Rea
 use cairnlog_replication::{Epoch, Lsn};
 use tokio::time::timeout;
 
-const READ_KIND: u8 = 34;
-const MARKED_READ_KIND: u8 = 48;
-
 type Log = Arc<Mutex<Vec<WireRecord>>>;
 
 /// A record as a read returns it: with an envelope of the length 0 before its body.
@@ -37,11 +34,7 @@ fn append(log: &Log, records: Vec<Vec<u8>>) -> (Lsn, Lsn) {
 
 async fn serve(lane: Lane, log: Log) {
     let (mut sender, mut receiver) = lane.split();
-    while let Ok(Some(mut frame)) = receiver.receive().await {
-        // The client asks for whole records and for markers of gaps, of which this log has none.
-        if frame[0] == MARKED_READ_KIND {
-            frame[0] = READ_KIND;
-        }
+    while let Ok(Some(frame)) = receiver.receive().await {
         let responses = match Request::decode(&frame).unwrap() {
             Request::Append { ack, records, .. } => {
                 let (first, end) = append(&log, records);
@@ -49,7 +42,7 @@ async fn serve(lane: Lane, log: Log) {
                 let replicas = Vec::new();
                 vec![Response::Appended { lsns: first..end, epoch, ack, replicas }]
             }
-            Request::Read(LogRead { from, .. }) => {
+            Request::ReadWithGaps(LogRead { from, .. }) => {
                 let log = log.lock().unwrap().clone();
                 let from = from.unwrap_or(Lsn::FIRST);
                 let kept = log.into_iter().filter(|record| record.lsn >= from);
@@ -59,7 +52,7 @@ async fn serve(lane: Lane, log: Log) {
             Request::Status | Request::Promote { .. } | Request::ChangeMember(_) => {
                 vec![Response::Json("{}".to_owned())]
             }
-            Request::Copy(_) => vec![Response::Copied(None)],
+            Request::CopyUpTo { .. } => vec![Response::Copied(None)],
             Request::Lineages(known) => vec![Response::Lineages(known)],
             // A reader asks for the history of the log first. An empty one is unknown.
             Request::Streams(body)

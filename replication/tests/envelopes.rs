@@ -9,8 +9,9 @@ use cairnlog_engine::{Config, Log};
 use cairnlog_replication::backup::{
     BackupUrl, Copier, DirectorySource, RestoreOptions, Store, log_source, open_store, restore,
 };
+use cairnlog_replication::wire::json::JsonBody;
 use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::CopyPart;
+use cairnlog_replication::wire::request::{CopyPart, Outcome};
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, NewLogs, NewRecord,
     OptionsChange, ReadOptions, Record, Server, ServerConfig, StreamAppend, StreamError,
@@ -19,7 +20,7 @@ use cairnlog_replication::{
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
-    ask, electing, read_all, some_leader, start_all, start_cluster, until, until_committed,
+    ask, connect, electing, read_all, some_leader, start_all, start_cluster, until, until_committed,
 };
 
 clocked_tests!(
@@ -31,6 +32,7 @@ clocked_tests!(
     workers_step_over_commands,
     a_trim_command_takes_no_claim_from_its_worker,
     older_requests_get_bodies_or_a_reason,
+    an_old_client_is_told_the_upgrade_step,
     a_restore_has_envelopes_and_options,
 );
 
@@ -279,16 +281,38 @@ async fn older_requests_get_bodies_or_a_reason() {
     let configs = electing(folder.path(), 1);
     let servers = start_all(&configs).await;
     let client = client_of(folder.path(), &configs).await;
-    client.create_stream("orders", StreamSettings::default()).await.unwrap();
-    let copy = async || ask(folder.path(), &servers[0], Request::Copy(CopyPart::State)).await;
-
     append(&client, three_records("orders")).await.unwrap();
     let bodies = read_all(folder.path(), &servers[0]).await;
     assert!(bodies.ends_with(&["plain", "whole", ""].map(str::to_owned)), "{bodies:?}");
-    let responses = copy().await;
+
+    let copy = Request::CopyUpTo { level_max: 4, part: CopyPart::State };
+    let responses = ask(folder.path(), &servers[0], copy).await;
     let [Response::Failed(refusal)] = &responses[..] else { panic!("{responses:?}") };
-    assert!(format!("{refusal:?}").contains("upgrade the program"), "{refusal:?}");
+    assert!(refusal.text.contains("upgrade the program"), "{refusal:?}");
     client.close().await;
+    stop_all(servers).await;
+}
+
+/// VERSION-1.
+async fn an_old_client_is_told_the_upgrade_step() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_all(&electing(folder.path(), 1)).await;
+    some_leader(&servers).await;
+    let json = |text: &str| Request::Streams(JsonBody::parse(text.to_owned())).encode();
+    let old_copy = vec![5, 0, 0, 0, 41, 0, 0, 0, 0];
+    let old_read = json(r#"{"read":{"stream":"a"}}"#);
+    let old_list = json(r#"{"list":{"prefix":"","after":null,"max":7}}"#);
+
+    let connection = connect(folder.path(), &servers[0]).await;
+    for frame in [old_copy, old_read, old_list] {
+        let (mut sender, mut receiver) = connection.open().await.unwrap().split();
+        sender.send(frame).await.unwrap();
+        let response = receiver.receive().await.unwrap().unwrap();
+        let response = Response::decode(&response.into()).unwrap();
+        let Response::Failed(refusal) = response else { panic!("{response:?}") };
+        assert_eq!(refusal.outcome, Outcome::Final, "{refusal:?}");
+        assert!(refusal.text.contains("rebuild the program"), "{refusal:?}");
+    }
     stop_all(servers).await;
 }
 

@@ -28,7 +28,7 @@ clocked_tests!(
     #[ignore = "slow"]
     a_reader_notices_a_forced_promotion,
     #[ignore = "slow"]
-    a_released_client_is_refused_by_its_last_lsn,
+    a_reader_is_refused_by_its_last_lsn,
 );
 
 /// One server, and a client that outlives its restarts.
@@ -211,7 +211,7 @@ async fn a_reader_notices_a_forced_promotion() {
 }
 
 /// SERVER-READ-2.
-async fn a_released_client_is_refused_by_its_last_lsn() {
+async fn a_reader_is_refused_by_its_last_lsn() {
     let node = Single::start().await;
     let second_lsn = node.append("a", &["0"]).await;
     let end_lsn = node.append("a", &["1", "2"]).await;
@@ -221,7 +221,9 @@ async fn a_released_client_is_refused_by_its_last_lsn() {
             "stream": "a", "id": id, "from": {"sequence": from}, "count": 1, "min_lsn": min_lsn,
             "follows": true,
         });
-        let request = Request::Streams(JsonBody::parse(json!({"read": read}).to_string()));
+        let request = Request::Streams(JsonBody::parse(
+            json!({"read_with_holes": {"read": read, "to": null}}).to_string(),
+        ));
         ask(node.folder.path(), &node.server, request).await
     };
 

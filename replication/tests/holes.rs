@@ -1,33 +1,24 @@
-//! Streams with holes in a cluster: readers, workers, front ends and older clients.
+//! Streams with holes in a cluster: readers, workers and front ends.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use cairnlog_replication::frontend::StreamUse;
 use cairnlog_replication::frontend::{MergeStep, MergedVisitor, ReadCursor, RecordView};
-use cairnlog_replication::wire::json::JsonBody;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::streams::StreamRefusal;
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, KeyOptions, NewRecord,
-    OptionsChange, Server, ServerConfig, StreamAppend, StreamError, StreamReadOptions,
-    StreamSettings,
+    OptionsChange, Server, ServerConfig, StreamAppend, StreamReadOptions, StreamSettings,
 };
 use tempfile::TempDir;
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{
-    ask, electing, node, start_again, start_all, start_cluster, until, until_committed,
-};
+use crate::common::{electing, node, start_cluster, until_committed};
 
 clocked_tests!(
     a_client_reads_across_holes,
-    an_older_read_ends_at_a_hole,
     claims_lie_between_holes,
     a_claim_spans_holes_and_markers_on_request,
     a_front_end_stops_at_an_end_in_a_hole,
-    #[ignore = "slow"]
-    the_option_for_keys_waits_for_the_witness,
 );
 
 /// What a pass leaves of the stream "a". It has enough records to be due at once.
@@ -135,21 +126,6 @@ async fn a_client_reads_across_holes() {
     nodes.stop().await;
 }
 
-/// CURSOR-2.
-async fn an_older_read_ends_at_a_hole() {
-    let mut nodes = Nodes::start_cleaned(1).await;
-    let read = r#"{"read":{"stream":"a","from":{"sequence":1}}}"#.to_owned();
-    let responses =
-        ask(nodes.folder.path(), &nodes.servers[0], Request::Streams(JsonBody::parse(read))).await;
-    let [_, Response::Records(records), Response::StreamRefused(json)] = &responses[..] else {
-        panic!("{responses:?}")
-    };
-    assert_eq!(records.len(), 2);
-    let expected = StreamError::OutOfRange { name: "a".to_owned(), sequence: 3, range: 1200..1203 };
-    assert_eq!(serde_json::from_str::<StreamRefusal>(json).unwrap().error, Some(expected));
-    nodes.stop().await;
-}
-
 /// WORK-3.
 async fn claims_lie_between_holes() {
     let mut nodes = Nodes::start_cleaned(1).await;
@@ -241,24 +217,5 @@ async fn a_front_end_stops_at_an_end_in_a_hole() {
             streams.read_many(&[(&info, 0)], Offsets(Vec::new())).await.unwrap();
         assert_eq!((offsets.0, errors), (vec![1, 2], Vec::new()));
     }
-    nodes.stop().await;
-}
-
-async fn the_option_for_keys_waits_for_the_witness() {
-    let mut nodes = Nodes::start(3).await;
-    let rosters = [0, 1].map(|index| nodes.configs[index].directory.join("roster"));
-    until("each replica has a roster", || rosters.iter().all(|path| path.exists())).await;
-    nodes.stop().await;
-    // As after an upgrade, the replicas do not know which versions the witness has run.
-    for path in rosters {
-        std::fs::remove_file(path).unwrap();
-    }
-    nodes.servers = start_all(&nodes.configs[..2]).await;
-    nodes.append(StreamAppend::to("a").record("1203")).await.unwrap();
-    let refused = nodes.append(keep_last_per_key()).await.unwrap_err().to_string();
-    assert!(refused.contains("compaction by key") && refused.contains("node 3"), "{refused}");
-
-    nodes.servers.push(start_again(&nodes.configs[2]).await);
-    nodes.append_when_supported(keep_last_per_key()).await;
     nodes.stop().await;
 }

@@ -3,14 +3,12 @@
 use std::path::Path;
 
 use cairnlog_replication::frontend::Permissions;
-use cairnlog_replication::wire::json::JsonBody;
-use cairnlog_replication::wire::messages::{Request, Response};
 use cairnlog_replication::{
     AppendOptions, Client, ClientConfig, OptionsChange, Server, ServerConfig, StreamAppend,
     StreamInfo, StreamSettings,
 };
 
-use crate::common::{ask, electing, node, some_leader, start_all, start_cluster};
+use crate::common::{electing, node, some_leader, start_all, start_cluster};
 
 fn names(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("notes/{number:04}")).collect()
@@ -24,12 +22,6 @@ async fn client_of(folder: &Path, configs: &[ServerConfig]) -> Client {
     let servers = configs.iter().map(|config| config.listen);
     let config = ClientConfig::new(servers).with_tls_folder(folder.join("tls/client"));
     Client::connect(config).await.unwrap()
-}
-
-/// Sends the request of a client that does not support pages.
-async fn list_without_pages(folder: &Path, server: &Server, max: usize) -> Response {
-    let request = Request::Streams(JsonBody::parse(format!(r#"{{"list":{{"max":{max}}}}}"#)));
-    ask(folder, server, request).await.remove(0)
 }
 
 /// LISTING-1.
@@ -74,12 +66,6 @@ async fn large_notes_do_not_shorten_a_list() {
         });
         assert_eq!(summaries.await.unwrap(), [8; 101]);
     }
-
-    let leader = &servers[some_leader(&servers).await];
-    let Response::Json(text) = list_without_pages(folder.path(), leader, 1000).await else {
-        panic!("the list was refused");
-    };
-    assert_eq!(names_of(&serde_json::from_str::<Vec<_>>(&text).unwrap()), names[..1000]);
 }
 
 /// LISTING-1.
@@ -109,11 +95,4 @@ async fn a_list_beyond_one_frame_needs_pages() {
     let listed = client.list_streams("", None, 1000).await.unwrap();
     assert_eq!(names_of(&listed), names);
     assert!(listed.iter().all(|info| info.consumers.len() == 1000));
-
-    let Response::Failed(failure) = list_without_pages(folder.path(), &servers[0], 17).await else {
-        panic!("the list was not refused");
-    };
-    assert!(failure.text.contains("request at most 16 streams"), "{failure:?}");
-    let fitting = list_without_pages(folder.path(), &servers[0], 16).await;
-    assert!(matches!(fitting, Response::Json(_)));
 }

@@ -14,15 +14,14 @@ use cairnlog_replication::{
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
-    ask, electing as configs, some_leader, start_again, start_all, start_cluster, until,
-    until_committed, until_ready,
+    ask, electing as configs, some_leader, start_again, start_cluster, until, until_committed,
 };
 
 clocked_tests!(
     one_server_keeps_streams,
     a_retry_gets_the_first_response,
     #[ignore = "slow"]
-    every_node_must_know_streams,
+    the_first_stream_waits_for_no_node,
     #[ignore = "slow"]
     a_reader_survives_failover,
     #[ignore = "slow"]
@@ -164,29 +163,12 @@ async fn a_retry_gets_the_first_response() {
     server.shutdown().await.unwrap();
 }
 
-/// The first stream is refused until all nodes have said that they know streams.
-async fn every_node_must_know_streams() {
+async fn the_first_stream_waits_for_no_node() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
     let mut servers = start_cluster(&configs).await;
-    until("each node has a roster", || {
-        configs.iter().all(|config| config.directory.join("roster").exists())
-    })
-    .await;
     servers.pop().unwrap().shutdown().await.unwrap();
-    servers.pop().unwrap().shutdown().await.unwrap();
-    servers.pop().unwrap().shutdown().await.unwrap();
-    // As after an upgrade, the others do not know which versions the missing node has run.
-    for config in &configs {
-        std::fs::remove_file(config.directory.join("roster")).unwrap();
-    }
-    let mut servers = start_all(&configs[..2]).await;
     let client = client(folder.path(), &configs).await;
-    client.append_record("plain").await.unwrap();
-    let refused = client.create_stream("a", StreamSettings::default()).await.unwrap_err();
-    assert!(refused.to_string().contains("node 3"), "{refused}");
-    servers.push(start_again(&configs[2]).await);
-    until_ready(&servers).await;
     client.create_stream("a", StreamSettings::default()).await.unwrap();
     // The log uses this id for operations on streams.
     let reserved = u128::from_le_bytes(*b"\0\0\0\0\0\0\0\0CLoperat");

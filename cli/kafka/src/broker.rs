@@ -19,7 +19,6 @@ use tokio::time::Instant;
 use super::cluster::{Address, Cluster, View, logs_of};
 use super::configs::Retention;
 use super::names::{partition_of_stream, topic_of_stream};
-use super::offer::Offer;
 use super::produce::Descriptions;
 use super::refusal::{Refusal, needs_operator};
 use super::topic_ids::KnownIds;
@@ -92,7 +91,6 @@ pub(super) struct Broker {
     pub(super) config: BrokerConfig,
     pub(super) streams: NodeStreams,
     pub(super) cluster: Cluster,
-    pub(super) offer: Offer,
     /// Becomes true when the server stops.
     pub(super) stopping: watch::Sender<bool>,
     /// One permit for each batch that is being decompressed.
@@ -124,7 +122,6 @@ impl Broker {
             config,
             streams: streams.with_consumers(ConsumerFilter::None),
             cluster: Cluster::new(monitor),
-            offer: Offer::new(),
             stopping: watch::Sender::new(false),
             unpacking: Semaphore::new(UNPACKING_MAX),
             frames: MemoryBudget::new(FRAMES_BYTES_MAX),

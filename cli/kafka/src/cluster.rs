@@ -63,8 +63,6 @@ struct Peer {
     /// Whether it led log 1 in its last status.
     leads: bool,
     zone: Option<String>,
-    /// Whether its version has the new group protocol.
-    has_consumer_protocol: bool,
     /// The logs in which it was ready in its last status.
     ready_logs: BTreeSet<u32>,
     /// For each log that it led in its last status: the members in sync, including itself.
@@ -83,7 +81,6 @@ impl Peer {
             is_up: true,
             leads: status.is_leader(),
             zone: status.zone.clone(),
-            has_consumer_protocol: status.kafka_groups.is_some(),
             ready_logs: BTreeSet::new(),
             in_sync: BTreeMap::new(),
         };
@@ -139,14 +136,6 @@ impl Cluster {
             *since != before
         });
         self.fetch_peers(STATUS_TIMEOUT).await
-    }
-
-    /// The brokers that lacked the new group protocol in their last status.
-    pub(super) fn older_brokers(&self) -> Vec<u64> {
-        let peers = self.peers.lock();
-        let older =
-            peers.iter().filter(|(_, p)| !p.addresses.is_empty() && !p.has_consumer_protocol);
-        older.map(|(id, _)| *id).collect()
     }
 
     /// Finds out which nodes are up, once after each election. The response that names a new leader

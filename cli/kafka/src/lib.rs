@@ -23,7 +23,6 @@
 //! | `restoring`, `remnants` | topics that a restore has not finished, or that lack partition 0 |
 //! | `producers` | the ids and epochs of producers |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
-//! | `offer` | which versions are offered beside older nodes |
 //! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
 //! | `partitioner` | the partition for a key |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
@@ -47,7 +46,6 @@ mod login;
 mod metadata;
 mod named_stream;
 mod names;
-mod offer;
 mod offsets;
 pub mod operator;
 mod partitioner;

@@ -255,17 +255,15 @@ impl Running {
 }
 
 /// Keeps the addresses of the other nodes current, warns of replicas without a listener, and
-/// tells clients and operators whether the new group protocol can be used.
+/// reports on the new group protocol.
 async fn watch_peers(broker: &Broker, groups: &Groups) {
     let mut reported = Vec::new();
     let mut in_use = false;
     loop {
         let without_listener = broker.cluster.refresh().await;
         in_use = in_use || uses_consumer_protocol(&broker.streams).await;
-        let older_nodes = broker.cluster.older_brokers();
-        broker.offer.decide(in_use || older_nodes.is_empty());
         let unassigned_partitions = groups.unassigned_partitions() as u64;
-        let status = KafkaGroups { in_use, older_nodes, unassigned_partitions };
+        let status = KafkaGroups { in_use, older_nodes: Vec::new(), unassigned_partitions };
         broker.cluster.monitor.report_kafka_groups(status);
         for node in without_listener.iter().filter(|node| !reported.contains(*node)) {
             broker.warn(format!(

@@ -21,7 +21,7 @@ use super::refusal::Refusal;
 use super::wire::messages::{ApiVersionsResponse, EndTxnRequest, ProduceRequest, ProduceResponse};
 use super::wire::{
     ErrorCode, Request, RequestHeader, Response, ResponseFrame, decode_request,
-    decode_request_within, decode_start_of_produce, encode_response,
+    decode_request_within, decode_start_of_produce, encode_response, supported_versions,
 };
 use super::{acls, admin, metadata, offsets, transactions};
 
@@ -132,9 +132,7 @@ impl Session {
                 });
             }
             Request::EndTxn(request) => return self.end_transaction(header, request, memory),
-            Request::ApiVersions(_) => {
-                reply(&header, &api_versions(&self.client, ErrorCode::NONE).await)
-            }
+            Request::ApiVersions(_) => reply(&header, &api_versions(ErrorCode::NONE)),
             Request::SaslHandshake(request) => {
                 let mechanism = &request.mechanism;
                 reply(&header, &self.login.handshake(&mut self.client, header.version, mechanism))
@@ -260,9 +258,8 @@ fn has_error(response: &ProduceResponse) -> bool {
     partitions.any(|partition| partition.error_code != ErrorCode::NONE)
 }
 
-async fn api_versions(client: &Client, error_code: ErrorCode) -> ApiVersionsResponse {
-    let api_keys = client.broker.offer.versions().await;
-    ApiVersionsResponse { error_code, api_keys, throttle_time_ms: 0 }
+fn api_versions(error_code: ErrorCode) -> ApiVersionsResponse {
+    ApiVersionsResponse { error_code, api_keys: supported_versions(), throttle_time_ms: 0 }
 }
 
 /// The permits for a request whose response grows with the cluster.
@@ -324,7 +321,7 @@ async fn handle(
     let (client, header) = (&client, &header);
     match request {
         Request::UnsupportedApiVersions => {
-            reply(header, &api_versions(client, ErrorCode::UNSUPPORTED_VERSION).await)
+            reply(header, &api_versions(ErrorCode::UNSUPPORTED_VERSION))
         }
         Request::Metadata(request) => {
             let response = metadata::metadata(client, header.version, request).await;

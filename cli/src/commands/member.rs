@@ -4,8 +4,7 @@
 //! `member add` follows the node's lag, and retries the request when the lag stops shrinking. It
 //! sends no requests meanwhile, because a leader with several logs would queue them.
 //!
-//! Bounds: the command continues only while the lag in some log reaches a new minimum. A leader
-//! before 0.1.3 does not report the lag, so the command ends with its first response.
+//! Bounds: the command continues only while the lag in some log reaches a new minimum.
 
 mod list;
 

@@ -1,10 +1,8 @@
-//! Sends the requests about topics, groups and clients to a server that supports them.
+//! Sends the requests about topics, groups and clients to a server.
 
 use cairnlog_kafka::operator::{OperatorError, OperatorErrorKind, Request};
-use cairnlog_replication::ClientError;
 
 use super::connecting;
-use super::status::query_all_members;
 use crate::args::Cluster;
 use crate::exit::Failure;
 
@@ -19,29 +17,13 @@ pub(super) fn try_ask<R: Request>(
     request: &R,
 ) -> Result<Result<R::Response, OperatorError>, Failure> {
     let cluster = Cluster { log: None, ..cluster.clone() };
-    let body = request.encode();
-    let mut response = send(&cluster, &body)?;
-    // During a rolling upgrade, another node may be newer.
-    if response.as_ref().is_err_and(ClientError::needs_upgrade) {
-        let (nodes, _) = query_all_members(&cluster)?;
-        for node in nodes {
-            response = send(&Cluster { servers: vec![node.server], ..cluster.clone() }, &body)?;
-            if !response.as_ref().is_err_and(ClientError::needs_upgrade) {
-                break;
-            }
-        }
-    }
-    Ok(R::decode(&response?))
-}
-
-/// The outer error is that of connecting.
-fn send(cluster: &Cluster, body: &str) -> Result<Result<String, ClientError>, Failure> {
-    connecting::run(async {
-        let client = connecting::connect(cluster).await?;
-        let response = client.administer(body.to_owned()).await;
+    let response = connecting::run(async {
+        let client = connecting::connect(&cluster).await?;
+        let response = client.administer(request.encode()).await;
         client.close().await;
-        Ok(response)
-    })
+        Ok(response?)
+    })?;
+    Ok(R::decode(&response))
 }
 
 impl From<OperatorError> for Failure {

@@ -283,8 +283,7 @@ fn replace_settings(
         }
     }
     let change = with_keys(change.setting(settings), info.options.keys, given)?;
-    let conditional = change.clone().expecting_settings(before.clone(), info.options.keys);
-    streams.append_with_fallback(conditional, change)
+    streams.append(change.expecting_settings(before.clone(), info.options.keys))
 }
 
 /// Adds a change of compaction by key only if there is one, because older servers refuse it.

@@ -196,20 +196,6 @@ impl Streams<'_> {
         self.store(append).map_err(|failure| self.point_to_topic(&stream, failure))
     }
 
-    /// Appends `append`, or `fallback` if the leader's version does not support `append`.
-    pub(super) fn append_with_fallback(
-        &self,
-        append: StreamAppend<'_>,
-        fallback: StreamAppend<'_>,
-    ) -> Result<(), Failure> {
-        let Streams::Servers { runtime, client } = self else { return self.append(append) };
-        match runtime.block_on(client.append_to_streams(&[append], AppendOptions::default())) {
-            Ok(_) => Ok(()),
-            Err(error) if error.needs_upgrade() => self.append(fallback),
-            Err(error) => Err(error.into()),
-        }
-    }
-
     fn store(&self, append: StreamAppend<'_>) -> Result<(), Failure> {
         match self {
             Streams::Directory(directory) => {

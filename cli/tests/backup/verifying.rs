@@ -109,10 +109,9 @@ fn both_versions_verify_a_bucket_of_the_last_release() {
 #[test]
 #[ignore = "deep: needs release 0.1.2 and moto"]
 fn a_bucket_of_an_old_release_is_read_only_on_request() {
-    let released = release_of_format_7();
     let moto = Moto::start();
     let scratch = Scratch::new();
-    let url = begin_backup_with(&released, &scratch, &moto);
+    let url = begin_backup_with(&release_of_format_7(), &scratch, &moto);
 
     let node = serve(&scratch, &moto, &url, &[]);
     let listed = wait_for(&node, "a listing", |status| status["listed_ms"].is_u64());
@@ -121,7 +120,7 @@ fn a_bucket_of_an_old_release_is_read_only_on_request() {
     assert!(said.contains("backup_verify_interval_seconds"), "{said}");
     node.stop();
 
-    verify_with_both(&released, &scratch, &moto, &url);
+    verify_with_both(&released(), &scratch, &moto, &url);
 }
 
 /// Writes a log, and lets the release copy it. Returns the URL of the backup.

@@ -2,10 +2,9 @@
 
 use std::process::Output;
 
-use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{assert_code, bare, complaint, feed, stdout_of};
+use crate::common::{assert_code, bare, feed, stdout_of};
 
 /// Repeats a command until it succeeds.
 fn succeed(cluster: &Cluster<Loopback>, command: &str) {
@@ -78,25 +77,6 @@ fn a_member_that_is_down_blocks_only_an_erasure() {
 
 #[test]
 #[ignore = "slow"]
-fn an_outdated_roster_vouches_for_nobody() {
-    let mut cluster = new_cluster();
-    stop_all(&mut cluster);
-    // An older version leaves the files as they are.
-    let paths = [1, 3].map(|number| cluster.directory(number).join("roster"));
-    let contents = paths.each_ref().map(|path| std::fs::read(path).unwrap());
-    start(&mut cluster, &[1, 3], &[]);
-    stop_all(&mut cluster);
-    for (path, content) in paths.iter().zip(contents) {
-        std::fs::write(path, content).unwrap();
-    }
-
-    start(&mut cluster, &[1, 3], &[]);
-    let refused = append_with_key(&cluster);
-    assert!(complaint(&refused).contains("Start or upgrade node 2"), "{refused:?}");
-}
-
-#[test]
-#[ignore = "slow"]
 fn a_removed_node_blocks_nothing() {
     let mut cluster = new_cluster();
     cluster.kill(2);
@@ -136,28 +116,6 @@ fn an_erasure_waits_for_a_configured_standby() {
     start(&mut cluster, &[1, 2, 3], &[]);
     let lines = unfinished_erasure(&cluster);
     assert!(lines.contains("node 4   waiting: not connected, and not a member"), "{lines}");
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.2"]
-fn compaction_by_key_waits_for_an_older_standby() {
-    let mut cluster = new_cluster();
-    cluster.programs.insert(4, release_of_format_7());
-    start_fourth(&mut cluster);
-    // Node 1 gets the standby in `peer`. The other nodes keep running, and know its version.
-    cluster.nodes.remove(&1).unwrap().stop();
-    start(&mut cluster, &[1], &[]);
-    let mut set = cluster.client("stream set invoices --keep-last-per-key", &[1]);
-    let refused = set.output().unwrap();
-    assert!(complaint(&refused).contains("Start or upgrade node 4"), "{refused:?}");
-
-    cluster.nodes.remove(&4).unwrap().stop();
-    cluster.programs.clear();
-    cluster.start(4);
-    eventually("the option", || {
-        let output = set.output().unwrap();
-        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-    });
 }
 
 #[test]

@@ -3,7 +3,6 @@
 
 use std::process::Output;
 
-use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve, text};
 use crate::common::{Scratch, assert_code, complaint};
@@ -51,24 +50,4 @@ fn acknowledgements_from_one_disk_are_no_way_to_continue() {
         let is_needed = without["2"].is_null() && without["3"].is_u64();
         if is_needed { Ok(()) } else { Err(without.to_string()) }
     });
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.3"]
-fn nodes_without_predictions_must_be_ready() {
-    let mut cluster = Cluster::prepared(Loopback, &[]);
-    cluster.programs.insert(1, release_of_format_8());
-    cluster.start_all();
-    cluster.leader();
-    cluster.lead(1, 1);
-    let said = text(can_stop(&cluster, "2 --wait 1m", &[3]));
-    if cluster.status(cluster.leader()).get("survival").is_none() {
-        assert!(said.contains("Only readiness was checked"), "{said}");
-    }
-    cluster.kill(2);
-    assert_code(&can_stop(&cluster, "3", &[3]), 1);
-
-    cluster.start(2);
-    cluster.lead(1, 3);
-    text(can_stop(&cluster, "3 --wait 1m", &[1]));
 }

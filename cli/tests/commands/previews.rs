@@ -7,7 +7,7 @@ use cairnlog_engine::streams::{StreamLog, StreamSettings};
 use cairnlog_replication::events::now_ms;
 use serde_json::{Value, json};
 
-use crate::common::releases::release_of_format_8;
+use crate::common::releases::released;
 use crate::common::serving::{Node, eventually, serve, text};
 use crate::common::{
     Scratch, append, assert_code, bare, cairnlog, complaint, contents, feed, lines_of, of_program,
@@ -95,14 +95,12 @@ fn a_topic_says_what_it_loses() {
 }
 
 #[test]
-#[ignore = "deep: needs release 0.1.3"]
+#[ignore = "needs the last release"]
 fn a_released_server_executes_no_dry_run() {
     let scratch = Scratch::new();
     let serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
-    let node = Node::start_ready(&mut of_program(&release_of_format_8(), &serve));
+    let node = Node::start_ready(&mut of_program(&released(), &serve));
     dry_runs_change_no_topic(&node);
-    assert_says(node.client("topic set a --unset retention.ms --dry-run"), 0, "not counted");
-    assert_says(node.client("topic trim a --before 1970-01-02 --dry-run"), 2, "too old");
 }
 
 #[test]

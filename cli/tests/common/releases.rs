@@ -1,6 +1,7 @@
 //! The programs of earlier releases. Each function panics if its program is missing.
 //!
-//! The second tier has only the last release. A test that needs an earlier one is `deep: `.
+//! The second tier has only the last release. Earlier ones only write data that this version must
+//! open, and their tests are `deep: `.
 //! `.ci/deep upgrade` runs every test with the word "release" in the reason of its `#[ignore]`.
 
 use std::path::PathBuf;
@@ -8,16 +9,6 @@ use std::path::PathBuf;
 /// The program of the last release.
 pub(crate) fn released() -> PathBuf {
     program_in("RELEASED_CAIRNLOG", ".ci/released FILE")
-}
-
-/// The program of release 0.1.4, which has neither `names.toml` nor Kafka's new group protocol.
-pub(crate) fn release_of_format_9() -> PathBuf {
-    program_in("FORMAT_9_CAIRNLOG", ".ci/released FILE a5747e05")
-}
-
-/// The program of release 0.1.3, which has neither transactions nor dry runs.
-pub(crate) fn release_of_format_8() -> PathBuf {
-    program_in("FORMAT_8_CAIRNLOG", ".ci/released FILE 6994cba8")
 }
 
 /// The program of release 0.1.2, which has neither compaction by key nor paged backups.
@@ -28,11 +19,6 @@ pub(crate) fn release_of_format_7() -> PathBuf {
 /// The program of release 0.1.0, which has neither keys and headers nor compaction.
 pub(crate) fn release_of_format_4() -> PathBuf {
     program_in("FORMAT_4_CAIRNLOG", ".ci/released FILE 68c60d38")
-}
-
-/// The program of the release that has streams, but only one log.
-pub(crate) fn release_of_format_3() -> PathBuf {
-    program_in("FORMAT_3_CAIRNLOG", ".ci/released FILE dcf672bf")
 }
 
 fn program_in(variable: &str, build: &str) -> PathBuf {

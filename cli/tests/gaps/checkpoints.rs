@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{KEPT_RECORDS, compact, write_streams};
-use crate::common::releases::{release_of_format_7, released};
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory, text};
 use crate::common::{
@@ -167,12 +167,6 @@ fn a_server_repairs_flipped_bits_in_all_checkpoints() {
 #[ignore = "needs the last release"]
 fn an_erasure_by_the_last_release_leaves_no_parity() {
     assert_erases_parity(&released());
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.2"]
-fn an_erasure_by_a_release_without_parity_leaves_no_parity() {
-    assert_erases_parity(&release_of_format_7());
 }
 
 /// CHECKPOINT-PARITY-1.

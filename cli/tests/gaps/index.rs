@@ -1,9 +1,9 @@
-//! The index of streams in a directory that this version and an earlier release use in turn.
+//! The index of streams in a directory that this version and the last release use in turn.
 
 use std::path::Path;
 
 use super::{KEPT_RECORDS, append_to, open, write_streams};
-use crate::common::releases::{release_of_format_7, released};
+use crate::common::releases::released;
 use crate::common::{Scratch, assert_code, bare, cairnlog, contents, feed, of_program, stdout_of};
 
 /// Whether an index file has the format with checksums of records.
@@ -14,17 +14,7 @@ fn has_checksums(directory: &Path) -> bool {
 #[test]
 #[ignore = "needs the last release"]
 fn the_last_release_reads_erases_and_rolls_back_an_indexed_log() {
-    use_in_turn(&released(), |_| {});
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.2"]
-fn an_old_release_reads_erases_and_rolls_back_an_indexed_log() {
-    // This release does not know the checksums, so it must remove their files.
-    use_in_turn(&release_of_format_7(), |directory| assert!(!has_checksums(directory)));
-}
-
-fn use_in_turn(released: &Path, check_after_erasure: fn(&Path)) {
+    let released = &released();
     let scratch = Scratch::new();
     let directory = scratch.log();
     let assert_both_read = |expected: &str| {
@@ -45,7 +35,6 @@ fn use_in_turn(released: &Path, check_after_erasure: fn(&Path)) {
 
     let mut erase = bare("stream erase customer-17 --confirm");
     stdout_of(&mut of_program(released, erase.arg("--dir").arg(&directory)));
-    check_after_erasure(&directory);
     assert_both_read(&kept);
 
     let log = open(&directory);

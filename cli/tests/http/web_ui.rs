@@ -5,7 +5,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::common::http::exchange;
-use crate::common::releases::release_of_format_4;
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, add_token, bare, stdout_of};
@@ -382,9 +382,9 @@ fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {
 }
 
 #[test]
-#[ignore = "deep: needs release 0.1.0"]
+#[ignore = "needs the last release"]
 fn a_witness_lists_the_tree_of_older_nodes() {
-    let released = release_of_format_4();
+    let released = released();
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
     cluster.programs = [(1, released.clone()), (2, released)].into();
     check_witness(cluster);

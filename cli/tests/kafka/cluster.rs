@@ -3,12 +3,9 @@
 use kafka_protocol::error::ResponseError as Error;
 
 use super::KAFKA;
-use super::client::{
-    Connection, batch_of, fetch_request, numbered, produce_request, record, records_in,
-};
-use crate::common::releases::release_of_format_4;
+use super::client::{Connection, batch_of, fetch_request, produce_request, record, records_in};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::eventually;
 
 #[test]
 #[ignore = "slow"]
@@ -96,36 +93,4 @@ fn a_node_without_a_leader_sends_clients_to_the_others() {
     cluster.kill(2);
     wait_for_controller("a guess besides the last leader", &[2]);
     wait_for_controller("the next guess", &[1]);
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.0"]
-fn batches_wait_until_the_last_old_node_is_upgraded() {
-    let released = release_of_format_4();
-    let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
-    cluster.programs.insert(3, released);
-    cluster.start_with(1, &KAFKA);
-    cluster.start_with(2, &KAFKA);
-    cluster.start(3);
-    cluster.promote(1);
-    cluster.nodes.values().for_each(Node::wait_until_ready);
-    let created = cluster.client("stream create a", &[1]).output().unwrap();
-    assert!(created.status.success(), "{created:?}");
-
-    let produce = |node: &Node| Connection::to(node).produce("a", 0, &numbered("x", 0));
-    assert_eq!(produce(&cluster.nodes[&2]), (Error::NotLeaderOrFollower.code(), -1));
-    cluster.nodes[&2].wait_for_log(&["a Kafka client cannot write", "node 3"]);
-    assert_eq!(cluster.status(1)["format_level"], 3);
-    let status = cluster.client("status", &[1, 2, 3]).output().unwrap();
-    assert!(String::from_utf8_lossy(&status.stdout).contains("without --kafka"), "{status:?}");
-
-    cluster.nodes.remove(&3).unwrap().stop();
-    cluster.programs.clear();
-    cluster.start_with(3, &KAFKA);
-    let offset = eventually("the batch", || match produce(&cluster.nodes[&2]) {
-        (0, offset) => Ok(offset),
-        refused => Err(format!("{refused:?}")),
-    });
-    assert_eq!(offset, 0);
-    assert_eq!(cluster.status(1)["format_level"], 7);
 }

@@ -4,18 +4,16 @@ use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsRequest, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
-    DeleteGroupsRequest, DeleteTopicsRequest, DescribeGroupsRequest, ListGroupsRequest,
-    MetadataRequest,
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DeleteGroupsRequest,
+    DeleteTopicsRequest, DescribeGroupsRequest, ListGroupsRequest, MetadataRequest,
 };
 
 use super::client::{Connection, log_in, text, topic};
 use super::groups::{PATIENT, at_coordinator, expect_code};
 use super::{KAFKA, create_topic, json_of, run, start};
-use crate::common::releases::release_of_format_9;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory};
-use crate::common::{Scratch, bare, cairnlog, of_program, stdout_of};
+use crate::common::serving::{Node, eventually, serve_directory};
+use crate::common::{Scratch, bare, cairnlog, stdout_of};
 
 /// A member of the group `billing`, which acknowledges each assignment with its next heartbeat.
 #[derive(Clone, Debug, PartialEq)]
@@ -247,52 +245,4 @@ fn members_join_again_after_a_restore() {
     Member::join(&mut kafka, "m", &["a"]).unwrap().wait_for(&mut kafka, 1);
     assert_eq!(kafka.commit(("m", member.epoch), "a", 0), Error::StaleMemberEpoch.code());
     assert_eq!(kafka.committed("a"), Ok((0, "note".to_owned())));
-}
-
-fn offers_new_protocol(node: &Node) -> bool {
-    let versions = Connection::to(node).call(3, ApiVersionsRequest::default()).api_keys;
-    versions.iter().any(|api| api.api_key == ApiKey::ConsumerGroupHeartbeat as i16)
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.4"]
-fn an_older_leader_forgets_the_members() {
-    let scratch = Scratch::new();
-    let node = start(&scratch, &[]);
-    let member = Member::join(&mut Connection::to(&node), "m", &["a"]).unwrap();
-    node.stop();
-
-    let mut command = of_program(&release_of_format_9(), &cairnlog("serve", &scratch.log()));
-    let old = Node::start_ready(command.args(ANY_PORTS).args(KAFKA));
-    assert!(!offers_new_protocol(&old));
-    super::groups::join(&mut Connection::to(&old), "").unwrap();
-    old.stop();
-    let node = start(&scratch, &[]);
-    assert_eq!(member.beat(&mut Connection::to(&node)), Err(Error::UnknownMemberId.code()));
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.4"]
-fn the_protocol_is_hidden_beside_an_older_node_until_it_is_used() {
-    let mut cluster = Cluster::prepared(Loopback, &[KAFKA, PATIENT].concat());
-    cluster.programs.insert(3, release_of_format_9());
-    cluster.start_all();
-    let wait_for_offer = |node: &Node, wanted: bool| {
-        eventually("other versions", || {
-            (offers_new_protocol(node) == wanted).then_some(()).ok_or_else(String::new)
-        });
-    };
-    cluster.nodes.values().for_each(Node::wait_until_ready);
-    cluster.lead(1, 1);
-    wait_for_offer(&cluster.nodes[&2], false);
-    assert!(!cluster.nodes[&2].status().contains("older_coordinator"));
-
-    eventually("a join", || {
-        cluster.lead(1, 1);
-        Member::join(&mut Connection::to(&cluster.nodes[&1]), "m", &["a"])
-            .map_err(|code| code.to_string())
-    });
-    wait_for_offer(&cluster.nodes[&2], true);
-    let status = cluster.nodes[&2].status();
-    assert!(status.contains("older_coordinator") && status.contains("upgrade node 3"), "{status}");
 }

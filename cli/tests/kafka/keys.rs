@@ -14,10 +14,8 @@ use super::client::{
     Connection, batch_of, fetch_request, produce_request, record, records_in, topic,
 };
 use super::restoring::delete;
-use super::topics::{create_through, replace_settings};
+use super::topics::replace_settings;
 use super::{json_of, messages, run, start};
-use crate::common::releases::release_of_format_7;
-use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, stdout_of};
 
@@ -124,25 +122,6 @@ fn a_topic_that_cannot_have_the_option_keys_gets_a_warning() {
     node.wait_for_log(&["warning", "removes no records by key"]);
     run(&node, "topic set a --set segment.ms=1", &[]);
     assert_eq!(times(&node, "a"), None);
-}
-
-/// KAFKAKEYS-3, whether the older node leads or follows.
-#[test]
-#[ignore = "deep: needs release 0.1.2"]
-fn beside_an_older_node_a_topic_gets_a_warning_instead_of_the_option_keys() {
-    for leader in [1, 2] {
-        let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
-        cluster.programs.insert(1, release_of_format_7());
-        cluster.start_with(1, &[]);
-        cluster.start_with(2, &[]);
-        cluster.start_with(3, &[]);
-        cluster.promote(leader);
-        cluster.nodes.values().for_each(Node::wait_until_ready);
-        create_through(&cluster, 2, "a");
-        let said = messages(cluster.client("topic set a --set cleanup.policy=compact", &[2]), 0);
-        assert!(said.contains("keeps all records of each key"), "{said}");
-        stdout_of(&mut cluster.client("topic set a --set cleanup.policy=delete", &[2]));
-    }
 }
 
 /// A topic `a` that keeps the offsets 10, 500 and 1099. A record's timestamp is its offset.

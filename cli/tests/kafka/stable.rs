@@ -6,7 +6,7 @@ use kafka_protocol::messages::ListGroupsRequest;
 use super::client::Connection;
 use super::groups::{PATIENT, at_coordinator, expect_code, heartbeat, join, join_without_sync};
 use super::{KAFKA, run, start};
-use crate::common::releases::{release_of_format_7, released};
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
 use crate::common::{Scratch, cairnlog, of_program};
@@ -81,22 +81,6 @@ fn a_stable_group_survives_a_downgrade_and_an_upgrade() {
     old.stop();
     let node = start(&scratch, &[]);
     assert_eq!(heartbeat(&mut Connection::to(&node), (&id, generation)), 0);
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.2"]
-fn an_old_release_ignores_and_outdates_stored_groups() {
-    let scratch = Scratch::new();
-    let node = start(&scratch, &[]);
-    let (id, generation) = join(&mut Connection::to(&node), "").unwrap();
-    node.stop();
-
-    let mut command = of_program(&release_of_format_7(), &cairnlog("serve", &scratch.log()));
-    let old = Node::start_ready(command.args(ANY_PORTS).args(KAFKA));
-    assert_eq!(run(&old, "stream list", &[]), "");
-    assert_must_join(&old, (&id, generation));
-    old.stop();
-    assert_must_join(&start(&scratch, &[]), (&id, generation));
 }
 
 /// Row K12 of FAULTS.md.

@@ -1,6 +1,5 @@
 //! `cairnlog topic`, and what Kafka's clients see of topics whose partitions differ.
 
-use std::path::PathBuf;
 use std::process::Command;
 
 use kafka_protocol::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::{Connection, log_in, record, text, topic};
 use super::{json_of, messages, run, start};
-use crate::common::releases::{release_of_format_7, released};
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{NO_PACKING, Scratch, add_token, assert_code, contents, feed, stdout_of};
@@ -253,18 +252,8 @@ fn a_follower_passes_the_change_of_a_topic_to_the_leader() {
 #[test]
 #[ignore = "needs the last release"]
 fn topics_are_managed_while_the_last_release_leads() {
-    manage_topics_under(released());
-}
-
-#[test]
-#[ignore = "deep: needs release 0.1.2"]
-fn topics_are_managed_while_an_older_node_leads() {
-    manage_topics_under(release_of_format_7());
-}
-
-fn manage_topics_under(leader: PathBuf) {
     let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
-    cluster.programs.insert(1, leader);
+    cluster.programs.insert(1, released());
     cluster.start_all();
     cluster.promote(1);
     cluster.nodes.values().for_each(Node::wait_until_ready);

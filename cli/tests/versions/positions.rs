@@ -3,7 +3,7 @@
 
 use crate::common::feed;
 use crate::common::http::exchange;
-use crate::common::releases::{release_of_format_8, release_of_format_9};
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
 
@@ -19,35 +19,27 @@ fn read_events(cluster: &Cluster<Loopback>, number: usize, last_id: &str) -> Opt
     response.body.lines().rev().find_map(|line| line.strip_prefix("id: ")).map(str::to_owned)
 }
 
-#[test]
-#[ignore = "deep: needs release 0.1.3"]
-fn an_old_node_accepts_the_event_ids_of_its_downtime() {
+/// Node 3 runs the last release, and leads.
+fn mixed_cluster() -> Cluster<Loopback> {
     let mut cluster = Cluster::prepared(Loopback, &[]);
-    cluster.programs.insert(3, release_of_format_8());
+    cluster.programs.insert(3, released());
     cluster.start_all();
     cluster.leader();
+    cluster.lead(1, 3);
+    cluster
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn the_event_ids_of_both_versions_name_their_history() {
+    let cluster = mixed_cluster();
     text(feed(&mut cluster.client("append --stream a --create", &[1, 2, 3]), b"one\n"));
-    let of_old_node = read_events(&cluster, 3, "").unwrap();
-    // A node reports its version before it confirms records.
-    cluster.lead(1, 1);
-    cluster.nodes.remove(&2).unwrap().stop();
-    text(feed(&mut cluster.client("append --stream a", &[1]), b"two\n"));
-    cluster.start(2);
-
-    cluster.nodes.remove(&3).unwrap().stop();
-    text(feed(&mut cluster.client("append --stream a", &[1, 2]), b"three\n"));
-    let of_downtime = read_events(&cluster, 1, &of_old_node).unwrap();
-    cluster.start(3);
-    cluster.nodes[&3].wait_until_ready();
-    read_events(&cluster, 3, &of_downtime);
-
-    cluster.nodes.remove(&3).unwrap().stop();
-    cluster.programs.clear();
-    cluster.start(3);
-    eventually("an ID that names its history", || {
-        let id = read_events(&cluster, 1, "").unwrap();
-        if id.split(',').count() == 6 { Ok(()) } else { Err(id) }
-    });
+    cluster.wait_until_equal(cluster.leader());
+    for (giver, taker) in [(1, 3), (3, 1)] {
+        let id = read_events(&cluster, giver, "").unwrap();
+        assert_eq!(id.split(',').count(), 6, "node {giver}: {id}");
+        read_events(&cluster, taker, &id);
+    }
 }
 
 /// Appends at `buffered`, so that the response precedes the commit. Returns the offset.
@@ -60,29 +52,21 @@ fn append_buffered(cluster: &Cluster<Loopback>, number: usize) -> String {
 }
 
 #[test]
-#[ignore = "deep: needs release 0.1.4"]
-fn an_old_node_accepts_the_offset_of_an_uncommitted_append() {
-    let mut cluster = Cluster::prepared(Loopback, &[]);
-    cluster.programs.insert(3, release_of_format_9());
-    cluster.start_all();
-    cluster.leader();
-    cluster.lead(1, 1);
-    let http = &cluster.nodes[&1].http;
+#[ignore = "needs the last release"]
+fn the_offsets_of_both_versions_name_their_uncommitted_append() {
+    let cluster = mixed_cluster();
+    let http = &cluster.nodes[&3].http;
     let created = exchange(http, "PUT /v1/stream/a", "Content-Type: text/plain\r\n", "").unwrap();
     assert_eq!(created.status, 201, "{created:?}");
-    cluster.wait_until_equal(1);
-    for _ in 0..10 {
-        let request = format!("GET /v1/stream/a?offset={}", append_buffered(&cluster, 1));
-        cluster.wait_until_equal(1);
-        let read = exchange(&cluster.nodes[&3].http, &request, "", "").unwrap();
+    for (giver, taker) in [(3, 1), (1, 3)] {
+        cluster.lead(1, giver);
+        let offset = eventually("an offset that names its append", || {
+            let offset = append_buffered(&cluster, giver);
+            if offset.contains('-') { Ok(offset) } else { Err(offset) }
+        });
+        cluster.wait_until_equal(giver);
+        let request = format!("GET /v1/stream/a?offset={offset}");
+        let read = exchange(&cluster.nodes[&taker].http, &request, "", "").unwrap();
         assert_eq!(read.status, 200, "{request}: {read:?}");
     }
-
-    cluster.nodes.remove(&3).unwrap().stop();
-    cluster.programs.clear();
-    cluster.start(3);
-    eventually("an offset that names its append", || {
-        let offset = append_buffered(&cluster, 1);
-        if offset.contains('-') { Ok(()) } else { Err(offset) }
-    });
 }

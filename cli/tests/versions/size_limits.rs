@@ -25,11 +25,8 @@ fn wait_for_records(node: &Node, stream: &str, records: usize) {
 #[ignore = "deep: needs release 0.1.2"]
 fn a_size_limit_of_the_release_removes_nothing_more_until_it_is_lowered() {
     let scratch = Scratch::new();
-    let serve_released = || {
-        let mut command = cairnlog("serve", &scratch.log());
-        Node::start_ready(&mut of_program(&release_of_format_7(), command.args(ANY_PORTS)))
-    };
-    let node = serve_released();
+    let mut command = cairnlog("serve", &scratch.log());
+    let node = Node::start_ready(&mut of_program(&release_of_format_7(), command.args(ANY_PORTS)));
     for stream in ["untouched", "repeated", "lowered"] {
         append(&node, stream, 100);
         set_limit(&node, stream, "2050");
@@ -41,15 +38,7 @@ fn a_size_limit_of_the_release_removes_nothing_more_until_it_is_lowered() {
     set_limit(&node, "lowered", "1050");
     // Retention visits this stream last.
     wait_for_records(&node, "lowered", 11);
+    wait_for_records(&node, "untouched", 100);
+    wait_for_records(&node, "repeated", 100);
     node.stop();
-
-    let node = serve_released();
-    append(&node, "lowered", 5);
-    for (stream, records) in [("untouched", 100), ("repeated", 100), ("lowered", 16)] {
-        wait_for_records(&node, stream, records);
-    }
-    node.stop();
-
-    // The checkpoint of the release still tells the new limit from the old ones.
-    wait_for_records(&serve(&scratch, &[]), "lowered", 11);
 }

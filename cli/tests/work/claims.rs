@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{Worker, ask, bodies, get, order, post};
-use crate::common::releases::release_of_format_4;
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, bare, of_program, stdout_of};
@@ -216,9 +216,9 @@ fn work_with(cluster: &Cluster<Loopback>, program: Option<&Path>, stream: &str) 
 }
 
 #[test]
-#[ignore = "deep: needs release 0.1.0"]
+#[ignore = "needs the last release"]
 fn workers_and_nodes_of_two_versions_work_together() {
-    let released = release_of_format_4();
+    let released = released();
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(1, released.clone());
     cluster.start_all();

@@ -4,8 +4,8 @@
 //! the *pause* waits longer for the next heartbeat, and responds with [`Message::Paused`]. Once all
 //! connected peers have responded, the leader skips the heartbeats until the next multiple of
 //! `idle_heartbeat_interval_ms`. Each pause needs a new agreement. If that fails, because a message
-//! is lost or late or a peer has an older version, the leader keeps the usual rate for a while. Any
-//! activity ends the pause at once.
+//! is lost or late, the leader keeps the usual rate for a while. Any activity ends the pause at
+//! once.
 //!
 //! A pause affects only liveness. The lease of the leader keeps its duration, and expires during
 //! the pause. A linearizable read then asks for a heartbeat, and waits one round trip.

@@ -17,7 +17,7 @@ use super::lease::LeaderLease;
 use super::lineages::Lineages;
 use super::members::MEMBERS_MAX;
 use super::node_id::NodeId;
-use super::room::{Room, RoomReport};
+use super::room::RoomReport;
 use super::segment_offset::SegmentOffset;
 use super::snapshot_install::Offer;
 use crate::layout::{CheckedRest, Rest, Text, UpTo, layout};
@@ -329,8 +329,6 @@ layout! {
         ///
         /// Durable before: the checkpoint. Its content is committed.
         37 => Checkpoint(CheckpointPart),
-        /// Takes the place of [`Message::RoomReport`] before protocol version 17.
-        40 => Room(Room),
         /// How far the sender can store the log. It is sent before [`Message::Hello`], and after
         /// each change. The event loop handles it, not the node.
         41 => RoomReport(RoomReport),
@@ -358,15 +356,6 @@ impl Message {
     pub fn is_datagram(&self) -> bool {
         use Message::{Heard, Heartbeat, Pause, Paused};
         matches!(self, Heartbeat { .. } | Heard { .. } | Pause { .. } | Paused { .. })
-    }
-
-    /// The report in either message about the capacity of the sender.
-    pub fn room_report(&self) -> Option<RoomReport> {
-        match self {
-            Message::Room(room) => Some((*room).into()),
-            Message::RoomReport(report) => Some(*report),
-            _ => None,
-        }
     }
 
     /// Whether [`Failover`](super::failover::Failover) handles this message.

@@ -336,7 +336,6 @@ impl Node {
             | Message::PreVote { .. }
             | Message::PreVoteAnswer { .. }
             | Message::HandOver
-            | Message::Room(_)
             | Message::RoomReport(_)
             | Message::Lineages { .. }
             | Message::ControlRequest { .. }

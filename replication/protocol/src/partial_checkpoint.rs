@@ -2,7 +2,7 @@
 //! transfer. `snapshot_install` fetches the chunks.
 //!
 //! A sender that cannot resume ends the flow. A leader then offers a checkpoint again, and a voter
-//! does so in the next campaign. Nodes before version 0.1.5 never resume.
+//! does so in the next campaign.
 //!
 //! Invariants
 //!

@@ -38,10 +38,10 @@ layout! {
     /// The capacity of a replica, with the lengths of the files.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct RoomReport {
-        /// All that a peer before protocol version 17 reports and understands.
+        /// The segments that the replica can store.
         pub room: Room,
         /// The length of the file of `room.allocated_segment`; 0 if that segment is in use. `None`
-        /// from an older peer, and without a limit.
+        /// without a limit.
         pub allocated_bytes: Option<u64>,
         /// If the disk is full: the longest file that it may still hold for the following segment.
         pub next_bytes_max: u64,

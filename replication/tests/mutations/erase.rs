@@ -1,4 +1,4 @@
-//! Mutations of `stream erase`, and of the gate before compaction.
+//! Mutations of `stream erase`.
 
 use super::Mutation;
 

@@ -54,15 +54,6 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
         test: "server::a_claim_that_gains_a_hole_is_released",
     },
     Mutation {
-        what: "keys: an older client reads across a hole",
-        edits: &[(
-            "server/src/node/read/cursor.rs",
-            "skips_holes: at_hole != AtGap::Fail,",
-            "skips_holes: at_hole != AtGap::Fail || true,",
-        )],
-        test: "all::an_older_read_ends_at_a_hole",
-    },
-    Mutation {
         what: "keys: a claim contains a hole",
         edits: &[(
             "server/src/node/work/mod.rs",
@@ -93,14 +84,5 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
             "if false &&",
         )],
         test: "server::no_other_record_continues_a_split_one",
-    },
-    Mutation {
-        what: "keys: the gate leaves out the witness",
-        edits: &[(
-            "server/src/node/streams.rs",
-            "self.require_version(version, None, feature)?;",
-            "self.require_version(version, self.context.config.witness, feature)?;",
-        )],
-        test: "all::the_option_for_keys_waits_for_the_witness",
     },
 ];

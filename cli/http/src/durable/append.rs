@@ -2,9 +2,8 @@
 //! both.
 //!
 //! The response reports the offset after the appended records, which normally comes from the result
-//! of the append. An extra lookup of the stream is needed in three cases: the request is a retry
-//! and other appends have followed the original, the stream was already closed, or the leader runs
-//! version 0.1.0.
+//! of the append. An extra lookup of the stream is needed in two cases: the request is a retry
+//! and other appends have followed the original, or the stream was already closed.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, StatusCode};
@@ -128,15 +127,7 @@ impl Post<'_> {
     }
 
     async fn reply_to_success(&self, streams: &NodeStreams, appended: &AppendedToStreams) -> Reply {
-        let mut offset = offset_after(streams, self.name, appended).await?;
-        // After a leader change, version 0.1.0 does not report where a stream was closed, so look
-        // up the end. The close has succeeded, so a failed lookup must not fail the request.
-        if !self.has_records()
-            && offset.sequence() == 0
-            && let Ok(info) = look_up_target(streams, self.name, appended).await
-        {
-            offset = mark_if_uncommitted(Offset::end_of(streams, &info), streams, appended);
-        }
+        let offset = offset_after(streams, self.name, appended).await?;
 
         // The status tells an idempotent producer whether its records were new (200) or duplicates
         // (204).
@@ -199,15 +190,13 @@ pub(super) async fn offset_after(
     Ok(mark_if_uncommitted(offset, streams, appended))
 }
 
-/// Ties the offset to its append, if a failover may still remove that append. Does not do that
-/// while the cluster has an older node, which would refuse the offset.
+/// Ties the offset to its append, if a failover may still remove that append.
 fn mark_if_uncommitted(
     offset: Offset,
     streams: &NodeStreams,
     appended: &AppendedToStreams,
 ) -> Offset {
-    if offset.sequence() == 0 || streams.is_committed(appended) || !streams.all_nodes_check_epochs()
-    {
+    if offset.sequence() == 0 || streams.is_committed(appended) {
         return offset;
     }
     offset.uncommitted(appended.epoch, appended.lsns.end)

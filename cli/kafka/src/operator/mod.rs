@@ -118,8 +118,6 @@ impl Operator {
         if call.for_leader && self.broker.streams.led_epoch().is_none() {
             call.for_leader = false;
             match self.monitor.administer_leader(call.encode()).await {
-                // An older leader has no handlers, but accepts the appends of this node's.
-                Err(error) if error.needs_upgrade() => {}
                 // A preview changes nothing, so this node can stand in for an older leader.
                 Ok(text) if call.name == PreviewTopic::NAME && lacks_previews(&text) => {}
                 result => return Ok(result?),

@@ -19,7 +19,7 @@ use crate::wire::ErrorCode;
 pub trait Request: Serialize + DeserializeOwned + Sync {
     /// Selects the handler.
     const NAME: &'static str;
-    /// Whether the leader of log 1 handles it, unless that node has an older version.
+    /// Whether the leader of log 1 handles it.
     const FOR_LEADER: bool;
     /// What the handler returns.
     type Response: Serialize + DeserializeOwned;

@@ -12,10 +12,6 @@ use super::sarama::decode_alter_configs;
 const PRODUCE_KEY: i16 = 0;
 const API_VERSIONS_KEY: i16 = 18;
 const ALTER_CONFIGS_KEY: i16 = 33;
-/// ConsumerGroupHeartbeat and ConsumerGroupDescribe.
-const CONSUMER_GROUP_KEYS: [i16; 2] = [68, 69];
-/// Key and last version of OffsetCommit, OffsetFetch and ListGroups before the new group protocol.
-const CLASSIC_VERSIONS_MAX: [(i16, i16); 3] = [(8, 8), (9, 8), (16, 4)];
 
 /// What every request begins with.
 #[derive(Clone, Debug, PartialEq)]
@@ -160,18 +156,6 @@ pub fn supported_versions() -> Vec<ApiVersion> {
             max_version: api.max_version,
         })
         .collect()
-}
-
-/// The versions without those for the new group protocol, which older nodes lack.
-pub(crate) fn classic_versions() -> Vec<ApiVersion> {
-    let mut versions = supported_versions();
-    versions.retain(|api| !CONSUMER_GROUP_KEYS.contains(&api.api_key));
-    for (key, max_version) in CLASSIC_VERSIONS_MAX {
-        for api in versions.iter_mut().filter(|api| api.api_key == key) {
-            api.max_version = max_version;
-        }
-    }
-    versions
 }
 
 /// Decodes a frame without its four bytes of length. Bytes after the request are ignored,

@@ -204,7 +204,7 @@ fn the_end_of_the_frame_selects_the_layout_of_alter_configs() {
 
 #[test]
 fn only_api_versions_gets_a_response_above_our_versions() {
-    assert_eq!((classic_versions().len(), supported_versions().len()), (37, 39));
+    assert_eq!(supported_versions().len(), 39);
     let expected = (header(18, 0), Request::UnsupportedApiVersions);
     assert_eq!(decode_request(frame(18, 5, &[])), Ok(expected));
     let error = |key, version| decode_request(frame(key, version, &[])).unwrap_err().to_string();

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use cairnlog_kafka::Retention;
 use cairnlog_kafka::operator::preview::{EXPIRY_IS_PAUSED, Preview};
 use cairnlog_kafka::operator::topics::{
-    ChangeTopic, DescribeTopic, PartitionDescription, PreviewTopic, PreviewTrim, TopicChange,
-    TopicDescription, TrimPoint, TrimPreview,
+    ChangeTopic, DescribeTopic, PreviewTopic, PreviewTrim, TopicChange,
 };
 
 use crate::args::{Cluster, Location, NamedTopic};
@@ -74,14 +73,16 @@ fn try_preview(
     })
 }
 
-/// For a server up to version 0.1.5, which does not know [`PreviewTopic`].
+/// For a server of 0.1.5, which does not know [`PreviewTopic`].
 fn predict(cluster: &Cluster, request: &ChangeTopic) -> Result<Preview, Failure> {
     let before = ask(cluster, &DescribeTopic { topic: request.topic.clone() })?;
     let after = before.with_settings_of(&request.change)?;
     let mut preview = Preview { warnings: after.warnings, ..Preview::default() };
     let mut first_kept = BTreeMap::new();
     if let TopicChange::Trim { before: point, partitions } = &request.change {
-        let trim = plan_trim(cluster, &before, *point, partitions)?;
+        let topic = before.summary.name.clone();
+        let trim =
+            ask(cluster, &PreviewTrim { topic, before: *point, partitions: partitions.clone() })?;
         preview.warnings.extend(trim.warnings);
         first_kept = trim.first_kept;
     }
@@ -107,57 +108,6 @@ fn predict(cluster: &Cluster, request: &ChangeTopic) -> Result<Preview, Failure>
         }
         Ok(preview)
     })
-}
-
-/// The server finds the offsets, with the function that the trim calls.
-fn plan_trim(
-    cluster: &Cluster,
-    topic: &TopicDescription,
-    before: TrimPoint,
-    chosen: &[i32],
-) -> Result<TrimPreview, Failure> {
-    let request =
-        PreviewTrim { topic: topic.summary.name.clone(), before, partitions: chosen.to_vec() };
-    match try_ask(cluster, &request)? {
-        Err(error) if error.is_unknown_request::<PreviewTrim>() => {
-            let first_kept = first_kept_without_search(topic, &request)?;
-            Ok(TrimPreview { first_kept, warnings: Vec::new() })
-        }
-        result => Ok(result?),
-    }
-}
-
-/// For a server of version 0.1.4, which does not know [`PreviewTrim`].
-fn first_kept_without_search(
-    topic: &TopicDescription,
-    request: &PreviewTrim,
-) -> Result<BTreeMap<String, u64>, Failure> {
-    let chosen = &request.partitions;
-    let exists = |index: i32| topic.streams.iter().any(|found| found.partition == index);
-    if let Some(index) = chosen.iter().find(|index| !exists(**index)) {
-        return Err(Failure::no(format!("{} has no partition {index}", subject(&request.topic))));
-    }
-    let mut first_kept = BTreeMap::new();
-    for PartitionDescription { partition, stream, next, .. } in &topic.streams {
-        let first = match request.before {
-            _ if !chosen.is_empty() && !chosen.contains(partition) => continue,
-            TrimPoint::End => *next,
-            TrimPoint::Offset(offset) if offset <= *next => offset,
-            TrimPoint::Offset(offset) => {
-                return Err(Failure::no(format!(
-                    "nothing would be trimmed: partition {partition} ends at offset {next}, \
-                     before {offset}"
-                )));
-            }
-            TrimPoint::TimeMs(_) => {
-                let text = "the server is too old to count what a trim by time deletes: upgrade \
-                            it, or trim before an offset";
-                return Err(text.to_owned().into());
-            }
-        };
-        first_kept.insert(stream.clone(), first);
-    }
-    Ok(first_kept)
 }
 
 fn subject(topic: &str) -> String {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, open, records};
-use crate::common::releases::release_of_format_4;
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, bare, stdout_of};
@@ -331,15 +331,14 @@ fn a_witness_responds_for_several_logs() {
 }
 
 #[test]
-#[ignore = "deep: needs release 0.1.0"]
+#[ignore = "needs the last release"]
 fn a_witness_works_with_released_leaders() {
-    let released = release_of_format_4();
+    let released = released();
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
     cluster.programs = [(1, released.clone()), (2, released)].into();
     a_witness_responds(&mut cluster);
     let (status, read) = get(&cluster.nodes[&3], "log/records?prefix=us/");
-    let is_complete = read["records"].as_array().is_some_and(|records| records.len() == 6);
-    assert!(is_complete || (status == 503 && read.to_string().contains("upgrade")), "{read}");
+    assert_eq!((status, read["records"].as_array().map(Vec::len)), (200, Some(6)), "{read}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ impl Client {
     /// Passes `body` to the handler of any server, and returns its response.
     ///
     /// # Errors
-    /// No server has responded, or the server has an older version. A request whose outcome is
+    /// No server has responded. A request whose outcome is
     /// unknown is not repeated.
     #[doc(hidden)]
     pub async fn administer(&self, body: String) -> Result<String, ClientError> {

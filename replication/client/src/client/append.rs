@@ -32,10 +32,9 @@ use super::retry::Idempotence;
 use crate::protocol::members::commit_quorum;
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
-use crate::wire::messages::{Request, Response, StreamsAppend};
+use crate::wire::messages::Response;
 use crate::wire::request::{Outcome, RECORDS_MAX, Reason, Sequence};
 use crate::wire::request_codec::{COUNT_BYTES, append_frame_bytes, encode_append};
-use crate::wire::timed::TIMED_VERSION;
 use crate::{Epoch, Lsn, LsnRange};
 
 /// The result of an append.
@@ -222,26 +221,6 @@ pub struct AppendAttempt {
     pub is_in_doubt: bool,
 }
 
-/// An append that is within the limits, and ready to be sent.
-pub(super) enum PreparedAppend {
-    Frame(Vec<u8>),
-    /// Also requests the time of its records, if the server supports that.
-    Timed(StreamsAppend),
-}
-
-impl PreparedAppend {
-    /// The frame for the server at the other end of `lane`.
-    pub(super) fn into_frame(self, lane: &Lane) -> Vec<u8> {
-        match self {
-            PreparedAppend::Frame(frame) => frame,
-            PreparedAppend::Timed(append) if lane.version() >= TIMED_VERSION => {
-                Request::TimedAppend(append).encode()
-            }
-            PreparedAppend::Timed(append) => Request::AppendToStreams(append).encode(),
-        }
-    }
-}
-
 /// Appends at the leader. `encode` creates the frame, which uses `sequence_count` sequence numbers
 /// of a producer.
 pub(super) async fn append_at_leader<T: Acknowledgement>(
@@ -251,11 +230,10 @@ pub(super) async fn append_at_leader<T: Acknowledgement>(
     encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,
     decode: DecodeAppended<T>,
 ) -> Result<T, ClientError> {
-    let prepare = |sequence| encode(sequence).map(PreparedAppend::Frame);
-    let prepare = &prepare;
+    let encode = &encode;
     let send = |sequence| async move {
         let attempt = AppendAttempt { sequence, is_in_doubt: false };
-        let mut completed = send_to_leader(cluster, attempt, prepare, decode).await?;
+        let mut completed = send_to_leader(cluster, attempt, encode, decode).await?;
         completed.appended.set_origin(Origin::of(cluster, sequence));
         Ok::<Completed<T>, ClientError>(completed)
     };
@@ -303,7 +281,7 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
                     None => true,
                     // The future is boxed, because it is large and rarely used.
                     Some(end) if why.reason == Some(Reason::UnknownProducer) => {
-                        Box::pin(is_only_forgotten(cluster, producer.sequence, end)).await
+                        Box::pin(is_only_forgotten(cluster, end)).await
                     }
                     Some(_) => false,
                 };
@@ -321,27 +299,15 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
 }
 
 /// Whether the leader has the last record of a producer that it has refused as unknown.
-async fn is_only_forgotten(
-    cluster: &Arc<Cluster>,
-    sequence: Sequence,
-    end: UncommittedEnd,
-) -> bool {
-    let Ok(epochs) = cluster.epochs_of_leader().await else { return false };
-    if !epochs.is_unknown() {
-        return epochs.covers(end.lsn, end.epoch);
-    }
-    // An older leader can tell only that it has some records of the producer.
-    let request =
-        Request::NextSequence { producer_id: sequence.producer_id, ack: Ack::Local.into() };
-    let response = cluster.request_from_leader(&request, Idempotence::Idempotent, Ok).await;
-    response.is_err_and(|error| error.reason() == Some(&Reason::UnknownProducer))
+async fn is_only_forgotten(cluster: &Arc<Cluster>, end: UncommittedEnd) -> bool {
+    cluster.epochs_of_leader().await.is_ok_and(|epochs| epochs.covers(end.lsn, end.epoch))
 }
 
 /// Sends an append to the leader, and retries it until the deadline where that is safe.
 pub(super) async fn send_to_leader<T>(
     cluster: &Arc<Cluster>,
     attempt: AppendAttempt,
-    prepare: impl Fn(Option<Sequence>) -> Result<PreparedAppend, ClientError>,
+    encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,
     decode: DecodeAppended<T>,
 ) -> Result<Completed<T>, ClientError> {
     let AppendAttempt { sequence, mut is_in_doubt } = attempt;
@@ -362,9 +328,8 @@ pub(super) async fn send_to_leader<T>(
             {
                 cluster.check_producer_not_forgotten(&target, producer_id, deadline).await?;
             }
-            let append = prepare(sequence)?;
+            let frame = encode(sequence)?;
             let lane = sent_on.insert(cluster.open_lane(&target, deadline).await?);
-            let frame = append.into_frame(lane);
             cluster.request_on_lane(lane, &target, frame, deadline).await
         };
         let response = tokio::select! {

@@ -15,9 +15,7 @@ use super::handle::Client;
 use super::retry::Idempotence;
 use super::stream_reader::{StreamReadOptions, StreamRecord};
 use crate::Epoch;
-use crate::wire::claims::{
-    CLAIMS_VERSION, ClaimsPage, HeldClaim, PassClaims, RenewClaim, TakeClaim,
-};
+use crate::wire::claims::{ClaimsPage, HeldClaim, PassClaims, RenewClaim, TakeClaim};
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{Request, Response};
 use crate::wire::streams::{Claim, ClaimOptions};
@@ -197,14 +195,8 @@ impl Client {
     ) -> Result<Option<Claim>, ClientError> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
         let request = JsonRequest::TakeClaim(TakeClaim::new(wanted, wait_ms));
-        let claim = match self.request_about_claims::<Option<HeldClaim>>(&request).await? {
-            ClaimResponse::Supported(held) => held.map(Claim::from),
-            ClaimResponse::Unsupported => {
-                let request = JsonRequest::Claim { wanted: wanted.clone(), wait_ms };
-                self.request_about_streams(&request).await?
-            }
-        };
-        match claim {
+        let held: Option<HeldClaim> = self.request_about_claims(&request).await?;
+        match held.map(Claim::from) {
             Some(claim) if wanted.partitions.is_some() && !wanted.selects(&claim.stream) => {
                 // If the release fails, the claim expires.
                 let _ = self.keep_claim_in_this_log(&claim, 0).await;
@@ -261,12 +253,7 @@ impl Client {
         seconds: u64,
     ) -> Result<bool, ClientError> {
         let request = JsonRequest::RenewClaim(RenewClaim { held: claim.clone().into(), seconds });
-        match self.request_about_claims(&request).await? {
-            ClaimResponse::Supported(is_still_held) => Ok(is_still_held),
-            ClaimResponse::Unsupported => {
-                self.request_about_streams(&JsonRequest::KeepClaim(claim.clone(), seconds)).await
-            }
-        }
+        self.request_about_claims(&request).await
     }
 
     /// Fetches a page of claims from the node at `address`, on behalf of the leader of `epoch`.
@@ -285,27 +272,11 @@ impl Client {
     async fn request_about_claims<T: DeserializeOwned>(
         &self,
         request: &JsonRequest,
-    ) -> Result<ClaimResponse<T>, ClientError> {
-        if self.cluster.version_of_leader().is_some_and(|version| version < CLAIMS_VERSION) {
-            return Ok(ClaimResponse::Unsupported);
-        }
-
+    ) -> Result<T, ClientError> {
         let idempotence = Idempotence::of_json(request);
         let request = Request::json(request.clone());
-        match self.cluster.request_from_leader(&request, idempotence, decode).await {
-            // A redirect may lead to an older server, which refuses the request without an effect.
-            // If the request was refused for another reason, the fallback request fails in the same
-            // way.
-            Err(ClientError::Final(_)) => Ok(ClaimResponse::Unsupported),
-            result => result.map(ClaimResponse::Supported),
-        }
+        self.cluster.request_from_leader(&request, idempotence, decode).await
     }
-}
-
-/// The result of a request that servers before [`CLAIMS_VERSION`] do not support.
-enum ClaimResponse<T> {
-    Supported(T),
-    Unsupported,
 }
 
 fn decode<T: DeserializeOwned>(response: Response) -> Result<T, ClientError> {
@@ -329,7 +300,6 @@ mod tests {
     async fn a_worker_outlives_a_lost_response() {
         let fake = Fake::new();
         fake.with(|world| {
-            world.new = world.up.clone();
             world.takes = Duration::from_secs(2);
             world.faults = [Fault::BreakAfter, Fault::None, Fault::None].into();
         });

@@ -101,13 +101,6 @@ impl Cluster {
         (self.route(state.last_server, state.leader.clone()).for_leader(), epoch)
     }
 
-    /// The protocol version of the server that a request for the leader reaches first, if the
-    /// client is connected to it.
-    pub(super) fn version_of_leader(&self) -> Option<u8> {
-        let (route, _) = self.route_to_leader();
-        self.state.lock().links.get(route.target()).map(|link| link.version())
-    }
-
     /// A route to any node, starting with the server to which the client connected last.
     pub(super) fn route_from_last_server(&self) -> Route {
         let last_server = self.state.lock().last_server;

@@ -69,7 +69,7 @@ impl Client {
     /// deleted stream. An erasure removes these only after the branches are deleted too.
     ///
     /// # Errors
-    /// There is no leader, or it has an older version.
+    /// There is no leader.
     pub async fn branches_keeping(&self, stream: &str) -> Result<Vec<String>, ClientError> {
         let request = JsonRequest::BranchesKeeping { stream: Some(stream.to_owned()) };
         self.request_about_streams(&request).await
@@ -78,7 +78,7 @@ impl Client {
     /// Like [`branches_keeping`](Self::branches_keeping), for all deleted streams.
     ///
     /// # Errors
-    /// There is no leader, or it has an older version.
+    /// There is no leader.
     pub async fn branches_keeping_any(&self) -> Result<Vec<String>, ClientError> {
         self.request_about_streams(&JsonRequest::BranchesKeeping { stream: None }).await
     }
@@ -86,7 +86,7 @@ impl Client {
     /// Lets the leader of a stream's log take one step in finding or removing the records of a key.
     ///
     /// # Errors
-    /// A record with the key has to stay, there is no leader, or a node has an older version.
+    /// A record with the key has to stay, or there is no leader.
     #[doc(hidden)]
     pub async fn search_key(
         &self,

@@ -21,7 +21,7 @@ use crate::wire::json::JsonRequest;
 use crate::wire::messages::Request;
 
 impl Cluster {
-    /// The history of the log on one server. It is unknown if the server's version is too old.
+    /// The history of the log on one server.
     pub(super) async fn history_of(
         &self,
         server: &str,
@@ -29,17 +29,17 @@ impl Cluster {
     ) -> Result<History, ClientError> {
         let request = Request::json(JsonRequest::History { needs_leader: false });
         let response = self.request(server, &request, deadline).await;
-        unknown_if_refused(response.and_then(decode_json))
+        response.and_then(decode_json).map_err(ClientError::into_not_done)
     }
 
-    /// The history of the log on the leader. It is unknown if the leader's version is too old.
+    /// The history of the log on the leader.
     async fn history_of_leader(self: &Arc<Self>) -> Result<History, ClientError> {
         let request = Request::json(JsonRequest::History { needs_leader: true });
         let response = self.request_from_leader(&request, Idempotence::Idempotent, decode_json);
-        unknown_if_refused(response.await)
+        response.await.map_err(ClientError::into_not_done)
     }
 
-    /// The epochs of the log on one server. They are unknown if the server's version is too old.
+    /// The epochs of the log on one server.
     pub(super) async fn epochs_of(
         &self,
         server: &str,
@@ -47,49 +47,43 @@ impl Cluster {
     ) -> Result<EpochList, ClientError> {
         let request = Request::json(JsonRequest::Epochs { needs_leader: false });
         let response = self.request(server, &request, deadline).await;
-        unknown_if_refused(response.and_then(decode_json))
+        response.and_then(decode_json).map_err(ClientError::into_not_done)
     }
 
-    /// The epochs of the log on the leader. They are unknown if the leader's version is too old.
+    /// The epochs of the log on the leader.
     pub(super) async fn epochs_of_leader(self: &Arc<Self>) -> Result<EpochList, ClientError> {
         let request = Request::json(JsonRequest::Epochs { needs_leader: true });
         let response = self.request_from_leader(&request, Idempotence::Idempotent, decode_json);
-        unknown_if_refused(response.await)
+        response.await.map_err(ClientError::into_not_done)
     }
 
     /// Where the log diverges from the history `seen`, in which a reader has read up to `next_lsn`.
-    /// `None` if the reader can continue. `at_server` is the result for the reader's server, which
-    /// stands if the leader's version is too old to tell.
+    /// `None` if the reader can continue.
     pub(super) async fn divergence_at_leader(
         self: &Arc<Self>,
         seen: &History,
         next_lsn: Lsn,
-        at_server: Option<Lsn>,
     ) -> Result<Option<Lsn>, ClientError> {
-        let history = self.history_of_leader().await?;
-        Ok(if history.is_unknown() { at_server } else { history.divergence_from(seen, next_lsn) })
+        Ok(self.history_of_leader().await?.divergence_from(seen, next_lsn))
     }
 
-    /// Where the reader of a stream resumes. 0 if the leader's version is too old to tell.
+    /// Where the reader of a stream resumes.
     pub(super) async fn resume_offset(
         self: &Arc<Self>,
         wanted: ResumeOffset,
     ) -> Result<u64, ClientError> {
         let request = Request::json(JsonRequest::ResumeOffset(wanted));
-        match self.request_from_leader(&request, Idempotence::Idempotent, decode_json).await {
-            Err(error) if error.needs_upgrade() => Ok(0),
-            result => result,
-        }
+        self.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
     }
 }
 
 impl Client {
-    /// The history of the log on the leader. It is unknown if the leader's version is too old.
+    /// The history of the log on the leader.
     pub async fn history(&self) -> Result<History, ClientError> {
         self.cluster.history_of_leader().await
     }
 
-    /// The epochs of the log on the leader. They are unknown if the leader's version is too old.
+    /// The epochs of the log on the leader.
     pub async fn epochs(&self) -> Result<EpochList, ClientError> {
         self.cluster.epochs_of_leader().await
     }
@@ -112,11 +106,4 @@ pub fn server_lacks_history() -> ClientError {
         "the server does not have the records that were read before: it lags, or a failover, a \
          restore, a rollback or a forced promotion has left it behind",
     )
-}
-
-fn unknown_if_refused<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
-    match result {
-        Err(ClientError::Final(_)) => Ok(T::default()),
-        result => result.map_err(ClientError::into_not_done),
-    }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairnlog_engine::format::version::LEVEL_MAX;
 use tokio::runtime::Handle;
 
 use super::cluster::Cluster;
@@ -50,7 +51,7 @@ impl LogParts {
             self.has_searched_leader = true;
             self.search_leader();
         }
-        let request = Request::Copy(part);
+        let request = Request::CopyUpTo { level_max: LEVEL_MAX, part };
         let call = self.cluster.request_from_any(&mut self.route, &request, decode_part);
         self.runtime.block_on(call)
     }

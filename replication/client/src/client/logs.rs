@@ -137,7 +137,7 @@ impl Client {
             Some(logs) if self.cluster.config.log == 1 => logs,
             _ => return vec![self.clone()],
         };
-        // A server of an older version refuses the request, and has one log.
+        // Without the list, the claim in log 1 reports the cause.
         let list = self.fetch_log_list().await.unwrap_or_default();
 
         let mut numbers = log_numbers_for_prefix(&list, prefix);
@@ -157,7 +157,7 @@ impl Client {
     /// The numbers of all logs, according to the leader.
     ///
     /// # Errors
-    /// There is no leader, or it has an older version.
+    /// There is no leader.
     pub async fn logs(&self) -> Result<Vec<u32>, ClientError> {
         let list = self.fetch_log_list().await?;
         Ok(std::iter::once(1).chain(list.logs.iter().map(|log| log.number)).collect())
@@ -169,12 +169,7 @@ impl Client {
     /// # Errors
     /// Log 1, which has the list of logs, had no leader before the deadline.
     pub async fn logs_for_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
-        match self.fetch_log_list().await {
-            Ok(list) => Ok(log_numbers_for_prefix(&list, prefix)),
-            // A server of an older version has one log.
-            Err(ClientError::Final(_)) => Ok(vec![1]),
-            Err(error) => Err(error),
-        }
+        Ok(log_numbers_for_prefix(&self.fetch_log_list().await?, prefix))
     }
 
     /// Waits up to `wait` until a log that can have streams with this prefix has another commit LSN

@@ -19,7 +19,6 @@
 //! | `producers` | the sequence numbers that make appends idempotent |
 //! | `cluster`, `leader_watch`, `lineages` | shared connections, and what is known of the servers |
 //! | `address`, `slow_connect`, `suspension` | mistyped addresses, slow servers, a paused process |
-//! | `older_leaders` | corrects the responses of older versions |
 //! | `net` | the interface to the transport, which tests replace |
 //!
 //! Bounds: those of `ClientConfig`. Every call ends by its deadline, except a reader that waits for
@@ -43,7 +42,6 @@ pub mod log_parts;
 pub mod logs;
 mod losses;
 pub(crate) mod net;
-mod older_leaders;
 pub mod options;
 mod producers;
 mod read_lane;

@@ -44,6 +44,8 @@ pub(super) enum Cause {
     Refused,
     /// The name of the server does not exist.
     UnknownName,
+    /// The release of the server is too old for this client.
+    TooOld,
 }
 
 /// Connects to servers.
@@ -64,9 +66,6 @@ pub(super) trait Dial: Send + Sync + fmt::Debug {
 pub(super) trait Link: Send + Sync + fmt::Debug {
     /// Opens a lane. After an error, the connection is unusable.
     fn open(&self) -> BoxFuture<'_, Result<Lane, String>>;
-    /// The protocol version of the server. It closes the connection after a request that its
-    /// version does not support.
-    fn version(&self) -> u8;
 }
 
 /// Frames that arrived together, without their length prefixes.
@@ -83,9 +82,6 @@ pub(super) struct Lane {
     /// The rest of the last received group.
     ready: FrameGroup,
     tasks: JoinSet<()>,
-    /// The protocol version of the server. It is stored per lane, because another connection to the
-    /// same address may reach a different server.
-    version: u8,
 }
 
 /// The end of a [`Lane`] that faces the network.
@@ -96,7 +92,7 @@ pub(super) struct NetworkEnd {
 }
 
 impl Lane {
-    pub(super) fn pair(version: u8) -> (Lane, NetworkEnd) {
+    pub(super) fn pair() -> (Lane, NetworkEnd) {
         let (request_sender, request_receiver) = mpsc::unbounded_channel();
         let (response_sender, response_receiver) = mpsc::channel(GROUPS_MAX);
         let lane = Lane {
@@ -104,14 +100,8 @@ impl Lane {
             responses: response_receiver,
             ready: VecDeque::new(),
             tasks: JoinSet::new(),
-            version,
         };
         (lane, NetworkEnd { requests: request_receiver, responses: response_sender })
-    }
-
-    /// The protocol version of the server at the other end.
-    pub(super) fn version(&self) -> u8 {
-        self.version
     }
 
     /// Queues a frame, with its length prefix. If the lane is broken, [`Lane::receive`] reports it.
@@ -140,9 +130,9 @@ impl Lane {
         self.ready.pop_front()
     }
 
-    fn from_transport(lane: transport::Lane, version: u8) -> Lane {
+    fn from_transport(lane: transport::Lane) -> Lane {
         let (sender, receiver) = lane.split();
-        let (mut lane, network_end) = Lane::pair(version);
+        let (mut lane, network_end) = Lane::pair();
         lane.tasks.spawn(forward_requests(network_end.requests, sender));
         lane.tasks.spawn(forward_responses(receiver, network_end.responses));
         lane
@@ -197,13 +187,16 @@ pub(super) struct Quic {
 
 impl Quic {
     fn connect_error(&self, address: &str, error: transport::TransportError) -> ConnectError {
-        use transport::TransportError::{Connect, Login, NotLoopback, UnknownName, Untrusted};
+        use transport::TransportError::{
+            Connect, Login, NotLoopback, TooOld, UnknownName, Untrusted,
+        };
         let cause = match &error {
             UnknownName(_) => Cause::UnknownName,
             // With certificates, a refusal may be temporary: either side may be about to
             // renew them.
             NotLoopback(_) | Untrusted(_) if self.tls_folder.is_none() => Cause::Refused,
             Login(_) => Cause::Refused,
+            TooOld => Cause::TooOld,
             _ => Cause::Temporary,
         };
         let text = match error {
@@ -249,11 +242,7 @@ impl Link for ClientConnection {
     fn open(&self) -> BoxFuture<'_, Result<Lane, String>> {
         Box::pin(async move {
             let lane = ClientConnection::open(self).await.map_err(|error| error.to_string())?;
-            Ok(Lane::from_transport(lane, ClientConnection::version(self)))
+            Ok(Lane::from_transport(lane))
         })
-    }
-
-    fn version(&self) -> u8 {
-        ClientConnection::version(self)
     }
 }

@@ -11,13 +11,8 @@ use super::net::Lane;
 use super::retry::Route;
 use crate::protocol::epoch_list::EpochList;
 use crate::protocol::history::History;
-use crate::transport::{COMPACTION_VERSION, SKIPS_VERSION, TRANSACTIONS_VERSION};
-use crate::wire::envelopes::RecordForm;
-use crate::wire::gaps::{AtGap, ReadWithHoles};
-use crate::wire::json::{JsonBody, JsonRequest};
-use crate::wire::messages::{LogRead, Request, Response};
+use crate::wire::messages::{Request, Response};
 use crate::wire::request::Outcome;
-use crate::wire::streams::StreamStart;
 
 /// What a reader does once it has read all available records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,25 +62,6 @@ impl ReadLane {
         self.open.is_some()
     }
 
-    /// The form of the records on the open lane.
-    pub(super) fn form(&self) -> RecordForm {
-        RecordForm::for_server(self.version())
-    }
-
-    /// How the server of the open lane reports gaps in a read of the log. An older server has none.
-    pub(super) fn at_gap(&self) -> AtGap {
-        if self.version() >= COMPACTION_VERSION { AtGap::SendMarker } else { AtGap::Fail }
-    }
-
-    /// Like [`ReadLane::at_gap`], for the holes of a stream.
-    pub(super) fn at_hole(&self) -> AtGap {
-        if self.version() >= SKIPS_VERSION { AtGap::SendMarker } else { AtGap::Fail }
-    }
-
-    fn version(&self) -> u8 {
-        self.open.as_ref().map_or(0, |open| open.lane.version())
-    }
-
     /// Opens a lane. The caller then sends its request.
     pub(super) async fn open(&mut self, deadline: Instant) -> Result<(), ClientError> {
         let lane = self.cluster.open_lane(self.route.target(), deadline).await?;
@@ -100,11 +76,7 @@ impl ReadLane {
     ) -> Result<History, ClientError> {
         // The lane is opened first, so it breaks if the server is replaced before the response.
         let lane = self.cluster.open_lane(self.route.target(), deadline).await?;
-        let history = if lane.version() >= SKIPS_VERSION {
-            self.cluster.history_of(self.route.target(), deadline).await?
-        } else {
-            History::default()
-        };
+        let history = self.cluster.history_of(self.route.target(), deadline).await?;
         self.open = Some(OpenLane { lane, opened_at: Instant::now() });
         Ok(history)
     }
@@ -114,9 +86,6 @@ impl ReadLane {
         &mut self,
         deadline: Instant,
     ) -> Result<EpochList, ClientError> {
-        if self.version() < SKIPS_VERSION {
-            return Ok(EpochList::default());
-        }
         // If this future is dropped, the next call must not wait for a response on the lane.
         let open = self.open.take();
         let epochs = self.cluster.epochs_of(self.route.target(), deadline).await?;
@@ -124,42 +93,11 @@ impl ReadLane {
         Ok(epochs)
     }
 
-    /// Requests records of the log, with the newest kind of read that the server supports.
-    pub(super) fn send_log_read(&self, read: LogRead) -> Result<(), ClientError> {
-        self.send(&match (self.form(), self.at_gap()) {
-            (RecordForm::Body, _) => Request::Read(read),
-            (RecordForm::Whole, AtGap::Fail) => Request::WholeRead(read),
-            (RecordForm::Whole, AtGap::SendMarker) => Request::ReadWithGaps(read),
-        })
-    }
-
-    /// Requests records of a stream, with the newest kind of read that the server supports. An
-    /// older server may send records beyond the offset `to`.
-    pub(super) fn send_stream_read(&self, mut request: ReadWithHoles) -> Result<(), ClientError> {
-        // An older server has no transactions, so the end of each stream is stable.
-        request.stable &= self.version() >= TRANSACTIONS_VERSION;
-        if self.at_hole() == AtGap::SendMarker {
-            return self.send(&Request::json(JsonRequest::ReadWithHoles(request)));
-        }
-        let ReadWithHoles { mut read, to, .. } = request;
-        // An older server has no holes, so a count can express the end.
-        if let (StreamStart::Sequence(from), Some(to)) = (read.from, to) {
-            read.count = Some(to.saturating_sub(from).min(read.count.unwrap_or(u64::MAX)));
-        }
-        let body = JsonBody::new(JsonRequest::Read(read));
-        self.send(&match self.form() {
-            RecordForm::Body => Request::Streams(body),
-            RecordForm::Whole => Request::WholeStreamRead(body),
-        })
-    }
-
-    fn send(&self, request: &Request) -> Result<(), ClientError> {
-        let frame = request.encode();
-        self.cluster.check_version(self.route.target(), &frame)?;
+    /// Sends the request for the records on the open lane.
+    pub(super) fn send(&self, request: &Request) {
         if let Some(open) = &self.open {
-            open.lane.send(frame);
+            open.lane.send(request.encode());
         }
-        Ok(())
     }
 
     /// The next response. Without a deadline, waits as long as it takes.

@@ -34,8 +34,9 @@ pub use super::record::Record;
 use super::seen_epochs::SeenEpochs;
 use crate::boxed::BoxFuture;
 use crate::protocol::history::History;
+use crate::wire::gaps::gap_of;
 use crate::wire::history::{failed_over_message, log_changed_message};
-use crate::wire::messages::Response;
+use crate::wire::messages::{Request, Response};
 use crate::wire::request::{Outcome, Reason, WireRecord};
 use crate::{Lsn, LsnRange};
 
@@ -129,8 +130,8 @@ impl Reader {
         }
     }
 
-    /// The id of the log that this reader reads. `None` before the first record, or if the server
-    /// is too old to report it. See [`ReadOptions::log_id`].
+    /// The id of the log that this reader reads. `None` before the first record. See
+    /// [`ReadOptions::log_id`].
     #[must_use]
     pub fn log_id(&self) -> Option<u128> {
         match &self.fetcher {
@@ -269,10 +270,7 @@ impl Fetcher {
     fn check_log(&mut self) -> Result<(), ClientError> {
         let server = self.lane.server();
         let Some(found) = self.lane.cluster().log_of(server) else {
-            let text = format!(
-                "{server} did not report the ID of its log: it is still starting, or its \
-                     version is too old"
-            );
+            let text = format!("{server} did not report the ID of its log: it is still starting");
             return if self.is_log_specified { Err(ClientError::retryable(text)) } else { Ok(()) };
         };
         let expected = *self.log_id.get_or_insert(found);
@@ -300,22 +298,21 @@ impl Fetcher {
         self.check_log()?;
         self.check_epochs(deadline, &history).await?;
         if let Some(next_lsn) = self.cursor.next_lsn()
-            && let Some(lsn) = history.divergence_from(&self.history, next_lsn)
+            && history.divergence_from(&self.history, next_lsn).is_some()
         {
             // If this future is dropped, the next call must not wait for a response on the lane.
             self.lane.close();
             let cluster = self.lane.cluster();
-            return Err(
-                match cluster.divergence_at_leader(&self.history, next_lsn, Some(lsn)).await? {
-                    Some(lsn) => ClientError::permanent(log_changed_message(lsn)),
-                    None => server_lacks_history(),
-                },
-            );
+            return Err(match cluster.divergence_at_leader(&self.history, next_lsn).await? {
+                Some(lsn) => ClientError::permanent(log_changed_message(lsn)),
+                None => server_lacks_history(),
+            });
         }
         if !history.is_unknown() {
             self.history = history;
         }
-        self.lane.send_log_read(self.cursor.request())
+        self.lane.send(&Request::ReadWithGaps(self.cursor.request()));
+        Ok(())
     }
 
     /// Checks that no failover has removed returned records. `history` is that of the server.
@@ -331,8 +328,7 @@ impl Fetcher {
         match (seen.divergence_in(&list), lineage_lsn) {
             (Some(lsn), _) if lineage_lsn.is_none_or(|lineage_lsn| lsn < lineage_lsn) => {
                 self.lane.close();
-                let resume_lsn =
-                    seen.confirm_divergence(self.lane.cluster(), lsn, lineage_lsn).await?;
+                let resume_lsn = seen.confirm_divergence(self.lane.cluster(), lineage_lsn).await?;
                 return Err(ClientError::permanent(failed_over_message(resume_lsn)));
             }
             // The caller handles a new lineage.
@@ -398,7 +394,7 @@ impl Fetcher {
 
         match self.receive(deadline).await {
             Ok(None) => self.lane.close(),
-            Ok(Some(Response::Records(records))) => self.received = self.decode(records)?,
+            Ok(Some(Response::Records(records))) => self.received = decode_records(records)?,
             Ok(Some(Response::End(lsn))) if self.cursor.handle_end(lsn) => {}
             Ok(Some(Response::End(_))) => {
                 return Err(ClientError::retryable(
@@ -413,19 +409,6 @@ impl Fetcher {
             Err(error) => return Err(self.classify_refusal(error)),
         }
         Ok(None)
-    }
-
-    fn decode(&self, records: Vec<WireRecord>) -> Result<VecDeque<Received>, ClientError> {
-        let form = self.lane.form();
-        let at_gap = self.lane.at_gap();
-        let mut received = VecDeque::with_capacity(records.len());
-        for record in records {
-            received.push_back(match at_gap.gap_of(&record) {
-                Some(range) => Received::Removed(range),
-                None => Received::Record(Record::decode(record, form)?),
-            });
-        }
-        Ok(received)
     }
 
     /// Counts a node that lacks the next record. Nodes trim and compact independently, so returns
@@ -474,6 +457,17 @@ impl Fetcher {
             }
         }
     }
+}
+
+fn decode_records(records: Vec<WireRecord>) -> Result<VecDeque<Received>, ClientError> {
+    let mut received = VecDeque::with_capacity(records.len());
+    for record in records {
+        received.push_back(match gap_of(&record) {
+            Some(range) => Received::Removed(range),
+            None => Received::Record(Record::decode(record)?),
+        });
+    }
+    Ok(received)
 }
 
 #[cfg(test)]

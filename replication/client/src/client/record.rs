@@ -46,9 +46,9 @@ impl Record {
         self.envelope().stream_time_ms(self.time_ms)
     }
 
-    /// Decodes one record of a response, whose bytes have this form.
-    pub(super) fn decode(mut record: WireRecord, form: RecordForm) -> Result<Record, ClientError> {
-        let envelope = form.take_envelope(&mut record.data).map_err(|error| {
+    /// Decodes one record of a response.
+    pub(super) fn decode(mut record: WireRecord) -> Result<Record, ClientError> {
+        let envelope = RecordForm::Whole.take_envelope(&mut record.data).map_err(|error| {
             let lsn = record.lsn;
             ClientError::retryable(format!(
                 "the server sent an invalid record at LSN {lsn}: {error}"

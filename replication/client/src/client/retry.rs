@@ -34,7 +34,7 @@ impl Idempotence {
     pub(super) fn of_json(request: &JsonRequest) -> Idempotence {
         match request {
             // If the response is lost, the records stay claimed, and a retry would claim more.
-            JsonRequest::Claim { .. } | JsonRequest::TakeClaim(_) => Idempotence::NotIdempotent,
+            JsonRequest::TakeClaim(_) => Idempotence::NotIdempotent,
             JsonRequest::Administer { .. } => Idempotence::NotIdempotent,
             _ => Idempotence::Idempotent,
         }

@@ -72,9 +72,8 @@ impl SeenEpochs {
         Some(if self.is_unverified { lsn.min(returned.start) } else { lsn })
     }
 
-    /// Asks the leader whether the log diverges, as that of the reader's server does at
-    /// `at_server`. That LSN stands if the leader's version is too old to tell. `lineage_lsn` is
-    /// set if the server has another lineage from there on.
+    /// Asks the leader whether the log diverges, as that of the reader's server does. `lineage_lsn`
+    /// is set if the server has another lineage from there on.
     ///
     /// # Errors
     /// Retryable if the leader has the returned records, has not committed those that it shares
@@ -82,13 +81,9 @@ impl SeenEpochs {
     pub(super) async fn confirm_divergence(
         &self,
         cluster: &Arc<Cluster>,
-        at_server: Lsn,
         lineage_lsn: Option<Lsn>,
     ) -> Result<Lsn, ClientError> {
         let list = cluster.epochs_of_leader().await?;
-        if list.is_unknown() {
-            return Ok(at_server);
-        }
         self.divergence_at_leader(&list, lineage_lsn).ok_or_else(server_lacks_history)
     }
 

@@ -28,7 +28,7 @@ use crate::Lsn;
 use crate::boxed::BoxFuture;
 use crate::protocol::history::History;
 use crate::setters::setters;
-use crate::wire::gaps::ReadWithHoles;
+use crate::wire::gaps::{ReadWithHoles, hole_of};
 use crate::wire::history::{ReadOpening, ResumeOffset, stream_changed_message};
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{Request, Response};
@@ -129,13 +129,11 @@ impl Client {
         let search =
             JsonRequest::SequenceAtTimestamp { stream: info.name.clone(), id: info.id, timestamp };
         let request = Request::json(search);
-        match self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
-        {
-            Ok(sequence) => Ok(info.sequences.end.min(sequence)),
-            // In the log of an older leader, the stream time of each record is its arrival.
-            Err(error) if error.needs_upgrade() => self.sequence_at_time_in(info, timestamp).await,
-            Err(error) => Err(error),
-        }
+        let sequence = self
+            .cluster
+            .request_from_leader(&request, Idempotence::Idempotent, decode_json)
+            .await?;
+        Ok(info.sequences.end.min(sequence))
     }
 
     /// The first record of the stream of `info` that was appended at or after a time, or else the
@@ -408,7 +406,7 @@ impl StreamReader {
         // If this future is dropped, the next call must not use the rest of the lane.
         self.lane.close();
         let cluster = self.lane.cluster();
-        let divergence = cluster.divergence_at_leader(&self.history, self.next_lsn, at_server);
+        let divergence = cluster.divergence_at_leader(&self.history, self.next_lsn);
         let Ok(Some(divergence_lsn)) = divergence.await else { return error };
         let stream = &self.remaining.stream;
         let wanted = ResumeOffset { stream: stream.clone(), id, divergence_lsn };
@@ -428,11 +426,8 @@ impl StreamReader {
                 self.lane.open(deadline).await?;
                 self.next_on_lane = None;
                 let read = self.remaining.clone();
-                self.lane.send_stream_read(ReadWithHoles {
-                    read,
-                    to: self.to,
-                    stable: self.stable,
-                })?;
+                let request = ReadWithHoles { read, to: self.to, stable: self.stable };
+                self.lane.send(&Request::json(JsonRequest::ReadWithHoles(request)));
             }
 
             let waits_for_new_records = self.remaining.follows && self.next_on_lane.is_some();
@@ -494,13 +489,11 @@ impl StreamReader {
                 "the server sent records before it reported their starting offset",
             ));
         };
-        let form = self.lane.form();
-        let at_hole = self.lane.at_hole();
         let mut decoded = VecDeque::with_capacity(records.len());
         for record in records {
-            match at_hole.hole_of(&record) {
+            match hole_of(&record) {
                 None => {
-                    decoded.push_back(StreamRecord::new(*sequence, Record::decode(record, form)?));
+                    decoded.push_back(StreamRecord::new(*sequence, Record::decode(record)?));
                     *sequence = sequence.saturating_add(1);
                 }
                 Some(hole) if hole.start == *sequence && !hole.is_empty() => {

@@ -13,14 +13,13 @@ use cairnlog_engine::streams::{
 };
 
 use super::append::{
-    Acknowledged, Acknowledgement, AppendAttempt, Appended, Completed, Origin, PreparedAppend,
-    append_at_leader, send_to_leader, with_own_producer,
+    Acknowledged, Acknowledgement, AppendAttempt, Appended, Completed, Origin, append_at_leader,
+    send_to_leader, with_own_producer,
 };
 use super::appender::Appender;
 use super::cluster::{check_response, decode_and_check};
 use super::error::ClientError;
 use super::handle::Client;
-use super::older_leaders::fill_missing_positions;
 use super::options::{Ack, AppendOptions, Numbering};
 use super::producers::UncommittedEnd;
 use super::retry::Idempotence;
@@ -28,7 +27,6 @@ pub use super::stream_reader::{StreamReadOptions, StreamReader, StreamRecord};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
 use crate::wire::json::JsonRequest;
-use crate::wire::listing::LIST_PAGES_VERSION;
 use crate::wire::messages::{Request, Response, StreamsAppend};
 use crate::wire::prefix::{Located, Scan, Scanned};
 use crate::wire::request::{RECORDS_MAX, Sequence};
@@ -114,9 +112,6 @@ impl fmt::Debug for AppendedToStreams {
 
 impl Client {
     /// Creates a stream.
-    ///
-    /// The first stream of a log makes the log unreadable for versions without streams. So creating
-    /// it requires all nodes to be connected and to support streams.
     ///
     /// # Errors
     /// [`ClientError::Stream`] with [`StreamError::Exists`](crate::StreamError::Exists), or as for
@@ -243,7 +238,7 @@ impl Client {
         appends: &[StreamAppend<'_>],
         options: AppendOptions,
     ) -> Result<AppendedToStreams, ClientError> {
-        let result = append_at_leader(
+        append_at_leader(
             &self.cluster,
             options.numbering,
             SEQUENCES_PER_APPEND,
@@ -253,14 +248,7 @@ impl Client {
             },
             decode_appended,
         )
-        .await;
-        match result {
-            Ok(mut appended) => {
-                fill_missing_positions(appends, &mut appended);
-                Ok(appended)
-            }
-            Err(error) => Err(self.correct_refusal(appends, error).await),
-        }
+        .await
     }
 
     /// Calls `append` with a sequence number that no other call uses. The calls come from unrelated
@@ -279,14 +267,11 @@ impl Client {
         ack: Ack,
         attempt: AppendAttempt,
     ) -> Result<Completed<AppendedToStreams>, ClientError> {
-        let prepare = |sequence| checked_append(ack, sequence, appends).map(PreparedAppend::Timed);
-        match send_to_leader(&self.cluster, attempt, prepare, decode_timed_appended).await {
-            Ok(mut completed) => {
-                fill_missing_positions(appends, &mut completed.appended);
-                Ok(completed)
-            }
-            Err(error) => Err(self.correct_refusal(appends, error).await),
-        }
+        let encode = |sequence| {
+            let append = checked_append(ack, sequence, appends)?;
+            Ok(Request::TimedAppend(append).encode())
+        };
+        send_to_leader(&self.cluster, attempt, encode, decode_timed_appended).await
     }
 
     /// Calls `on_commit` for each commit that the leader reports. Returns when the reports end.
@@ -294,9 +279,7 @@ impl Client {
         let (route, _) = self.cluster.route_to_leader();
         let mut lane = self.cluster.open_lane(route.target(), self.cluster.deadline()).await?;
 
-        let frame = Request::json(JsonRequest::WatchCommits).encode();
-        self.cluster.check_version(route.target(), &frame)?;
-        lane.send(frame);
+        lane.send(Request::json(JsonRequest::WatchCommits).encode());
 
         while let Ok(frame) = lane.receive().await {
             let Response::Json(text) = decode_and_check(frame)? else { break };
@@ -387,20 +370,7 @@ impl Client {
         after: Option<String>,
         max: usize,
     ) -> Result<StreamPage, ClientError> {
-        if self.cluster.version_of_leader().is_none_or(|version| version >= LIST_PAGES_VERSION) {
-            let page = JsonRequest::ListPage { prefix: prefix.clone(), after: after.clone(), max };
-            let request = Request::json(page);
-            let response =
-                self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json);
-            match response.await {
-                // A redirect may lead to an older server. If the request was refused for another
-                // reason, the fallback request fails in the same way.
-                Err(ClientError::Final(_)) => {}
-                result => return result,
-            }
-        }
-        let streams = self.request_about_streams(&JsonRequest::List { prefix, after, max }).await?;
-        Ok(StreamPage { streams, is_partial: false })
+        self.request_about_streams(&JsonRequest::ListPage { prefix, after, max }).await
     }
 
     /// The consumers that read the log as a whole. A stream's consumers are in
@@ -526,8 +496,8 @@ pub(super) fn decode_appended_to_stream(
     Ok(Acknowledged { appended, epoch, has_records })
 }
 
-/// Converts the response to a timed append. A leader that is older, or that does not know the time,
-/// sends the plain response.
+/// Converts the response to a timed append. A leader that does not know the time sends the plain
+/// response.
 fn decode_timed_appended(
     response: Response,
 ) -> Result<Acknowledged<AppendedToStreams>, ClientError> {
@@ -551,29 +521,6 @@ pub fn appended_from_response(response: Response) -> Result<AppendedToStreams, C
 mod tests {
     use super::*;
     use crate::Lsn;
-    use crate::client::cluster::Cluster;
-    use crate::client::net::Lane;
-    use crate::client::options::ClientConfig;
-    use crate::client::test_cluster::Fake;
-    use crate::wire::timed::TIMED_VERSION;
-
-    /// The connection that the client has for an address may have replaced that of the lane.
-    #[tokio::test(start_paused = true)]
-    async fn the_lane_decides_whether_the_time_is_requested() {
-        let cluster = Cluster::new(ClientConfig::new(["a"]), Box::new(Fake::new()));
-        for version in [TIMED_VERSION - 1, TIMED_VERSION] {
-            let append = StreamAppend::to("orders").record("a pear");
-            let append = checked_append(Ack::Quorum, None, &[append]).expect("it is valid");
-
-            let (mut lane, mut network) = Lane::pair(version);
-            let frame = PreparedAppend::Timed(append).into_frame(&lane);
-            let response = cluster.request_on_lane(&mut lane, "a", frame, cluster.deadline()).await;
-            assert!(response.is_err(), "nobody responds");
-            let sent = network.requests.try_recv().expect("the request was sent");
-            let sent = Request::decode(&sent[LENGTH_BYTES..]).expect("it is a request");
-            assert_eq!(matches!(sent, Request::TimedAppend(_)), version == TIMED_VERSION);
-        }
-    }
 
     #[test]
     fn the_time_of_an_append_is_neither_compared_nor_shown() {

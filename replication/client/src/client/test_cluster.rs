@@ -10,12 +10,12 @@ use tokio::sync::{Notify, mpsc};
 
 use super::leader_watch::LeaderChange;
 use super::net::{Cause, ConnectError, Dial, Lane, Link, ResponseSender};
-use super::read_lane::AtEnd;
 use crate::boxed::BoxFuture;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
-use crate::transport::{LINEAGES_VERSION, STREAMS_VERSION};
+use crate::wire::envelopes::RecordForm;
 use crate::wire::frame::LENGTH_BYTES;
+use crate::wire::json::JsonRequest;
 use crate::wire::messages::{LogRead, Request, Response};
 use crate::wire::request::{Failure, Outcome, Reason, Sequence, WireRecord};
 use crate::{Epoch, Lsn, LsnRange};
@@ -46,8 +46,6 @@ pub(super) struct World {
     pub(super) named: Vec<String>,
     /// Why these addresses cannot be reached, if they are not up.
     pub(super) causes: BTreeMap<String, Cause>,
-    /// The nodes that know streams and backups.
-    pub(super) new: BTreeSet<String>,
     /// Connections to this node get no response.
     pub(super) silent: Option<String>,
     pub(super) leader: Option<String>,
@@ -65,7 +63,7 @@ pub(super) struct World {
     producers: BTreeMap<u128, Producer>,
     /// Producers that the table has forgotten.
     forgotten: BTreeSet<u128>,
-    /// The response to `epochs`, in JSON. `None`: the request is refused.
+    /// The leader's response to `epochs`, in JSON. `None`: the log has only its first epoch.
     pub(super) epochs: Option<String>,
     /// Faults of the next appends at the leader.
     pub(super) faults: VecDeque<Fault>,
@@ -182,21 +180,9 @@ impl Link for Node {
             if !self.fake.read(|world| world.up.contains(&self.address)) {
                 return Err("it went away".to_owned());
             }
-            let (lane, network_end) = Lane::pair(self.version());
+            let (lane, network_end) = Lane::pair();
             tokio::spawn(self.clone().serve(network_end.requests, network_end.responses));
             Ok(lane)
-        })
-    }
-
-    fn version(&self) -> u8 {
-        self.fake.read(|world| {
-            if world.new.contains(&self.address) {
-                STREAMS_VERSION
-            } else if world.lineages.contains_key(&self.address) {
-                LINEAGES_VERSION
-            } else {
-                0
-            }
         })
     }
 }
@@ -231,10 +217,9 @@ impl Node {
                     AppendFate::NoResponse => return Ok(()),
                 }
             }
-            Request::Read(LogRead { from, follows, .. }) => {
-                self.note("read");
-                let at_end = if follows { AtEnd::Wait } else { AtEnd::Stop };
-                return self.read(from, at_end, responses).await;
+            Request::Read(read) => return self.read(read, RecordForm::Body, responses).await,
+            Request::ReadWithGaps(read) => {
+                return self.read(read, RecordForm::Whole, responses).await;
             }
             Request::NextSequence { producer_id, .. } => {
                 self.note("next");
@@ -252,30 +237,43 @@ impl Node {
                 mine.merge(own.map_or(0, |(own, _)| *own), &theirs);
                 Response::Lineages(mine.clone())
             }),
-            Request::Copy(_) | Request::ChangeMember(_) | Request::AppendToStreams(_) => {
-                failed(Outcome::Final, Reason::Invalid)
-            }
-            Request::Streams(_) if self.fake.read(|world| world.epochs.is_some()) => {
-                Response::Json(self.fake.read(|world| world.epochs.clone().unwrap_or_default()))
-            }
-            Request::Streams(_) => {
-                let takes = self.fake.read(|world| world.takes);
-                match self.fake.read(|world| world.faults.pop_front()) {
-                    None => failed(Outcome::Final, Reason::Invalid),
-                    Some(Fault::None) => {
-                        tokio::time::sleep(takes).await;
-                        Response::Json("null".to_owned())
-                    }
-                    Some(_) => return Err(Broken),
-                }
+            Request::CopyUpTo { .. }
+            | Request::ChangeMember(_)
+            | Request::AppendToStreams(_)
+            | Request::TimedAppend(_) => failed(Outcome::Final, Reason::Invalid),
+            Request::Streams(body) => {
+                self.respond_to_json(body.into_request().expect("a client sends requests")).await?
             }
             Request::Promote { .. } => {
                 self.fake.read(|world| world.leader = Some(self.address.clone()));
                 Response::Json("{}".to_owned())
             }
-            newer => panic!("the version of this node does not support {newer:?}"),
         };
         self.say(&response, responses).await
+    }
+
+    async fn respond_to_json(&self, request: JsonRequest) -> Result<Response, Broken> {
+        match request {
+            // An empty list is unknown, so readers compare only their last record.
+            JsonRequest::History { .. } | JsonRequest::Epochs { needs_leader: false } => {
+                return Ok(Response::Json("[]".to_owned()));
+            }
+            JsonRequest::Epochs { needs_leader: true } => {
+                let epochs = self.fake.read(|world| world.epochs.clone());
+                let first_epoch = r#"[{"epoch":1,"first_lsn":1,"leader":1}]"#;
+                return Ok(Response::Json(epochs.unwrap_or_else(|| first_epoch.to_owned())));
+            }
+            _ => {}
+        }
+        let takes = self.fake.read(|world| world.takes);
+        match self.fake.read(|world| world.faults.pop_front()) {
+            None => Ok(failed(Outcome::Final, Reason::Invalid)),
+            Some(Fault::None) => {
+                tokio::time::sleep(takes).await;
+                Ok(Response::Json("null".to_owned()))
+            }
+            Some(_) => Err(Broken),
+        }
     }
 
     async fn tell_leaders(&self, responses: &ResponseSender) -> Result<(), Broken> {
@@ -359,10 +357,11 @@ impl Node {
 
     async fn read(
         &self,
-        from: Option<Lsn>,
-        at_end: AtEnd,
+        LogRead { from, follows, .. }: LogRead,
+        form: RecordForm,
         responses: &ResponseSender,
     ) -> Result<(), Broken> {
+        self.note("read");
         let first = self.fake.read(|world| world.first.get(&self.address).copied());
         let mut next = from.or(first).unwrap_or(Lsn::FIRST);
         if let Some(first) = first.filter(|first| next < *first) {
@@ -383,7 +382,8 @@ impl Node {
                 return self.say(&failed(Outcome::Retryable, Reason::Storage), responses).await;
             }
             match record {
-                Some(record) => {
+                Some(mut record) => {
+                    record.data = [form.prefix(&[]), &record.data[..]].concat().into();
                     // Sends a record again, as a careless server might.
                     let repeated = WireRecord { lsn: Lsn::new(next.get() - 1), ..record.clone() };
                     next = next.plus(1);
@@ -391,7 +391,7 @@ impl Node {
                     let records = if given > 1 { vec![repeated, record] } else { vec![record] };
                     self.say(&Response::Records(records), responses).await?;
                 }
-                None if at_end == AtEnd::Wait => {
+                None if follows => {
                     changed.await;
                     if !self.fake.read(|world| world.up.contains(&self.address)) {
                         return Err(Broken);

@@ -1,4 +1,4 @@
-//! Finds a record by its time, with requests that every version of the server supports.
+//! Finds a record by its time.
 //!
 //! The times of records never decrease, so a binary search finds the first record at or after a
 //! given time. Each step reads one record.

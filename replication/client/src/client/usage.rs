@@ -13,7 +13,7 @@ impl DiskUsage {
     /// Measures one log, or all logs, of the node at this address. Does not retry.
     ///
     /// # Errors
-    /// The server did not respond before the deadline, has no open log, or has an older version.
+    /// The server did not respond before the deadline, or has no open log.
     pub async fn fetch(
         client: &Client,
         server: &str,

@@ -42,25 +42,16 @@ struct Shared {
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
     connection: Connection,
-    /// On the client side, the node's protocol version. 0 on the node's side.
-    version: u8,
     shared: Arc<Shared>,
 }
 
 impl ClientConnection {
     pub(super) fn new(
         connection: Connection,
-        version: u8,
         authorized: Option<Arc<Authorized>>,
         permits: Option<ClientPermits>,
     ) -> ClientConnection {
-        ClientConnection { connection, version, shared: Arc::new(Shared { authorized, permits }) }
-    }
-
-    /// The protocol version of the node, for a client.
-    #[must_use]
-    pub fn version(&self) -> u8 {
-        self.version
+        ClientConnection { connection, shared: Arc::new(Shared { authorized, permits }) }
     }
 
     /// The number of the log that the connection is for. A server can host several logs.

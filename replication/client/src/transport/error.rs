@@ -10,6 +10,7 @@ use rustls::{AlertDescription, CertificateError, OtherError};
 
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
+use crate::wire::version::NODE_UPGRADE_STEP;
 
 /// The QUIC code `CONNECTION_REFUSED`.
 const REFUSED: u64 = 2;
@@ -82,6 +83,9 @@ pub enum TransportError {
         /// The node that responded. `None` if the responder did not identify itself as a node.
         found: Option<NodeId>,
     },
+    /// The other side is a node of a release that this one does not work with.
+    #[error("a node before 0.1.5 cannot work with releases after 0.1.5: {}", NODE_UPGRADE_STEP)]
+    TooOld,
     /// The connection or stream has ended. Connect again.
     #[error("the connection was closed: {0}")]
     Closed(String),

@@ -35,15 +35,12 @@ use super::slots::{Caller, Certified, ConnectionSlots};
 use crate::layout::{Decoder, encode};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
+use crate::wire::version::{VERSION, VERSION_MIN};
 
 /// Error code for closing a connection that is not accepted.
 const REFUSED: VarInt = VarInt::from_u32(1);
 /// Identifies a greeting. It is located between the node number and the version.
 const MAGIC: [u8; 7] = *b"cairnlg";
-/// The protocol version of this build. The newer of two nodes speaks the older version, so that a
-/// cluster can be upgraded node by node. Versions below [`VERSION_MIN`] are refused.
-const VERSION: u8 = 18;
-const VERSION_MIN: u8 = 4;
 const GREETING_BYTES: usize = 16;
 
 /// What one side of a connection reports about itself.
@@ -102,7 +99,7 @@ fn greeting(node: Option<NodeId>) -> [u8; GREETING_BYTES] {
 
 fn parse_greeting(bytes: [u8; GREETING_BYTES]) -> Result<Greeting, Fault> {
     let (number, magic, version): (_, [u8; 7], u8) = Decoder::new(&bytes).take()?;
-    if magic != MAGIC || version < VERSION_MIN {
+    if magic != MAGIC {
         return Err(Fault::Field);
     }
     Ok(Greeting { node: NodeId::new(number), version })
@@ -143,6 +140,16 @@ fn refuse(connection: &Connection, why: &str) -> TransportError {
     TransportError::Closed(why.to_owned())
 }
 
+/// Closes the connection to a node that is too old, and tells that node why (VERSION-1).
+fn check_version(connection: &Connection, version: u8) -> Result<(), TransportError> {
+    if version >= VERSION_MIN {
+        return Ok(());
+    }
+    let error = TransportError::TooOld;
+    connection.close(REFUSED, error.to_string().as_bytes());
+    Err(error)
+}
+
 /// Exchanges greetings on a connection that this node has made to the node `wanted`.
 pub(super) async fn call_peer(
     connection: Connection,
@@ -172,6 +179,7 @@ pub(super) async fn call_peer(
         Some(found) if found == wanted => {}
         found => return Err(refuse_other_node(found)),
     }
+    check_version(&connection, version)?;
     Ok(PeerConnection::new(connection, wanted, version, send, receive, authorized, None))
 }
 
@@ -192,7 +200,8 @@ pub(super) async fn call_server(
         refusal.unwrap_or_else(|| TransportError::of_connection(error))
     })?;
     let Greeting { version, .. } = read_greeting(&mut stream).await?;
-    Ok(ClientConnection::new(connection, version, authorized, None))
+    check_version(&connection, version)?;
+    Ok(ClientConnection::new(connection, authorized, None))
 }
 
 /// Completes the handshake of a node or a client that calls this node, and exchanges greetings.
@@ -265,6 +274,7 @@ async fn accept_peer(
             ));
         }
     };
+    check_version(&connection, version)?;
 
     send.write_all(&greeting(own)).await.map_err(TransportError::of_write)?;
     // The control stream is the only bidirectional one.
@@ -291,38 +301,8 @@ async fn accept_client(
     written.map_err(TransportError::of_write)?;
     // Fails only if the client does not read the greeting.
     let _ = stream.finish();
-    // Clients do not send their version, so it is 0 here.
-    Ok(Accepted::Client(ClientConnection::new(connection, 0, authorized, Some(permits))))
+    Ok(Accepted::Client(ClientConnection::new(connection, authorized, Some(permits))))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn greetings_come_back() {
-        for node in [None, NodeId::new(1), NodeId::new(u64::MAX)] {
-            assert_eq!(parse_greeting(greeting(node)), Ok(Greeting { node, version: VERSION }));
-        }
-        // All but the version.
-        let front = greeting(NodeId::new(0x0102_0304_0506_0708))[..15].to_vec();
-        crate::golden_tests::assert_kept("greeting", [("Greeting", front)]);
-        let mut other = greeting(None);
-        other[14] += 1;
-        assert_eq!(parse_greeting(other), Err(Fault::Field));
-    }
-
-    /// K10: a greeting of a newer version is accepted, and one of a version that is too old is
-    /// refused.
-    #[test]
-    fn k10_a_newer_node_is_heard_and_one_too_old_is_not() {
-        let of_version = |version| {
-            let mut bytes = greeting(NodeId::new(7));
-            bytes[15] = version;
-            parse_greeting(bytes)
-        };
-        let newer = Greeting { node: NodeId::new(7), version: VERSION + 1 };
-        assert_eq!(of_version(VERSION + 1), Ok(newer));
-        assert_eq!(of_version(VERSION_MIN - 1), Err(Fault::Field));
-    }
-}
+#[cfg(all(test, feature = "certificates"))]
+mod tests;

@@ -63,12 +63,6 @@ pub use limits::Limits;
 pub use listeners::{ClientCertificate, ListenerTls, https_settings};
 pub use login::Gate;
 pub use names::{NameError, Names};
-pub use peer::BATCHES_VERSION;
-pub use peer::COMPACT_NOW_VERSION;
-pub(crate) use peer::LINEAGES_VERSION;
-pub use peer::{
-    COMPACTION_VERSION, LOGS_VERSION, SKIPS_VERSION, STREAMS_VERSION, TRANSACTIONS_VERSION,
-};
 pub use peer::{PeerConnection, PeerLink};
 pub use reload::ServerNeeds;
 pub use reload::draft_of_names;

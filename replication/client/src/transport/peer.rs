@@ -39,34 +39,6 @@ use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 
 /// The priority of the control stream; others have 0.
 const CONTROL_PRIORITY: i32 = 1;
-/// The first version that supports [`Message::HandOver`].
-const HAND_OVER_VERSION: u8 = 5;
-/// The first version that supports [`Message::About`] and [`Message::Clock`].
-const ABOUT_VERSION: u8 = 6;
-/// The first version that supports [`Message::Lineages`], and the client request `Lineages`.
-pub(crate) const LINEAGES_VERSION: u8 = 6;
-/// The first version that supports named streams of records.
-pub const STREAMS_VERSION: u8 = 7;
-/// The first version that supports several logs.
-pub const LOGS_VERSION: u8 = 8;
-/// The first version that supports [`Message::Pause`].
-const PAUSE_VERSION: u8 = 10;
-/// The first version that supports compaction and erasure, between nodes and for clients.
-pub const COMPACTION_VERSION: u8 = 12;
-/// The first version that supports the batches of producers, and metadata of positions.
-pub const BATCHES_VERSION: u8 = 13;
-/// The first version that supports [`Message::Room`].
-const ROOM_VERSION: u8 = 14;
-/// The first version whose nodes compact on request.
-pub const COMPACT_NOW_VERSION: u8 = 14;
-/// The first version that supports format level 8, between nodes and for backups.
-pub const SKIPS_VERSION: u8 = 15;
-/// The first version that supports transactions, and so format level 9.
-pub const TRANSACTIONS_VERSION: u8 = 16;
-/// The first version that supports [`Message::RoomReport`].
-const ROOM_REPORT_VERSION: u8 = 17;
-/// The first version that supports compressed log data.
-const COMPRESSION_VERSION: u8 = 18;
 
 /// On a path that carries larger packets, lz4 costs more CPU time than it saves.
 const SMALL_PACKET_BYTES_MAX: u16 = 3000;
@@ -200,16 +172,6 @@ impl PeerConnection {
                 let bytes = std::mem::take(bytes).into();
                 self.send_batches(message, vec![Part { bytes, compression: Compression::None }]);
             }
-            // Drop messages that an older node does not support: it would close the connection.
-            Message::HandOver if self.inner.version < HAND_OVER_VERSION => {}
-            Message::About(_) | Message::Clock { .. } if self.inner.version < ABOUT_VERSION => {}
-            Message::Lineages { .. } if self.inner.version < LINEAGES_VERSION => {}
-            Message::Pause { .. } if self.inner.version < PAUSE_VERSION => {}
-            Message::AskCheckpoint(_) if self.inner.version < COMPACTION_VERSION => {}
-            Message::Room(_) if self.inner.version < ROOM_VERSION => {}
-            Message::RoomReport(report) if self.inner.version < ROOM_REPORT_VERSION => {
-                self.send(Message::Room(report.room));
-            }
             _ if message.is_datagram() => self.send_datagram(&message),
             _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message).into()]),
         }
@@ -228,7 +190,7 @@ impl PeerConnection {
             }
             Compression::Packed(_) => true,
         };
-        if self.inner.version >= COMPRESSION_VERSION && parts.iter().any(is_worth_compressing) {
+        if parts.iter().any(is_worth_compressing) {
             self.inner.data.send_result_of(flow, move || log_data::encode_compressed(&head, parts));
         } else {
             self.inner.data.send(flow, log_data::encode_plain(&head, parts));

@@ -1,8 +1,8 @@
 //! Limits the connections that speak the client protocol. Each needs a *connection slot*, and some
 //! slots are reserved for other nodes and for operators' commands.
 //!
-//! A caller says in the TLS handshake who it is. It also offers the plain name of the client
-//! protocol, which older nodes choose. An older caller is known only by its certificate.
+//! A caller says in the TLS handshake who it is. A node needs a node's certificate for that, if the
+//! cluster has certificates.
 //!
 //! Invariants
 //!  CONNECTIONSLOTS-1. Clients take no reserved slot, and operators take no slot of a node. Test:
@@ -113,13 +113,6 @@ impl ConnectionSlots {
             (Caller::Operator, _) => {
                 take_from(&self.clients, claimed).or_else(|| take_from(&self.operators, claimed))
             }
-            // This is an older node, or any program that has a node's certificate. So half of the
-            // slots stay free for callers that are certain to be nodes.
-            (Caller::Client, Certified::Node)
-                if self.nodes.available_permits() > NODE_SLOTS / 2 =>
-            {
-                as_client().or_else(as_node)
-            }
             (Caller::Client | Caller::Node, _) => as_client(),
         }
     }
@@ -158,16 +151,15 @@ mod tests {
 
         let commands = take_all(&slots, Caller::Operator, Certified::Node);
         assert_eq!(commands.len(), OPERATOR_SLOTS);
-        let older_nodes = take_all(&slots, Caller::Client, Certified::Node);
-        assert_eq!(older_nodes.len(), NODE_SLOTS / 2);
+        assert!(
+            slots.take(Caller::Client, Certified::Node).is_none(),
+            "it has not asked as a node"
+        );
         let nodes = take_all(&slots, Caller::Node, Certified::Nothing);
-        assert_eq!(nodes.len(), NODE_SLOTS / 2);
-        assert!(older_nodes.iter().chain(&nodes).all(|slot| slot.caller == Caller::Node));
+        assert_eq!(nodes.len(), NODE_SLOTS);
+        assert!(nodes.iter().all(|slot| slot.caller == Caller::Node));
 
         drop(early_command);
         assert!(slots.take(Caller::Client, Certified::Client).is_some());
-        drop((older_nodes, nodes));
-        let program = slots.take(Caller::Client, Certified::Node).expect("there is room");
-        assert_eq!(program.caller, Caller::Client, "a certificate counts only at the limit");
     }
 }

@@ -1,8 +1,7 @@
 //! The fields of requests about claims, and their responses. Unlike other JSON requests, these
 //! ignore unknown fields.
 //!
-//! Servers and clients before [`CLAIMS_VERSION`] refuse unknown fields. So the JSON of a [`Claim`]
-//! cannot change, and [`HeldClaim`] carries the newer fields beside it.
+//! The JSON of a [`Claim`] refuses unknown fields, so [`HeldClaim`] carries further ones beside it.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::consumer::NAME_BYTES_MAX;
@@ -11,8 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::streams::{Claim, ClaimOptions};
 
-/// The first protocol version that supports [`TakeClaim`], [`RenewClaim`] and [`PassClaims`].
-pub const CLAIMS_VERSION: u8 = 9;
 /// An error about an overlong name quotes this many of its characters.
 const QUOTED_CHARS: usize = 32;
 

@@ -2,18 +2,12 @@
 //!
 //! The bytes of a record have one of two [forms](RecordForm):
 //!
-//! - In an append, a part whose description has `"envelopes": true` has whole records. Older
-//!   servers refuse that field.
-//! - A read gets whole records only with a kind of its own, such as `Request::WholeRead`. So older
-//!   clients get bodies.
-//! - A backup copies batches, which cannot be reduced to bodies. So from a log with envelopes it
-//!   gets them only with `Request::WholeCopy` or `Request::CopyUpTo`.
+//! - In an append, a part whose description has `"envelopes": true` has whole records.
+//! - `Request::Read` gets bodies. All other reads get whole records.
 
 use bytes::Bytes;
 use cairnlog_engine::streams::{Envelope, EnvelopeError};
 
-/// The first protocol version that supports envelopes, commands and the options of streams.
-pub const ENVELOPES_VERSION: u8 = 11;
 /// Takes the place of the envelope of a plain record: a length of 0.
 const NO_ENVELOPE: &[u8] = &[0];
 
@@ -27,12 +21,6 @@ pub enum RecordForm {
 }
 
 impl RecordForm {
-    /// The form in which a client reads from a server of this protocol version. An older server
-    /// cannot have records with envelopes.
-    pub(crate) fn for_server(version: u8) -> RecordForm {
-        if version >= ENVELOPES_VERSION { RecordForm::Whole } else { RecordForm::Body }
-    }
-
     /// The bytes that precede the body of a record with this encoded envelope.
     pub fn prefix(self, envelope: &[u8]) -> &[u8] {
         match self {
@@ -75,54 +63,17 @@ mod tests {
 
     use super::*;
     use crate::golden_tests::assert_kept;
-    use crate::wire::frame::LENGTH_BYTES;
-    use crate::wire::json::{JsonBody, JsonRequest};
-    use crate::wire::messages::{LogRead, Request};
-    use crate::wire::request::{CopyPart, Visibility};
-
-    fn reads(form: RecordForm) -> [Request; 3] {
-        let visibility = Visibility::Committed;
-        let read =
-            LogRead { from: None, to: None, count: None, min_lsn: None, visibility, follows: true };
-        let json = JsonBody::parse("{}".to_owned());
-        let part = CopyPart::State;
-        match form {
-            RecordForm::Body => [Request::Read(read), Request::Streams(json), Request::Copy(part)],
-            RecordForm::Whole => {
-                [Request::WholeRead(read), Request::WholeStreamRead(json), Request::WholeCopy(part)]
-            }
-        }
-    }
+    use crate::wire::json::JsonRequest;
 
     #[test]
     fn envelope_bytes_stay() {
-        let [read, stream_read, copy] = reads(RecordForm::Whole).map(|request| request.encode());
         let search = JsonRequest::SequenceAtTimestamp {
             stream: "a".to_owned(),
             id: Lsn::new(1),
             timestamp: 2,
         };
         let search = serde_json::to_vec(&search).unwrap();
-        assert_kept(
-            "envelopes",
-            [
-                ("WholeRead", read),
-                ("WholeStreamRead", stream_read),
-                ("WholeCopy", copy),
-                ("SequenceAtTimestamp", search),
-            ],
-        );
-    }
-
-    #[test]
-    fn a_server_learns_the_form_from_the_request() {
-        for form in [RecordForm::Body, RecordForm::Whole] {
-            for request in reads(form) {
-                let decoded = Request::decode(&request.encode()[LENGTH_BYTES..]).unwrap();
-                assert_eq!(decoded.record_form(), form);
-                assert_eq!(decoded, request);
-            }
-        }
+        assert_kept("envelopes", [("SequenceAtTimestamp", search)]);
     }
 
     #[test]

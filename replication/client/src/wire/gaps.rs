@@ -1,15 +1,15 @@
 //! Reads of a log in which compaction has left gaps, and of a stream with holes.
 //!
-//! A client that supports gaps sends a `Request::ReadWithGaps`. The responses then have
+//! A reader of the log sends a `Request::ReadWithGaps`. The responses then have
 //! [whole](super::envelopes::RecordForm::Whole) records, and a *marker* in the place of each gap.
 //! A marker is a record without any bytes, which no whole record is. Its LSN is the start of the
 //! gap, and its time field holds the end. The client decides whether a gap is an error.
 //!
-//! A client that supports holes sends a [`ReadWithHoles`]. Its markers have offsets in these two
+//! A reader of a stream sends a [`ReadWithHoles`]. Its markers have offsets in these two
 //! fields: the read continues at the offset in the time field. A marker is a part of a frame of
 //! records, because a cleaned stream can have a hole before each record.
 //!
-//! Any other read ends at the first gap or hole, as if the log or the stream began after it.
+//! A `Request::Read` ends at the first gap, as if the log began after it.
 
 use std::ops::Range;
 
@@ -29,31 +29,19 @@ pub struct ReadWithHoles {
     pub read: StreamRead,
     /// The offset to stop before.
     pub to: Option<u64>,
-    /// Whether the stable end counts as the end of the stream. Since protocol version 16.
+    /// Whether the stable end counts as the end of the stream.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stable: bool,
 }
 
-/// What a server does when a read reaches a gap of the log, or a hole of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AtGap {
-    /// It ends the read with an error.
-    Fail,
-    /// It sends a marker, and goes on.
-    SendMarker,
+/// The gap that a received record of the log marks, if it is a marker.
+pub(crate) fn gap_of(record: &WireRecord) -> Option<LsnRange> {
+    record.data.is_empty().then(|| record.lsn..Lsn::new(record.time_ms))
 }
 
-impl AtGap {
-    /// The gap that a received record marks, if it is a marker.
-    pub(crate) fn gap_of(self, record: &WireRecord) -> Option<LsnRange> {
-        let is_marker = self == AtGap::SendMarker && record.data.is_empty();
-        is_marker.then(|| record.lsn..Lsn::new(record.time_ms))
-    }
-
-    /// The hole that a received record of a stream marks, if it is a marker.
-    pub(crate) fn hole_of(self, record: &WireRecord) -> Option<Range<u64>> {
-        self.gap_of(record).map(|hole| hole.start.get()..hole.end.get())
-    }
+/// The hole that a received record of a stream marks, if it is a marker.
+pub(crate) fn hole_of(record: &WireRecord) -> Option<Range<u64>> {
+    gap_of(record).map(|hole| hole.start.get()..hole.end.get())
 }
 
 /// Adds the marker of skipped LSNs or offsets to a response.

@@ -14,18 +14,15 @@ const HISTORY_CHANGED: &str =
     "a restore, a rollback or a forced promotion has changed the history of the log";
 const FAILED_OVER: &str = "a failover has removed records that were not committed";
 
-/// The first response to a read of a stream. Released clients ignore all but `start`, and released
-/// nodes send only that.
+/// The first response to a read of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOpening {
     /// The stream's id, and the first sequence number.
     #[serde(flatten)]
     pub start: StreamReadBegins,
     /// The history of the log on the node that serves the read.
-    #[serde(default)]
     pub history: History,
     /// An LSN after the creation of the stream, and after its records before the start of the read.
-    #[serde(default)]
     pub next_lsn: Lsn,
 }
 
@@ -105,16 +102,6 @@ mod tests {
             json(EpochList::of_epochs(&[epoch])),
         ];
         assert_kept("history", examples);
-    }
-
-    #[test]
-    fn released_versions_share_the_start_of_a_read() {
-        let start = opening().start;
-        let sent = serde_json::to_string(&opening()).unwrap();
-        assert_eq!(serde_json::from_str::<StreamReadBegins>(&sent).unwrap(), start);
-        let released = serde_json::to_string(&start).unwrap();
-        let received: ReadOpening = serde_json::from_str(&released).unwrap();
-        assert!(received.start == start && received.history.is_unknown());
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //! failure, whereas a frame of an unknown kind makes it close the connection.
 //!
 //! Invariants
-//!  JSON-REQUEST-1. Unsupported JSON is refused in the words of released versions, because clients
-//!      read from these words what a node lacks. Test: `unsupported_json_keeps_its_refusal`.
+//!  JSON-REQUEST-1. Unsupported JSON is refused in the words of serde, because clients read from
+//!      these words what a node lacks. Test: `unsupported_json_keeps_its_refusal`.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{KeySearch, UsageQuery};
@@ -16,14 +16,15 @@ use super::gaps::ReadWithHoles;
 use super::history::ResumeOffset;
 use super::prefix::Scan;
 use super::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
-use super::streams::{Claim, ClaimOptions, LogLimits, NewLogs, StreamRead};
+use super::streams::{LogLimits, NewLogs};
+use super::version::{is_retired_json, old_client_refusal};
 use crate::layout::{Decoder, Layout, Malformed, Sink, Text};
 
 /// Precedes the parse error in the refusal of unsupported JSON.
 pub(crate) const UNSUPPORTED_PREFIX: &str = "this version does not know the request: ";
 
-/// A request about streams, claims, logs or erasures. All but `Claim`, `TakeClaim` and `Administer`
-/// are idempotent. Each description includes the type of the response.
+/// A request about streams, claims, logs or erasures. All but `TakeClaim` and `Administer` are
+/// idempotent. Each description includes the type of the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[allow(missing_docs, reason = "the description of a variant explains its fields")]
@@ -48,44 +49,19 @@ pub enum JsonRequest {
     },
     /// Send a `Committed` at once, and another one whenever the leader has committed more.
     WatchCommits,
-    /// List streams by name: `StreamInfo`s without their options. A list that exceeds a frame is
-    /// refused.
-    List {
-        /// List only streams whose names start with this prefix.
-        #[serde(default)]
-        prefix: String,
-        /// Begin after this name.
-        #[serde(default)]
-        after: Option<String>,
-        /// Maximum number of streams in the response.
-        max: usize,
-    },
     /// The consumers of the whole log: `ConsumerInfo`s.
     LogConsumers,
     /// Whether streams and their records expire.
     Expires,
     /// The list of logs, and whether the responding log knows that its list is the newest one.
     Logs,
-    /// Read records.
-    Read(StreamRead),
     /// Create logs for a prefix of streams: a `LogChange`.
     AddLogs(NewLogs),
     /// Change the limits of a log: a `LogChange`.
     SetLog(LogLimits),
-    /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. A retry
-    /// claims different records.
-    Claim {
-        /// What the worker wants.
-        wanted: ClaimOptions,
-        /// Longest time to wait, in milliseconds.
-        wait_ms: u64,
-    },
-    /// Renew a claim for this many seconds. The response is whether the worker still holds it.
-    KeepClaim(Claim, u64),
     /// The claims of the stream with this name, each with the milliseconds until it expires.
     OpenClaims(String),
 
-    // Since protocol version 9.
     /// Claim records for a worker: a `HeldClaim`, or `null` if there is no work for `wait_ms`.
     TakeClaim(TakeClaim),
     /// Renew a claim. The response is whether the worker still holds it.
@@ -96,14 +72,12 @@ pub enum JsonRequest {
     /// Locate the records of all streams under a prefix: a `Scanned` of `Located` records.
     ScanPrefix(Scan),
 
-    // Since protocol version 11.
     /// The sequence number of the first record with at least this stream time. `id` is the id that
     /// the stream must have.
     SequenceAtTimestamp { stream: String, id: Lsn, timestamp: u64 },
-    /// Like `List`, but the response is a `StreamPage`, which always fits into a frame.
+    /// List up to `max` streams by name, after `after`: a `StreamPage`, which fits into a frame.
     ListPage { prefix: String, after: Option<String>, max: usize },
 
-    // Since protocol version 12.
     /// To the leader: erases what has been dead for this long. The response is the `end_lsn`, or
     /// null if the log has no record of that age.
     StartErasure { dead_for_ms: u64 },
@@ -116,7 +90,6 @@ pub enum JsonRequest {
     /// any deleted stream.
     BranchesKeeping { stream: Option<String> },
 
-    // Since protocol version 14.
     /// To any node, on a connection for log 1: measures one of its logs, or all. The response is a
     /// `DiskUsage`.
     DiskUsage { query: UsageQuery, log: Option<u32> },
@@ -133,11 +106,11 @@ pub enum JsonRequest {
     /// response. With `needs_leader`, a follower redirects the client.
     Administer { body: String, needs_leader: bool },
 
-    /// Since protocol version 15, to the leader: one step in finding or removing the records of a
+    /// To the leader: one step in finding or removing the records of a
     /// key. The response is the next `KeySearch`.
     SearchKey { search: Box<KeySearch>, key: Vec<u8> },
 
-    /// Like `Read`, from a client that supports holes. Since protocol version 15.
+    /// Read records of a stream.
     ReadWithHoles(ReadWithHoles),
 
     /// The `History` of the log on this node. With `needs_leader`, a follower redirects the client.
@@ -168,7 +141,7 @@ impl JsonBody {
 
     /// Parses the text of a frame.
     pub fn parse(text: String) -> JsonBody {
-        let request = serde_json::from_str(&text).map_err(|error| refusal_of(&error));
+        let request = serde_json::from_str(&text).map_err(|error| refusal_of(&text, &error));
         JsonBody { text, request: Box::new(request) }
     }
 
@@ -182,14 +155,17 @@ impl JsonBody {
         (*self.request).as_ref().ok()
     }
 
-    #[cfg(test)]
-    pub(crate) fn into_text(self) -> String {
-        self.text
+    /// The JSON as it is in the frame.
+    pub fn text(&self) -> &str {
+        &self.text
     }
 }
 
 /// JSON-REQUEST-1.
-fn refusal_of(error: &serde_json::Error) -> Failure {
+fn refusal_of(text: &str, error: &serde_json::Error) -> Failure {
+    if is_retired_json(text) {
+        return old_client_refusal();
+    }
     let text = format!("{UNSUPPORTED_PREFIX}{error}");
     Failure { outcome: Outcome::Final, reason: Reason::Invalid, text }
 }
@@ -215,14 +191,14 @@ mod tests {
     fn key_search_bytes_stay() {
         let search = Box::new(KeySearch::new("a"));
         let request = JsonRequest::SearchKey { search, key: b"42".to_vec() };
-        let bytes = JsonBody::new(request.clone()).into_text().into_bytes();
+        let bytes = JsonBody::new(request.clone()).text().as_bytes().to_vec();
         assert_kept("key_search", [(request, bytes)]);
     }
 
     #[test]
     fn administration_bytes_stay() {
         let request = JsonRequest::Administer { body: "{}".to_owned(), needs_leader: true };
-        let bytes = JsonBody::new(request.clone()).into_text().into_bytes();
+        let bytes = JsonBody::new(request.clone()).text().as_bytes().to_vec();
         assert_kept("administration", [(request, bytes)]);
     }
 }

@@ -7,9 +7,6 @@ use cairnlog_engine::internals::StreamPage;
 use cairnlog_engine::streams::LogList;
 use serde::{Deserialize, Serialize};
 
-/// The first protocol version that supports `JsonRequest::ListPage`.
-pub(crate) const LIST_PAGES_VERSION: u8 = 11;
-
 /// The response to `JsonRequest::ListAtStandby`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StandbyPage {

@@ -29,7 +29,7 @@
 //!  CODEC-2. No input causes a panic, and every decoded message encodes to the same bytes.
 //!      Tests: `any_bytes`, and fuzzing.
 //!  CODEC-3. A record that was changed in transit is detected. Test: `records_are_checked`.
-//!  CODEC-4. Nodes and clients of released versions understand every frame.
+//!  CODEC-4. Nodes and clients of the last release understand every frame.
 //!      Tests: `request_bytes_stay`, `every_kind_has_golden_bytes`.
 //!
 //! Bounds: [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX) bytes, [`RECORDS_MAX`] records.
@@ -39,7 +39,6 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamPlace;
 use cairnlog_engine::{Lsn, LsnRange};
 
-use super::envelopes::RecordForm;
 use super::frame::{Fault, begin, check_kind, finish};
 use super::json::{JsonBody, JsonRequest};
 use super::request::{
@@ -70,7 +69,7 @@ layout! {
             /// The records.
             records: Vec<Vec<u8>> as UpTo<RECORDS_MAX, Checked>,
         },
-        /// Reads the bodies of records.
+        /// Reads the bodies of records, up to the first gap.
         34 => Read(LogRead),
         /// Asks for the next sequence number of a producer.
         37 => NextSequence {
@@ -85,8 +84,6 @@ layout! {
         35 => Status,
         /// Exchanges what the client and the node know of the log's lineages.
         40 => Lineages(Lineages),
-        /// Asks for a part of the log as it is on disk.
-        41 => Copy(CopyPart),
         /// Makes this node the leader.
         36 => Promote {
             /// Only report what would happen.
@@ -94,21 +91,15 @@ layout! {
         },
         /// Adds or removes a voting member. Only a leader does this.
         39 => ChangeMember(MembershipChange),
-        /// Appends to streams atomically. Since version 7.
+        /// Appends to streams atomically.
         42 => AppendToStreams(StreamsAppend),
-        /// A [`JsonRequest`]. Most are about streams. Since version 7.
+        /// A [`JsonRequest`]. Most are about streams.
         43 => Streams(JsonBody),
-        /// An append to streams whose response has the time; see `timed`. Since version 9.
+        /// An append to streams whose response has the time; see `timed`.
         44 => TimedAppend(StreamsAppend),
-        /// Reads [whole](RecordForm::Whole) records. Since version 11.
-        45 => WholeRead(LogRead),
-        /// Like `Streams`, but a [`JsonRequest::Read`] gets whole records. Since version 11.
-        46 => WholeStreamRead(JsonBody),
-        /// Like `Copy`, from a client that supports envelopes. Since version 11.
-        47 => WholeCopy(CopyPart),
-        /// Reads whole records, and a marker for each gap; see `gaps`. Since version 12.
+        /// Reads records with their envelopes, and a marker for each gap; see `gaps`.
         48 => ReadWithGaps(LogRead),
-        /// Like `Copy`, from a client that states what it supports. Since version 15.
+        /// Asks for a part of the log as it is on disk.
         49 => CopyUpTo {
             /// The highest format level that the client can copy.
             level_max: u8,
@@ -236,18 +227,6 @@ impl Request {
     pub fn decode_subsequent(frame: &[u8]) -> Result<Request, Fault> {
         check_kind(&Decoder::new(frame), SUBSEQUENT_KIND_MAX)?;
         Request::decode(frame)
-    }
-
-    /// The form of the records in the responses to this request.
-    pub fn record_form(&self) -> RecordForm {
-        match self {
-            Request::WholeRead(_)
-            | Request::WholeStreamRead(_)
-            | Request::WholeCopy(_)
-            | Request::CopyUpTo { .. }
-            | Request::ReadWithGaps(_) => RecordForm::Whole,
-            _ => RecordForm::Body,
-        }
     }
 }
 

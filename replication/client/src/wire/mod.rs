@@ -24,3 +24,4 @@ pub mod request_codec;
 pub mod streams;
 pub mod timed;
 pub mod usage;
+pub mod version;

@@ -151,7 +151,6 @@ layout! {
     }
 }
 
-/// Ends the text of each final error that lasts only until a node is upgraded. The text identifies
-/// these errors, because older nodes send them without a [`Reason`] of their own, and could not
-/// decode a new one. `ClientError::needs_upgrade` tests for it.
-pub const UPGRADE_ADVICE: &str = ": upgrade it";
+/// Ends the text of each final error that lasts only until a node is upgraded.
+/// `ClientError::needs_upgrade` tests for it.
+pub(crate) const UPGRADE_ADVICE: &str = ": upgrade it";

@@ -29,11 +29,6 @@ const APPEND_OPTIONS_BYTES: usize = 1 + 9 + 25;
 /// The maximum size of an append frame, excluding its records.
 const APPEND_HEADER_BYTES: usize = LENGTH_BYTES + KIND_BYTES + APPEND_OPTIONS_BYTES + COUNT_BYTES;
 
-// The kinds of requests that older servers do not support, as `Request` declares them.
-const KIND_COPY: u8 = 41;
-const KIND_APPEND_TO_STREAMS: u8 = 42;
-const KIND_STREAMS: u8 = 43;
-
 /// The longest possible frame for appending these records, in bytes with the length prefix.
 ///
 /// Check it against [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX), and the number of records
@@ -58,16 +53,6 @@ pub(crate) fn streams_append_frame_bytes(append: &StreamsAppend) -> usize {
             part.records.iter().map(|record| RECORD_HEADER_BYTES + record.len()).sum::<usize>();
     }
     bytes
-}
-
-/// The name of the feature that a request needs, if the oldest servers lack that feature.
-/// `frame` includes its length prefix.
-pub(crate) fn required_feature(frame: &[u8]) -> Option<&'static str> {
-    match *frame.get(LENGTH_BYTES)? {
-        KIND_APPEND_TO_STREAMS | KIND_STREAMS => Some("streams"),
-        KIND_COPY => Some("backups"),
-        _ => None,
-    }
 }
 
 /// Encodes a `Request::Append` from borrowed records as a frame, including the length prefix.

@@ -202,13 +202,11 @@ pub struct Claim {
     /// crash of the leader, the count starts again at 1.
     pub attempt: u32,
     /// Whether the first record was the only record of an earlier claim that expired. A record that
-    /// has only failed together with others may not be the cause of the failure. Always false from
-    /// a server of version 0.1.0.
+    /// has only failed together with others may not be the cause of the failure.
     #[serde(skip)]
     pub has_failed_alone: bool,
     /// Distinguishes this claim from later claims of the same records, so that a late worker cannot
-    /// renew or release those. `None` from a server of version 0.1.0. It is not serialized, because
-    /// that version refuses the field.
+    /// renew or release those. It is not serialized.
     #[serde(skip_serializing)]
     pub holder: Option<String>,
     /// A replica needs this LSN to return the records, and no others.
@@ -367,6 +365,7 @@ fn deserialize_if_supported<'de, D: serde::Deserializer<'de>>(
 mod tests {
     use super::*;
     use crate::golden_tests::assert_kept;
+    use crate::wire::gaps::ReadWithHoles;
     use crate::wire::json::JsonRequest;
     use cairnlog_engine::streams::{StreamAppend, StreamSettings, StreamUse};
 
@@ -377,17 +376,17 @@ mod tests {
     fn requests() -> Vec<JsonRequest> {
         let stream = || "orders/ü".to_owned();
         let read = |from| StreamRead { stream: stream(), from, ..StreamRead::default() };
+        let request_of =
+            |read| JsonRequest::ReadWithHoles(ReadWithHoles { read, to: None, stable: false });
         let uses = [StreamUse::Look, StreamUse::Read, StreamUse::Append];
         let mut all = vec![
             JsonRequest::Info { stream: stream() },
             JsonRequest::CommitLsn { uses: uses.map(|kind| (stream(), kind)).into() },
             JsonRequest::WatchCommits,
-            JsonRequest::List { prefix: "orders/".to_owned(), after: Some(stream()), max: 7 },
-            JsonRequest::List { prefix: String::new(), after: None, max: 7 },
             JsonRequest::LogConsumers,
             JsonRequest::Expires,
             JsonRequest::Logs,
-            JsonRequest::Read(StreamRead {
+            request_of(StreamRead {
                 id: Some(Lsn::new(3)),
                 count: Some(4),
                 min_lsn: Some(Lsn::new(5)),
@@ -397,7 +396,7 @@ mod tests {
         ];
         all.extend(uses.map(|kind| JsonRequest::Look { stream: stream(), kind }));
         let starts = [StreamStart::Oldest, StreamStart::TimeMs(8), StreamStart::End];
-        all.extend(starts.map(|from| JsonRequest::Read(read(from))));
+        all.extend(starts.map(|from| request_of(read(from))));
         let folder = "debug/".to_owned();
         let seconds = Some(1);
         let bytes = Some(2);
@@ -419,10 +418,7 @@ mod tests {
             retain_bytes,
             confirm: true,
         }));
-        let claim = Claim { stream: stream(), id: "a-3".to_owned(), to: 4, ..Claim::default() };
-        all.push(JsonRequest::Claim { wanted: ClaimOptions::of_folder("c", "a/"), wait_ms: 5 });
-        all.push(JsonRequest::Claim { wanted: ClaimOptions::of_stream("c", "a"), wait_ms: 0 });
-        all.extend([JsonRequest::KeepClaim(claim, 6), JsonRequest::OpenClaims(stream())]);
+        all.push(JsonRequest::OpenClaims(stream()));
         all
     }
 

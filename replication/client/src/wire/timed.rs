@@ -16,9 +16,6 @@ use super::messages::{Request, Response};
 use super::request::Ack;
 use crate::protocol::node_id::NodeId;
 
-/// The first protocol version that supports the timed request. Older servers close the connection.
-pub(crate) const TIMED_VERSION: u8 = 9;
-
 /// Whether the responses to the appends of a lane include the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseFormat {

@@ -87,7 +87,7 @@ fn old_reports_do_not_count() {
         capacities.handle_disconnected(peer);
     }
     assert_eq!(limit(&capacities, &[]).last_segment, 5, "a restart frees no space");
-    assert_eq!(limit(&capacities, &[2]), CapacityLimit::NONE, "it runs an older version now");
+    assert_eq!(limit(&capacities, &[2]), CapacityLimit::NONE, "it has not reported again");
 }
 
 /// The limit for a leader whose segment 4 has this length.
@@ -117,7 +117,7 @@ fn a_file_of_another_length_does_not_count() {
         ([Some(4), Some(4)], 3),
         ([Some(4), Some(16)], 3),
         ([Some(4), Some(8)], 4),
-        // An older peer reports no length.
+        // A peer without a limit reports no length.
         ([Some(4), None], 4),
     ] {
         let expected = CapacityLimit {

@@ -178,7 +178,7 @@ impl Event {
     pub(super) fn is_activity(&self) -> bool {
         match self {
             // Other logs change the free space too.
-            Event::Message { message: Message::Room(_) | Message::RoomReport(_), .. } => false,
+            Event::Message { message: Message::RoomReport(_), .. } => false,
             Event::Message { message, .. } => {
                 !message.is_datagram() && !message.is_for_anti_entropy()
             }

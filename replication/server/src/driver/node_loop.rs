@@ -369,7 +369,7 @@ impl NodeLoop {
     /// Passes a message to the state machine that handles it.
     fn handle_message(&mut self, peer: NodeId, message: Message) -> Result<(), StorageError> {
         let now_ms = self.now_ms;
-        if let Some(report) = message.room_report() {
+        if let Message::RoomReport(report) = message {
             self.capacity.peers.handle_report(peer, report);
             return Ok(());
         }

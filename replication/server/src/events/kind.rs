@@ -159,9 +159,10 @@ kinds! {
     PeerIsStrange: Error, "peer_is_strange",
         "cannot replicate with the peer: it has a different log, or its history has diverged. To \
          replace the outdated node's log, restart that node with `serve --adopt`";
-    /// A node was refused: its version does not support the format level of the log. `node`.
+    /// A node was refused: its release is older than 0.1.5. `node`.
     PeerTooOld: Error, "peer_too_old",
-        "the peer's version does not support the format level of the log: upgrade the peer";
+        "the peer is older than 0.1.5, and was refused: upgrade all nodes to 0.1.5 first, or stop \
+         all nodes and upgrade them together";
     /// Two servers have the same number. The server whose directory is a member stays connected,
     /// and the other is refused. The refused server reports `address` (of the connected server) and
     /// `refused_by`. Other nodes report `node`, `address` (of the refused server) and `connected`

@@ -165,9 +165,7 @@ impl NodeStreams {
             let wait = deadline.saturating_duration_since(Instant::now()).min(wait_max);
 
             let failure = match Client::claim_from(&logs.available, &wanted, wait).await {
-                Ok(Some(claimed)) => {
-                    return Ok(Some(self.strip_holder_if_unsupported(claimed.claim)));
-                }
+                Ok(Some(claimed)) => return Ok(Some(claimed.claim)),
                 Ok(None) => logs.unavailable_error,
                 Err(error @ ClientError::Stream(_)) => return Err(error),
                 // With several logs, another log may still have work, so the loop continues.
@@ -223,19 +221,6 @@ impl NodeStreams {
         // Called only for its error, which reports that the node is shutting down.
         handle.node()?;
         Ok(handle)
-    }
-
-    /// Removes the holder from a claim unless all nodes support holders. A worker may send its
-    /// claim to any node, and older nodes refuse a claim with a holder.
-    fn strip_holder_if_unsupported(&self, mut grant: Grant) -> Grant {
-        let supports_holders = match self.first_log().node() {
-            Ok(node) => node.log().is_some_and(|log| log.all_support_holders()),
-            Err(_) => false,
-        };
-        if !supports_holders {
-            grant.claim.holder = None;
-        }
-        grant
     }
 
     /// Returns the claimed records, and counts that as a read of the stream. A leader may already

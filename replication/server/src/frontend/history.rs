@@ -4,11 +4,9 @@
 //! that does not keep up, asks the leader, and keeps the response until it learns of a new lineage.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::{Epoch, Lsn};
-use tokio::time::Instant;
 
 use super::NodeStreams;
 use super::log_handle::{LeaderHistory, LogHandle};
@@ -17,12 +15,8 @@ use crate::client::error::ClientError;
 use crate::client::history::server_lacks_history;
 use crate::client::options::Ack;
 use crate::client::streams::AppendedToStreams;
-use crate::node::peers::Ability;
 use crate::protocol::history::{History, HistoryPosition};
 use crate::wire::history::ResumeOffset;
-
-/// A leader whose version reports no history is asked again after this time.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 impl NodeStreams {
     /// The position before `next_lsn` in the history of a log. On a node without a replica, its
@@ -99,33 +93,6 @@ impl NodeStreams {
         Box::pin(log.resume_offset(info, divergence_lsn)).await.map(Some)
     }
 
-    /// Whether no node is known to have a version that refuses event IDs with a history.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn all_nodes_check_history(&self) -> bool {
-        self.no_node_lacks(Ability::ChecksHistory)
-    }
-
-    /// Whether no node is known to have a version that refuses offsets of uncommitted appends.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn all_nodes_check_epochs(&self) -> bool {
-        self.no_node_lacks(Ability::ChecksEpochs)
-    }
-
-    /// A node that is down counts, because it may return before a client reconnects.
-    fn no_node_lacks(&self, ability: Ability) -> bool {
-        let Ok(node) = self.first_log().node_even_if_stopping() else { return false };
-        let older_nodes = node.context.peers.known_to_lack(ability);
-        if older_nodes.is_empty() {
-            return true;
-        }
-        // A witness does not know which nodes were removed.
-        let Some(log) = node.log() else { return false };
-        let peers = log.current_peers();
-        !older_nodes.iter().any(|older| peers.contains_key(older))
-    }
-
     /// Whether the record that was at `lsn` in `lineage` is still at that LSN, that is, whether it
     /// survived all restores and rollbacks since. Returns true if this node cannot tell.
     #[must_use]
@@ -156,12 +123,11 @@ impl LogHandle {
         &self,
         position: HistoryPosition,
     ) -> Result<Option<Lsn>, ClientError> {
-        let Some(own_lsn) = self.history().await?.divergence(position) else { return Ok(None) };
+        if self.history().await?.divergence(position).is_none() {
+            return Ok(None);
+        }
         // A forced promotion may have left this node behind.
         let at_leader = Box::pin(self.history_of_leader()).await?;
-        if at_leader.is_unknown() {
-            return Ok(Some(own_lsn));
-        }
         at_leader.divergence(position).map(Some).ok_or_else(server_lacks_history)
     }
 
@@ -185,7 +151,7 @@ impl LogHandle {
     /// Like [`LogHandle::history`], but without a request. The result may be unknown.
     fn known_history(&self) -> Arc<History> {
         self.history_of_replica(Need::Streams)
-            .or_else(|| self.remembered_history().filter(|history| !history.is_unknown()))
+            .or_else(|| self.remembered_history())
             .or_else(|| self.history_of_replica(Need::Replica))
             .unwrap_or_default()
     }
@@ -198,10 +164,8 @@ impl LogHandle {
     /// The last response of a leader, if it still holds.
     fn remembered_history(&self) -> Option<Arc<History>> {
         let remembered = self.leader_history.lock().clone()?;
-        let has_expired =
-            remembered.history.is_unknown() && remembered.received_at.elapsed() > ASK_AGAIN_AFTER;
         let is_current = remembered.lineage_changes == self.client.lineage_changes();
-        (is_current && !has_expired).then_some(remembered.history)
+        is_current.then_some(remembered.history)
     }
 
     /// Asks the leader, and remembers its response.
@@ -218,7 +182,6 @@ impl LogHandle {
             history: Arc::clone(&history),
             // The request itself may have revealed the leader's lineage.
             lineage_changes: self.client.lineage_changes(),
-            received_at: Instant::now(),
         });
         Ok(history)
     }

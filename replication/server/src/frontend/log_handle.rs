@@ -18,7 +18,7 @@ use cairnlog_engine::streams::{StreamInfo, StreamUse};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::known_ends::KnownEnds;
 use super::log_limits::{AppendState, WaitingWorkers};
@@ -91,7 +91,6 @@ pub(super) struct LeaderHistory {
     pub(super) history: Arc<History>,
     /// [`Client::lineage_changes`] at that time.
     pub(super) lineage_changes: u64,
-    pub(super) received_at: Instant,
 }
 
 /// How far a follower has caught up with its leader.

@@ -158,7 +158,7 @@ impl NodeMonitor {
     /// Passes `body` to the handler of the leader of log 1.
     ///
     /// # Errors
-    /// There is no leader, or it has an older version.
+    /// There is no leader.
     #[doc(hidden)]
     pub async fn administer_leader(&self, body: String) -> Result<String, ClientError> {
         let client = self.process.upgrade().map(|process| process.node.client().clone());

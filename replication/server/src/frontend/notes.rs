@@ -147,8 +147,6 @@ impl Notes<'_> {
     }
 
     fn to_note(&self, mut info: StreamInfo) -> Result<Note, ClientError> {
-        // A request in the form for an older leader gets no options, also if that node was
-        // upgraded.
         let Some(text) = info.options.notes.remove(TEXT) else {
             let name = info.name;
             return Err(ClientError::retryable(format!("{name:?} was read without its note")));

@@ -26,7 +26,6 @@ use crate::client::streams::StreamReadOptions;
 use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::node::read::cursor::{ReadAttempt, ReadEnd, RecordCursor, Visit, check_id};
-use crate::wire::gaps::AtGap;
 use crate::wire::request::Visibility;
 
 /// A record of a stream, as a read passes it to its visitor.
@@ -355,7 +354,7 @@ impl LogHandle {
         let from = cursor.next_sequence;
         let mut open = match cursor.open.take() {
             Some(open) => open,
-            None => RecordCursor::of_stream(&info.name, info.id, from, AtGap::SendMarker),
+            None => RecordCursor::of_stream(&info.name, info.id, from),
         };
         open.end_before(cursor.end_sequence);
         open.set_stable(cursor.is_stable);

@@ -106,11 +106,8 @@ impl LogHandle {
                 return result.map(|logs| logs.list);
             }
         };
-        match client.request_about_streams::<(LogList, bool)>(&JsonRequest::Logs).await {
-            Ok((logs, _)) => Ok(Arc::new(logs)),
-            // A leader of an older version rejects the request. Such a cluster has only one log.
-            Err(ClientError::Final(_)) => Ok(Arc::default()),
-            Err(error) => Err(error),
-        }
+        let (logs, _is_newest): (LogList, bool) =
+            client.request_about_streams(&JsonRequest::Logs).await?;
+        Ok(Arc::new(logs))
     }
 }

@@ -2,9 +2,9 @@
 //! each stream.
 //!
 //! The leader reports the time of new records in its response. In all other cases the timestamp is
-//! read from the log by LSN: for a duplicate, for a leader of an older version, for the tail of a
-//! stream to which the append added no records, and for the creation of a stream. A committed
-//! record never changes, so it does not matter what has happened to its stream since.
+//! read from the log by LSN: for a duplicate, for the tail of a stream to which the append added no
+//! records, and for the creation of a stream. A committed record never changes, so it does not
+//! matter what has happened to its stream since.
 //!
 //! Invariants
 //!  RECEIPT-1. No lookup turns a stored append into an error. Test:

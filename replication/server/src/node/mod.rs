@@ -29,6 +29,7 @@ pub(crate) mod opening;
 mod operator;
 pub(crate) mod other_nodes;
 pub(crate) mod peers;
+pub(crate) mod previous_release;
 pub(crate) mod read;
 pub(crate) mod requests;
 pub(crate) mod states;

@@ -14,7 +14,7 @@ use super::read::cursor::check_id;
 use crate::wire::claims::HeldClaim;
 use crate::wire::erasure::NAMES_MAX;
 use crate::wire::request::Failure;
-use crate::wire::streams::{Claim, ClaimOptions};
+use crate::wire::streams::ClaimOptions;
 
 pub(crate) fn json(value: &impl serde::Serialize) -> String {
     serde_json::to_string(value).expect("strings and numbers always serialize")
@@ -75,18 +75,9 @@ impl Log {
         self: &Arc<Self>,
         wanted: ClaimOptions,
         wait_ms: u64,
-    ) -> Result<Option<Claim>, RequestError> {
+    ) -> Result<Option<HeldClaim>, RequestError> {
         let grant =
             self.work_queues.claim(self, wanted, Duration::from_millis(wait_ms), None).await?;
-        Ok(grant.map(|grant| grant.claim))
-    }
-
-    /// Grants a claim to a client that supports the holders of claims.
-    pub(crate) async fn held_claim_for_client(
-        self: &Arc<Self>,
-        wanted: ClaimOptions,
-        wait_ms: u64,
-    ) -> Result<Option<HeldClaim>, RequestError> {
-        Ok(self.claim_for_client(wanted, wait_ms).await?.map(HeldClaim::from))
+        Ok(grant.map(|grant| grant.claim.into()))
     }
 }

@@ -2,8 +2,6 @@
 //! stream belongs to another log.
 //!
 //! Invariants
-//!  NODESTREAMS-1. The log gets its first stream only when every other node is known to have a
-//!      version that supports streams. See `Log::enable_streams`.
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
 
@@ -20,7 +18,6 @@ use super::other_nodes::RemoteError;
 use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
 use crate::boxed::BoxFuture;
-use crate::transport::STREAMS_VERSION;
 use crate::wire::messages::Response;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
 use crate::wire::streams::StreamRefusal;
@@ -208,7 +205,6 @@ impl Log {
         if self.has_streams() {
             return Ok(());
         }
-        self.require_version(STREAMS_VERSION, self.context.config.witness, "streams")?;
         let switched = self.run_blocking(|log| ReplicaStreams::switch_on(log.replica())).await?;
         switched
             .map_err(|error| failure(Outcome::Retryable, Reason::Storage, error.to_string()))?;

@@ -29,7 +29,7 @@ use crate::node::config::Coordination;
 use crate::node::{CommittedLogs, Log, failure};
 use crate::protocol::members::MembershipChange;
 use crate::traffic::changes::{Action, Change};
-use crate::transport::{LOG_MAX, LOGS_VERSION};
+use crate::transport::LOG_MAX;
 use crate::wire::messages::Response;
 use crate::wire::request::{Failure, Outcome, Reason};
 use crate::wire::streams::{LogChange, LogLimits, NewLogs};
@@ -125,7 +125,7 @@ impl Process {
             if error.outcome() != Outcome::Final {
                 return Err(refused(format!("{text}. Run the same command again")));
             }
-            // A leader of an older version must not keep the log from being added.
+            // A final refusal must not keep the log from being added.
             let text = format!("{text}. Run `cairnlog compact --server` for it later");
             self.node.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", text));
         }
@@ -368,7 +368,13 @@ impl Process {
             ));
         }
         // All members create a log together.
-        log.require_reported_version(LOGS_VERSION, "several logs")
+        log.lowest_member_version().map(drop).map_err(|absent| {
+            let text = format!(
+                "cannot add logs yet: some nodes are not connected. Start {}, then try again",
+                list_of(&absent)
+            );
+            failure(Outcome::Final, Reason::Busy, text)
+        })
     }
 
     /// Waits until all members of log 1 have opened these logs.

@@ -59,18 +59,11 @@ pub(super) fn kind_of(request: &Request) -> RequestKind {
         Request::Append { .. } | Request::AppendToStreams(_) | Request::TimedAppend(_) => {
             RequestKind::Append
         }
-        Request::Read(_)
-        | Request::WholeRead(_)
-        | Request::ReadWithGaps(_)
-        | Request::Copy(_)
-        | Request::WholeCopy(_)
-        | Request::CopyUpTo { .. } => RequestKind::Read,
-        Request::Streams(body) | Request::WholeStreamRead(body) => match body.request() {
+        Request::Read(_) | Request::ReadWithGaps(_) | Request::CopyUpTo { .. } => RequestKind::Read,
+        Request::Streams(body) => match body.request() {
             Some(
-                JsonRequest::Read(_)
-                | JsonRequest::ReadWithHoles(_)
+                JsonRequest::ReadWithHoles(_)
                 | JsonRequest::ScanPrefix(_)
-                | JsonRequest::Claim { .. }
                 | JsonRequest::TakeClaim(_),
             ) => RequestKind::Read,
             _ => RequestKind::Other,

@@ -177,14 +177,8 @@ impl LocalNode {
     /// respond.
     pub(crate) async fn request_logs(&self, client: &Client) -> Option<CommittedLogs> {
         let request = client.request_about_streams::<(LogList, bool)>(&JsonRequest::Logs);
-        match timeout(LIST_DEADLINE, request).await.ok()? {
-            Ok((list, is_newest)) => Some(CommittedLogs { list: Arc::new(list), is_newest }),
-            // A leader of an older version has one log.
-            Err(ClientError::Final(_)) if self.context.log_number() == 1 => {
-                Some(CommittedLogs::of_single_log())
-            }
-            Err(_) => None,
-        }
+        let (list, is_newest) = timeout(LIST_DEADLINE, request).await.ok()?.ok()?;
+        Some(CommittedLogs { list: Arc::new(list), is_newest })
     }
 }
 

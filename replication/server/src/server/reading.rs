@@ -8,8 +8,8 @@
 //!      order. Only a marker (`wire::gaps`) may take the place of records. Test:
 //!      `a_reader_survives_failover` in `tests/streams.rs`.
 //!  SERVER-READ-2. A reader of a stream does not continue if the log lacks the last record that it
-//!      has read, or has another LSN at that offset. This protects clients that know no histories.
-//!      Test: `a_released_client_is_refused_by_its_last_lsn` in `tests/history.rs`.
+//!      has read, or has another LSN at that offset. This protects readers that know no history.
+//!      Test: `a_reader_is_refused_by_its_last_lsn` in `tests/history.rs`.
 //!
 //! Bounds: `memory` limits the size of responses. At most one response is read ahead, which keeps
 //! its segment open.
@@ -30,7 +30,7 @@ use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::envelopes::RecordForm;
-use crate::wire::gaps::{AtGap, ReadWithHoles, push_marker};
+use crate::wire::gaps::{ReadWithHoles, push_marker};
 use crate::wire::history::{ReadOpening, stream_changed_message};
 use crate::wire::messages::{LogRead, Response};
 use crate::wire::request::{Failure, Outcome, Reason, Visibility};
@@ -83,7 +83,6 @@ pub(super) async fn read(
     client: &Client,
     wanted: LogRead,
     form: RecordForm,
-    at_gap: AtGap,
     sender: &mut LaneSender,
 ) -> Result<Lsn, ReadError> {
     let LogRead { from, to, visibility, follows, .. } = wanted;
@@ -142,9 +141,10 @@ pub(super) async fn read(
             continue;
         }
 
-        let cursor = match at_gap {
-            AtGap::Fail => RecordCursor::of_log(start..end),
-            AtGap::SendMarker => RecordCursor::of_log_skipping_gaps(start..end),
+        let cursor = match form {
+            // The marker of a gap would look like an empty body.
+            RecordForm::Body => RecordCursor::of_log(start..end),
+            RecordForm::Whole => RecordCursor::of_log_skipping_gaps(start..end),
         };
         match send_records(log, client, cursor, form, &mut records_left, sender).await {
             Ok((cursor, _)) if cursor.next_lsn() > Some(start) => next = cursor.next_lsn(),
@@ -165,26 +165,14 @@ pub(super) async fn read(
     }
 }
 
-/// Serves the read of a stream by a client that does not support holes. Returns the last response.
-pub(super) async fn up_to_hole(
-    log: &Arc<Log>,
-    client: &Client,
-    wanted: StreamRead,
-    form: RecordForm,
-    sender: &mut LaneSender,
-) -> Result<Response, TransportError> {
-    let wanted = ReadWithHoles { read: wanted, to: None, stable: false };
-    response(read_stream(log, client, wanted, form, AtGap::Fail, sender).await)
-}
-
-/// Serves the read of a stream by a client that supports holes. Returns the last response.
-pub(super) async fn across_holes(
+/// Serves the read of a stream. Returns the last response.
+pub(super) async fn serve_stream(
     log: &Arc<Log>,
     client: &Client,
     wanted: ReadWithHoles,
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
-    response(read_stream(log, client, wanted, RecordForm::Whole, AtGap::SendMarker, sender).await)
+    response(read_stream(log, client, wanted, sender).await)
 }
 
 /// Sends records of a stream until the read is complete. Returns the LSN up to which the log was
@@ -193,8 +181,6 @@ async fn read_stream(
     log: &Arc<Log>,
     client: &Client,
     request: ReadWithHoles,
-    form: RecordForm,
-    at_hole: AtGap,
     sender: &mut LaneSender,
 ) -> Result<Lsn, ReadError> {
     let wanted = &request.read;
@@ -226,7 +212,7 @@ async fn read_stream(
             check_last_record(log, wanted).await?;
             send_response(sender, &Response::Json(json(&opening))).await?;
             let StreamReadBegins { id, first_sequence } = opening.start;
-            let mut cursor = RecordCursor::of_stream(&wanted.stream, id, first_sequence, at_hole);
+            let mut cursor = RecordCursor::of_stream(&wanted.stream, id, first_sequence);
             cursor.end_before(request.to.unwrap_or(u64::MAX));
             cursor.set_stable(request.stable);
             open_cursor = Some(cursor);
@@ -237,13 +223,14 @@ async fn read_stream(
         }
 
         let records_left_before = records_left;
-        let (cursor, read_end) =
-            match send_records(log, client, cursor, form, &mut records_left, sender).await {
-                Err(ReadError::Stopped(RequestError::Refused(error))) => {
-                    return Err(log.committed_refusal(error).await.into());
-                }
-                sent => sent?,
-            };
+        let sending =
+            send_records(log, client, cursor, RecordForm::Whole, &mut records_left, sender);
+        let (cursor, read_end) = match sending.await {
+            Err(ReadError::Stopped(RequestError::Refused(error))) => {
+                return Err(log.committed_refusal(error).await.into());
+            }
+            sent => sent?,
+        };
         open_cursor = Some(cursor);
         if records_left < records_left_before {
             // Restart the stall timer: time spent sending to a slow client is not a stall.

@@ -20,6 +20,7 @@ use super::{Process, appending, copying, metering, reading};
 use crate::events::{Event, EventKind};
 use crate::node::error::RequestError;
 use crate::node::peers::dial::lifetime;
+use crate::node::previous_release::ResentRequest;
 use crate::node::requests::json;
 use crate::node::{Compaction, Erasure, Log, failure};
 use crate::protocol::lineages::Lineages;
@@ -29,11 +30,11 @@ use crate::transport::{
 };
 use crate::wire::claims::{PassClaims, RenewClaim, TakeClaim};
 use crate::wire::envelopes::RecordForm;
-use crate::wire::gaps::AtGap;
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::{Failure, Outcome, Reason};
 use crate::wire::streams::Committed;
+use crate::wire::version::{is_retired_frame, old_client_refusal};
 
 /// How long a new lane may wait for memory. Later lanes of the same connection queue behind it.
 const LANE_MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -201,6 +202,9 @@ async fn serve_lane(
         NextFrame::Finished => return Ok(()),
         NextFrame::OutOfMemory(busy) => return refuse_unread(client, &mut sender, busy).await,
     };
+    if is_retired_frame(&frame) {
+        return refuse_unread(client, &mut sender, old_client_refusal()).await;
+    }
     let request = Request::decode(&frame).map_err(TransportError::Frame)?;
     let log = process.node.log();
     let kind = metering::kind_of(&request);
@@ -216,32 +220,28 @@ async fn serve_lane(
         };
     };
 
-    let form = request.record_form();
     let response = match request {
         Request::Append { .. } | Request::AppendToStreams(_) | Request::TimedAppend(_) => {
             let lane = appending::Lane::new(log, &process.change_log, client);
             return appending::serve(lane, client, request, budget, sender, receiver).await;
         }
-        Request::Read(wanted) | Request::WholeRead(wanted) => {
+        Request::Read(wanted) => {
             drop(budget);
-            let result = reading::read(log, client, wanted, form, AtGap::Fail, &mut sender).await;
-            reading::response(result)?
+            let form = RecordForm::Body;
+            reading::response(reading::read(log, client, wanted, form, &mut sender).await)?
         }
         Request::ReadWithGaps(wanted) => {
             drop(budget);
-            let at_gap = AtGap::SendMarker;
-            reading::response(reading::read(log, client, wanted, form, at_gap, &mut sender).await)?
+            let form = RecordForm::Whole;
+            reading::response(reading::read(log, client, wanted, form, &mut sender).await)?
         }
-        Request::Streams(body) | Request::WholeStreamRead(body) => {
+        Request::Streams(body) => {
             drop(budget);
-            match body.into_request() {
-                Ok(request) => serve_json(process, log, client, request, form, &mut sender).await?,
-                Err(unsupported) => Response::Failed(unsupported),
+            match (ResentRequest::of(&body), body.into_request()) {
+                (Some(resent), _) => until_disconnect(&sender, resent.serve(log)).await?,
+                (None, Ok(json)) => serve_json(process, log, client, json, &mut sender).await?,
+                (None, Err(unsupported)) => Response::Failed(unsupported),
             }
-        }
-        Request::Copy(part) | Request::WholeCopy(part) => {
-            let level_max = cairnlog_engine::format::version::LEVEL_PLAIN;
-            return copying::serve(log, client, part, level_max, started, &mut sender).await;
         }
         Request::CopyUpTo { level_max, part } => {
             return copying::serve(log, client, part, level_max, started, &mut sender).await;
@@ -271,10 +271,9 @@ fn response_without_log(process: &Process, request: Request) -> Option<Response>
         Request::Status => return Some(status(process)),
         Request::Lineages(_) => return Some(Response::Lineages(Lineages::default())),
         Request::WatchLeader => return None,
-        Request::Streams(body) | Request::WholeStreamRead(body) => !matches!(
+        Request::Streams(body) => !matches!(
             body.into_request(),
-            Ok(JsonRequest::Read(_)
-                | JsonRequest::ReadWithHoles(_)
+            Ok(JsonRequest::ReadWithHoles(_)
                 | JsonRequest::History { needs_leader: false }
                 | JsonRequest::Epochs { needs_leader: false })
         ),
@@ -307,7 +306,7 @@ async fn take_claim(
     request: &TakeClaim,
     sender: &LaneSender,
 ) -> Result<Response, TransportError> {
-    run(sender, log.held_claim_for_client(request.options(), request.wait_ms)).await
+    run(sender, log.claim_for_client(request.options(), request.wait_ms)).await
 }
 
 /// Serves a JSON request. Returns the last response, which the caller sends.
@@ -316,13 +315,11 @@ async fn serve_json(
     log: &Arc<Log>,
     client: &Client,
     request: JsonRequest,
-    form: RecordForm,
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
     let work_queues = &log.work_queues;
     match request {
-        JsonRequest::Read(read) => reading::up_to_hole(log, client, read, form, sender).await,
-        JsonRequest::ReadWithHoles(read) => reading::across_holes(log, client, read, sender).await,
+        JsonRequest::ReadWithHoles(read) => reading::serve_stream(log, client, read, sender).await,
         JsonRequest::ScanPrefix(scan) => run(sender, log.locate(scan, client.read_budget())).await,
         JsonRequest::SequenceAtTimestamp { stream, id, timestamp } => {
             run(sender, log.search_stream_time(stream, id, timestamp)).await
@@ -337,7 +334,6 @@ async fn serve_json(
 
         JsonRequest::Info { stream } => run(sender, log.describe_acknowledged(&stream)).await,
         JsonRequest::Look { stream, kind } => describe(log, &stream, kind, sender).await,
-        JsonRequest::List { prefix, after, max } => list(log, prefix, after, max, sender).await,
         JsonRequest::ListPage { prefix, after, max } => {
             run(sender, log.list_page(prefix, after, max)).await
         }
@@ -352,13 +348,7 @@ async fn serve_json(
         JsonRequest::AddLogs(new) => Ok(json_response(process.serve_new_logs(client, &new).await)),
         JsonRequest::SetLog(limits) => Ok(json_response(process.set_log(&limits, client).await)),
 
-        JsonRequest::Claim { wanted, wait_ms } => {
-            run(sender, log.claim_for_client(wanted, wait_ms)).await
-        }
         JsonRequest::TakeClaim(request) => take_claim(log, &request, sender).await,
-        JsonRequest::KeepClaim(claim, seconds) => {
-            run(sender, work_queues.keep_claim(log, claim, seconds)).await
-        }
         JsonRequest::RenewClaim(RenewClaim { held, seconds }) => {
             run(sender, work_queues.keep_claim(log, held.into(), seconds)).await
         }
@@ -412,17 +402,6 @@ async fn describe(
     sender: &LaneSender,
 ) -> Result<Response, TransportError> {
     run(sender, log.describe_stream(stream, kind, ConsumerFilter::All)).await
-}
-
-async fn list(
-    log: &Arc<Log>,
-    prefix: String,
-    after: Option<String>,
-    max: usize,
-    sender: &LaneSender,
-) -> Result<Response, TransportError> {
-    let list = until_disconnect(sender, log.list_in_one_response(prefix, after, max)).await?;
-    Ok(list.map_or_else(Response::Failed, Response::Json))
 }
 
 async fn list_logs(log: &Arc<Log>, sender: &LaneSender) -> Result<Response, TransportError> {

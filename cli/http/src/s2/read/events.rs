@@ -240,8 +240,7 @@ struct EventStream {
     read: LiveRead<BatchEncoder>,
     /// The step that was read before the headers were sent.
     first_step: Option<Result<Step, HttpError>>,
-    /// Whether the URL alone would resume at another record (S2EVENTS-3). Other readers get no such
-    /// id, because nodes of older versions refuse [`NO_LAST_SEQUENCE`].
+    /// Whether the URL alone would resume at another record (S2EVENTS-3).
     pings_have_id: bool,
     /// The newest id that the client has.
     last_id: Option<EventId>,
@@ -337,17 +336,13 @@ impl EventStream {
     /// The line of an event that makes a reconnecting client resume at record `next_sequence`.
     fn id_line(&mut self, next_sequence: u64, position: Option<HistoryPosition>) -> String {
         let reader = self.read.session.reader();
-        let mut id = EventId {
+        let id = EventId {
             next_sequence,
             delivered: self.read.session.delivered(),
             stream_id: Some(reader.info().id.get()),
             position,
         };
         self.last_id = Some(id);
-        // The client may reconnect to any node.
-        if !reader.streams().all_nodes_check_history() {
-            id.position = None;
-        }
         format!("id: {id}\n")
     }
 }

@@ -25,7 +25,6 @@ use crate::client::error::ClientError;
 use crate::client::net::{Cause, ConnectError, Lane, Link};
 use crate::client::retry::Route;
 use crate::client::slow_connect::{self, LastAttempt};
-use crate::transport::LINEAGES_VERSION;
 use crate::wire::messages::{Request, Response};
 
 /// The connect timeout is this duration or [`CONNECT_ROUND_TRIPS`] round trips, whichever is
@@ -231,9 +230,6 @@ impl Cluster {
         // then have an update for that log.
         for _ in 0..2 {
             let Some(update) = self.state.lock().logs.update_for(address) else { return Ok(()) };
-            if link.version() < LINEAGES_VERSION {
-                return Ok(());
-            }
 
             let has_later_lineage = update.known.len() > 1;
             let frame = Request::Lineages(update.clone()).encode();

@@ -3,21 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::format::version::LEVEL_MAX;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Cluster, State};
+use super::Cluster;
 use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::net::Lane;
 use crate::client::options::Ack;
 use crate::client::retry::{Idempotence, Route};
-use crate::transport::{SKIPS_VERSION, STREAMS_VERSION};
-use crate::wire::envelopes::RecordForm;
 use crate::wire::json::UNSUPPORTED_PREFIX;
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::{Outcome, UPGRADE_ADVICE};
-use crate::wire::request_codec::required_feature;
 use crate::wire::streams::StreamRefusal;
 
 /// The minimum time that [`Cluster::is_refused_on`] waits. A follower refuses at once, but a lost
@@ -37,14 +33,7 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<Response, ClientError> {
         let mut lane = self.open_lane(address, deadline).await?;
-        let frame = match (request, RecordForm::for_server(lane.version())) {
-            (Request::Copy(part), _) if lane.version() >= SKIPS_VERSION => {
-                Request::CopyUpTo { level_max: LEVEL_MAX, part: *part }.encode()
-            }
-            (Request::Copy(part), RecordForm::Whole) => Request::WholeCopy(*part).encode(),
-            _ => request.encode(),
-        };
-        self.request_on_lane(&mut lane, address, frame, deadline).await
+        self.request_on_lane(&mut lane, address, request.encode(), deadline).await
     }
 
     /// Sends a request to one server, within the deadline of a new call. The request must be
@@ -80,7 +69,6 @@ impl Cluster {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Response, ClientError>> {
         Box::pin(async move {
-            self.check_version(address, &frame)?;
             lane.send(frame);
 
             match self.run_until(deadline, lane.receive()).await {
@@ -156,39 +144,6 @@ impl Cluster {
         }
     }
 
-    /// Checks that a server supports this request. An older server would close the connection.
-    ///
-    /// # Errors
-    /// Retryable if another server may support the request, else final.
-    pub(in crate::client) fn check_version(
-        &self,
-        address: &str,
-        frame: &[u8],
-    ) -> Result<(), ClientError> {
-        let Some(feature) = required_feature(frame) else { return Ok(()) };
-        let state = self.state.lock();
-        if state.links.get(address).is_none_or(|link| link.version() >= STREAMS_VERSION) {
-            return Ok(());
-        }
-
-        let error = too_old_error(address, &format!("does not support {feature}"));
-        let is_final =
-            self.config.servers.iter().all(|server| self.is_old_or_unreachable(&state, server));
-        Err(if is_final { error } else { error.with_outcome(Outcome::Retryable) })
-    }
-
-    /// Whether a server is known not to support streams, or an attempt to connect to it has failed.
-    fn is_old_or_unreachable(&self, state: &State, server: &str) -> bool {
-        let Some(link) = state.links.get(server) else {
-            let Some(lock) = state.connect_locks.get(server) else { return false };
-            return lock.try_lock().is_ok_and(|last_failure| last_failure.is_some());
-        };
-        // If a DNS name resolves to several nodes, treat it as old only after the client has
-        // switched to a second node.
-        link.version() < STREAMS_VERSION
-            && (state.switched_at.contains_key(server) || !self.dial.has_several_servers(server))
-    }
-
     /// Checks that the servers have not evicted a producer. This must succeed before the first
     /// append of that producer is retried. The servers remember a limited number of producers, and
     /// would store the records of an evicted producer a second time.
@@ -218,36 +173,9 @@ pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) 
     let serde_prefixes = ["unknown field `", "unknown variant `"];
     let unsupported =
         serde_prefixes.iter().find_map(|prefix| text.strip_prefix(prefix)?.split('`').next());
-    match unsupported {
-        Some("logs" | "add_logs" | "set_log") => {
-            too_old_error(address, "does not support several logs")
-        }
-        Some("envelopes" | "fencing_token" | "trim_hint") => {
-            too_old_error(address, "does not support keys, headers, timestamps or commands")
-        }
-        Some("configure" | "configure_new" | "reserved") => {
-            too_old_error(address, "does not support the options of streams")
-        }
-        Some("erase" | "start_erasure" | "log_erasure" | "node_erasure" | "branches_keeping") => {
-            too_old_error(address, "does not support compaction or erasure")
-        }
-        Some("start_compaction" | "log_compaction" | "node_compaction") => {
-            too_old_error(address, "does not compact on request")
-        }
-        Some("search_key") => too_old_error(address, "cannot erase a key"),
-        Some("administer") => {
-            too_old_error(address, "has no commands for topics, groups and clients")
-        }
-        Some("keys") => too_old_error(address, "does not support compaction by key"),
-        Some("skip") => too_old_error(address, "cannot begin a stream above offset 0"),
-        Some(part) => too_old_error(address, &format!("does not support `{part}`")),
-        None => error,
-    }
-}
-
-fn too_old_error(address: &str, limitation: &str) -> ClientError {
+    let Some(part) = unsupported else { return error };
     ClientError::permanent(format!(
-        "the server at {address} runs a version that {limitation}{UPGRADE_ADVICE}"
+        "the server at {address} runs a version that does not support `{part}`{UPGRADE_ADVICE}"
     ))
 }
 

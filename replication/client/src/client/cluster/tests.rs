@@ -4,11 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::client::net::Cause;
-use crate::client::retry::Idempotence;
-use crate::client::test_cluster::{Fake, NAME};
-use crate::wire::json::JsonRequest;
-use crate::wire::messages::Request;
-use crate::wire::request::{CopyPart, Outcome};
+use crate::client::test_cluster::Fake;
 
 /// Nodes `a` and `b`, both down.
 fn nodes_down(causes: [Cause; 2]) -> Fake {
@@ -48,6 +44,14 @@ async fn unknown_names_are_tried_once() {
     assert!(matches!(reached, Err(ClientError::Unreachable { is_refused: true, .. })));
 }
 
+#[tokio::test(start_paused = true)]
+async fn old_servers_are_tried_once() {
+    let began = Instant::now();
+    let (reached, _) = reach(&nodes_down([Cause::TooOld; 2])).await;
+    assert!(matches!(reached, Err(ClientError::Unreachable { is_refused: false, .. })));
+    assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+}
+
 /// The resolver may only be unable to respond for the moment.
 #[tokio::test(start_paused = true)]
 async fn a_temporary_failure_is_retried() {
@@ -83,42 +87,6 @@ async fn a_silent_server_is_reported_after_a_second() {
     assert_eq!(texts, ["no response from a yet; retrying for up to 30 s"]);
 }
 
-/// Asks for what old servers lack. Returns the refusal, and how long it took.
-async fn ask_new(fake: &Fake, servers: &[&str], request: &Request) -> (ClientError, Duration) {
-    let config = ClientConfig::new(servers);
-    let cluster = Arc::new(Cluster::new(config, Box::new(fake.clone())));
-    let began = Instant::now();
-    let response = cluster.request_from_leader(request, Idempotence::Idempotent, |_| Ok(())).await;
-    (response.expect_err("no fake server does this"), began.elapsed())
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_request_that_all_servers_lack_is_refused_at_once() {
-    let list = Request::json(JsonRequest::Logs);
-    for (request, feature) in [(list, "streams"), (Request::Copy(CopyPart::State), "backups")] {
-        for (servers, down) in
-            [(&["a", "b", "c"][..], None), (&["a", "b"], Some("a")), (&[NAME], None)]
-        {
-            let fake = Fake::new();
-            fake.with(|world| {
-                world.named = ["a", "b"].map(str::to_owned).into();
-                down.map(|down| world.up.remove(down));
-            });
-            let (error, took) = ask_new(&fake, servers, &request).await;
-            assert_eq!(error.outcome(), Outcome::Final, "{servers:?}: {error}");
-            assert!(
-                error.to_string().ends_with(&format!("does not support {feature}: upgrade it")),
-                "{error}"
-            );
-            assert!(took < Duration::from_secs(1), "{servers:?}: {took:?}");
-            // During an upgrade, some server knows it.
-            fake.with(|world| world.new.insert("b".to_owned()));
-            let (error, _) = ask_new(&fake, servers, &request).await;
-            assert!(error.to_string().ends_with("the fake says no"), "{servers:?}: {error}");
-        }
-    }
-}
-
 #[test]
 fn a_server_that_lacks_a_part_of_a_request_is_named() {
     let told = |text: &str| explain_old_version("n:1", ClientError::permanent(text)).to_string();
@@ -135,8 +103,7 @@ fn a_server_that_lacks_a_part_of_a_request_is_named() {
     assert_eq!(told("unknown variant `advance`, expected one of `set`, `trim`"), old("advance"));
     assert_eq!(
         told("this version does not know the request: unknown variant `add_logs`, expected `info`"),
-        "request failed: the server at n:1 runs a version that does not support several logs: \
-         upgrade it"
+        old("add_logs")
     );
     assert_eq!(told("unknown producer"), "request failed: unknown producer");
 }

@@ -166,7 +166,6 @@ fn messages_about_gaps() -> impl Iterator<Item = Message> {
     messages.map(Message::Gap).into_iter().chain([
         Message::AskCheckpoint(CheckpointRequest { number: 2, wanted, offset: 3 }),
         Message::Checkpoint(part),
-        Message::Room(room),
         Message::RoomReport(RoomReport {
             room,
             allocated_bytes: Some(2),

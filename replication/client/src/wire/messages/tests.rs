@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use cairnlog_engine::replica::LogPosition;
+
 use super::*;
 use crate::golden_tests::assert_kept;
 use crate::wire::frame::LENGTH_BYTES;
@@ -31,14 +33,19 @@ fn gap_bytes_stay() {
     let read =
         LogRead { from: None, to: None, count: None, min_lsn: None, visibility, follows: true };
     let request = Request::ReadWithGaps(read);
-    assert_eq!(request.record_form(), RecordForm::Whole);
     assert_kept("gaps", [(&request, request.encode())]);
 }
 
 #[test]
 fn level_bytes_stay() {
-    let request = Request::CopyUpTo { level_max: 8, part: CopyPart::State };
-    assert_kept("levels", [(&request, request.encode())]);
+    let parts = [
+        CopyPart::State,
+        CopyPart::Pieces(LogPosition { segment: 4, offset: 8192, ..LogPosition::START }),
+        CopyPart::Checkpoint,
+        CopyPart::CheckpointPart { lsn: Lsn::new(7), from: 1 << 20 },
+    ];
+    let requests = parts.map(|part| Request::CopyUpTo { level_max: 8, part });
+    assert_kept("levels", requests.iter().map(|request| (request, request.encode())));
 }
 
 /// CODEC-4. Each golden frame decodes to the variant after which its line is named.
@@ -80,8 +87,8 @@ fn every_kind_and_json_request_has_a_seed() {
         if let Ok(Request::Streams(body)) = request
             && let Ok(request) = body.into_request()
         {
-            let text = JsonBody::new(request).into_text();
-            names.insert(text.split('"').nth(1).unwrap().to_owned());
+            let body = JsonBody::new(request);
+            names.insert(body.text().split('"').nth(1).unwrap().to_owned());
         }
     }
     assert_eq!(kinds, known_kinds());
@@ -116,7 +123,7 @@ fn a_request_about_claims_may_have_unknown_fields() {
 
 #[test]
 fn only_the_first_request_of_a_lane_selects_a_format() {
-    for kind in 44..=49 {
+    for kind in [44, 48, 49] {
         assert_eq!(Request::decode(&[kind, 0, 0, 0]), Err(Fault::Short));
         assert_eq!(Request::decode_subsequent(&[kind, 0, 0, 0]), Err(Fault::Kind(kind)));
     }

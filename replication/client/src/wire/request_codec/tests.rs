@@ -10,12 +10,11 @@ use crate::wire::frame::{Fault, length};
 use crate::wire::json::JsonBody;
 use crate::wire::messages::LogRead;
 use crate::wire::request::{
-    ADDRESS_BYTES_MAX, CopyPart, Failure, Outcome, RECORDS_MAX, Reason, TEXT_BYTES_MAX, Visibility,
+    ADDRESS_BYTES_MAX, Failure, Outcome, RECORDS_MAX, Reason, TEXT_BYTES_MAX, Visibility,
     WireRecord,
 };
 use crate::wire::streams::StreamPart;
 use bytes::Bytes;
-use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::StreamPlace;
 
 fn requests() -> Vec<Request> {
@@ -45,14 +44,6 @@ fn requests() -> Vec<Request> {
         Request::Promote { dry_run: true },
         Request::Lineages(Lineages::default()),
         Request::Promote { dry_run: false },
-        Request::Copy(CopyPart::State),
-        Request::Copy(CopyPart::Pieces(LogPosition {
-            segment: 4,
-            offset: 8192,
-            ..LogPosition::START
-        })),
-        Request::Copy(CopyPart::Checkpoint),
-        Request::Copy(CopyPart::CheckpointPart { lsn: Lsn::new(7), from: 1 << 20 }),
         Request::ChangeMember(MembershipChange { node: NodeId::FIRST, counts: true }),
         Request::ChangeMember(MembershipChange { node: NodeId::FIRST, counts: false }),
     ];

@@ -73,10 +73,8 @@ pub(super) enum VoterResponse {
     /// cannot confirm its leadership; or the node that asks to join may not vote.
     NotNow,
     /// Like [`VoterResponse::NotNow`], in response to a read: the node follows another leader.
-    /// Older versions send [`VoterResponse::NotNow`].
     Led,
     /// Like [`VoterResponse::NotNow`], in response to a request to join: the node knows no voters.
-    /// Older versions send [`VoterResponse::NotNow`].
     Voteless,
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::streams::{FolderRecord as NamedRecord, StreamInfo, StreamRecord, StreamUse};
 
-use crate::client::error::{ClientError, ErrorKind};
+use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::client::options::ReadOptions;
 use crate::wire::prefix::{Isolation, Located, Scan, Scanned};
@@ -32,12 +32,12 @@ pub(super) async fn scan_remotely(
     scan: Scan,
     isolation: Isolation,
 ) -> Result<Scanned<NamedRecord>, ClientError> {
-    let mut located = locate(client, number, scan.clone()).await?;
+    let mut located = client.scan_at_leader(scan.clone()).await?;
     if isolation == Isolation::Stable && number == TRANSACTIONS_LOG {
         let infos = describe_streams(client, &located.records).await?;
         if infos.values().any(|info| info.revision >= located.next) {
             // An abort since the scan may have moved a stable end past located records.
-            located = locate(client, number, scan).await?;
+            located = client.scan_at_leader(scan).await?;
         }
         keep_stable(&mut located, &infos);
     }
@@ -54,16 +54,6 @@ pub(super) async fn scan_remotely(
         scanned.unstable = None;
     }
     Ok(scanned)
-}
-
-async fn locate(client: &Client, number: u32, scan: Scan) -> Result<Scanned<Located>, ClientError> {
-    match client.scan_at_leader(scan).await {
-        Err(error) if is_unsupported(&error) => Err(ClientError::retryable(format!(
-            "cannot read log {number}: this node has no up-to-date replica of it, and the leader's \
-             version is too old for a forwarded read. Use another node, or upgrade the leader"
-        ))),
-        result => result,
-    }
 }
 
 /// Describes the streams of the first records, by name.
@@ -102,12 +92,6 @@ fn keep_stable(located: &mut Scanned<Located>, infos: &BTreeMap<String, StreamIn
         located.next = first.lsn;
         located.is_at_end = false;
     }
-}
-
-/// Whether this is how an older leader refuses a request that it does not support.
-fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error, ClientError::Final(_))
-        && matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Other)
 }
 
 /// Reads records that are near each other in the log, and adds them to `records`.

@@ -66,7 +66,6 @@ impl Opening {
         self.monitor_event_loop(&handle);
         let handler = PeerHandler::Replica { handle: handle.clone(), quorum_store };
         let own_log = LogIdentity { log_id: identity.log_id, directory: identity.incarnation };
-        context.peers.require_version_for(storage.replica());
         context.peers.set_handler(handler, Some(own_log));
 
         let (log, responder_task) = Log::start(context, storage, handle);

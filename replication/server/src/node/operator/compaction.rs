@@ -11,9 +11,7 @@ use tokio::task::JoinSet;
 
 use super::asking::Survey;
 use super::due::DueAppender;
-use crate::node::{LocalNode, Log, NodeContext, failure};
-use crate::protocol::node_id::NodeId;
-use crate::transport::COMPACT_NOW_VERSION;
+use crate::node::{LocalNode, Log, failure};
 use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
 use crate::wire::json::JsonRequest;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
@@ -72,13 +70,12 @@ impl<'a> Compaction<'a> {
         let mut responses = JoinSet::new();
         for node in others {
             let survey = survey.clone();
-            let context = Arc::clone(&log.context);
             responses.spawn(async move {
                 let node_id = node.get();
                 let request = JsonRequest::NodeCompaction { node_id, end_lsn };
                 survey.ask(node, request).await.unwrap_or_else(|reason| NodeCompaction {
                     node_id,
-                    state: state_without_response(&context, node),
+                    state: CompactionState::Waiting,
                     reason: Some(reason),
                     ..NodeCompaction::default()
                 })
@@ -145,13 +142,6 @@ impl<'a> Compaction<'a> {
         }
         node
     }
-}
-
-/// A node that is down may return, but an older version needs an upgrade.
-fn state_without_response(context: &NodeContext, node: NodeId) -> CompactionState {
-    let is_older = context.is_connected(node)
-        && !context.peers.nodes_lacking_version(COMPACT_NOW_VERSION, [node]).is_empty();
-    if is_older { CompactionState::Blocked } else { CompactionState::Waiting }
 }
 
 /// A full follower that has no space to compact cannot catch up either.

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::driver::event::Event;
 use crate::driver::handle::Handle;
-use crate::node::peers::Ability;
+use crate::node::previous_release::nodes_without_drain;
 use crate::node::{NodeContext, failure};
 use crate::protocol::members::vote_quorum;
 use crate::status::report::{Role, Status};
@@ -40,7 +40,7 @@ impl Promotion {
     /// Serves the request `promote`.
     pub(crate) async fn campaign(&self) -> Result<Value, Failure> {
         let (response, receiver) = oneshot::channel();
-        let older_nodes = self.context.peers.known_to_lack(Ability::Drains);
+        let older_nodes = nodes_without_drain(&self.context.peers);
         self.handle.send(Event::Promote { older_nodes, response });
         let Ok(Ok(election)) = timeout(ELECTION_TIMEOUT, receiver).await else {
             // The election has timed out, the event loop has ended, or a later request has replaced
@@ -73,7 +73,7 @@ impl Promotion {
         let reachable = connected_members.count() + 1;
         // `members` is empty until the cluster is formed. This node then counts as the only one.
         let needed = vote_quorum(protocol.members.len().max(1));
-        let older_nodes = self.context.peers.known_to_lack(Ability::Drains);
+        let older_nodes = nodes_without_drain(&self.context.peers);
         let leader_drains = protocol.leader.is_some_and(|leader| !older_nodes.contains(&leader))
             && self.context.has_recent_heartbeat(&protocol);
         let warning = match status.leader {

@@ -100,7 +100,7 @@ async fn keep_connected(context: Arc<NodeContext>, peer: NodeId) {
                     backoff.reset();
                 }
             }
-            Some(Err(error)) => failures.count_and_report(&context, peer, error.to_string()),
+            Some(Err(error)) => failures.count_and_report(&context, peer, &error),
             // The node is shutting down, which ends the loop.
             None => {}
         }
@@ -118,12 +118,16 @@ struct DialFailures {
 
 impl DialFailures {
     /// Counts a failure, and reports each new reason once.
-    fn count_and_report(&mut self, context: &NodeContext, peer: NodeId, reason: String) {
+    fn count_and_report(&mut self, context: &NodeContext, peer: NodeId, error: &TransportError) {
         self.count += 1;
+        let reason = error.to_string();
         let without_digits: String = reason.chars().filter(|c| !c.is_ascii_digit()).collect();
         if self.count >= FAILURES_BEFORE_REPORT && without_digits != self.reported {
-            let event = Event::new(EventKind::PeerUnreachable).node(peer);
-            context.event_sink.emit(event.text("reason", reason));
+            let event = match error {
+                TransportError::TooOld => Event::new(EventKind::PeerTooOld).node(peer),
+                _ => Event::new(EventKind::PeerUnreachable).node(peer).text("reason", reason),
+            };
+            context.event_sink.emit(event);
             self.reported = without_digits;
         }
     }
@@ -176,7 +180,7 @@ async fn serve_and_replace(context: &Arc<NodeContext>, dialed: Dialed) -> bool {
                 lifetime(replacement_age)
             }
             Some(Err(error)) => {
-                failures.count_and_report(context, peer, error.to_string());
+                failures.count_and_report(context, peer, &error);
                 RETRY_MAX
             }
             // The node is shutting down. Keep waiting for the current session to end.

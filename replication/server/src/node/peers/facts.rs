@@ -34,45 +34,6 @@ pub(super) const CERTIFICATE: &str = "certificate";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 
-/// Something that older versions cannot do, and that needs no new protocol version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ability {
-    /// It can use a backup with a paged manifest.
-    BackupPages,
-    /// It accepts event IDs that name a history.
-    ChecksHistory,
-    /// It accepts the offsets of uncommitted appends.
-    ChecksEpochs,
-    /// As the leader, it drains when a follower requests the leadership.
-    Drains,
-}
-
-impl Ability {
-    const ALL: [Ability; 4] =
-        [Ability::BackupPages, Ability::ChecksHistory, Ability::ChecksEpochs, Ability::Drains];
-
-    fn key(self) -> &'static str {
-        match self {
-            Ability::BackupPages => "backup_pages",
-            Ability::ChecksHistory => "checks_history",
-            Ability::ChecksEpochs => "checks_epochs",
-            Ability::Drains => "drains",
-        }
-    }
-
-    /// The facts that report all abilities.
-    pub(super) fn facts() -> Facts {
-        Ability::ALL.map(|ability| (ability.key().to_owned(), "yes".to_owned())).into()
-    }
-
-    pub(super) fn reported_in(facts: &Facts) -> Vec<Ability> {
-        Ability::ALL
-            .into_iter()
-            .filter(|ability| value_of(facts, ability.key()).is_some())
-            .collect()
-    }
-}
-
 /// Distinguishes servers that use the same node id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServerIdentity {
@@ -90,7 +51,7 @@ impl ServerIdentity {
         ]
     }
 
-    /// `None` if the version of the peer is too old to report its identity.
+    /// `None` if the facts have no valid identity.
     pub(super) fn of(facts: &Facts) -> Option<ServerIdentity> {
         let directory = u128::from_str_radix(value_of(facts, DIRECTORY)?, 16).ok()?;
         let process = u128::from_str_radix(value_of(facts, PROCESS)?, 16).ok()?;
@@ -120,8 +81,6 @@ mod tests {
         facts.extend(identity.facts());
         assert_eq!(ServerIdentity::of(&facts), Some(identity));
         assert_eq!(value_of(&facts, LEADER_PRIORITY), Some("200"));
-
-        let of_older_node = Facts::new();
-        assert_eq!(ServerIdentity::of(&of_older_node), None);
+        assert_eq!(ServerIdentity::of(&Facts::new()), None);
     }
 }

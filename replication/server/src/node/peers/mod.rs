@@ -11,7 +11,7 @@
 //! | `priorities` | which nodes the operator prefers as leaders |
 //! | `reach` | which peers are not connected to each other |
 //! | `roster` | what the cluster remembers about its nodes across restarts |
-//! | `required` | which nodes a new feature, a new log or an erasure waits for |
+//! | `required` | which nodes a new log or an erasure waits for, and their lowest version |
 //! | `clocks` | compares the clocks of the nodes |
 //!
 //! Bounds: one connection for each peer, which a newer connection replaces.
@@ -34,22 +34,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::internals::ReplicaStreams;
-use cairnlog_engine::replica::Replica;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::config::ServerConfig;
+use super::previous_release;
 use crate::events::queue::EventSink;
 use crate::protocol::members::MEMBERS_MAX;
 use crate::protocol::message::FACTS_MAX;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::priorities::Priorities;
-use crate::transport::{CertificateStatus, PeerConnection, PeerLink, TRANSACTIONS_VERSION};
+use crate::transport::{CertificateStatus, PeerConnection, PeerLink};
 use certificates::Certificates;
 use clocks::Clocks;
-pub(crate) use facts::Ability;
 use facts::{BACKUP, BACKUP_WRITER, BACKUPS_MAX, Facts, ServerIdentity, value_of};
 use handler::PeerHandler;
 use reach::Reach;
@@ -110,12 +108,6 @@ struct PeersState {
     zones: BTreeMap<NodeId, String>,
     /// The connections of each connected peer.
     reach: BTreeMap<NodeId, Reach>,
-    /// The peers whose last facts included a roster.
-    with_roster: BTreeSet<NodeId>,
-    /// The abilities in the last facts of each peer.
-    abilities: BTreeMap<NodeId, Vec<Ability>>,
-    /// The lowest protocol version that can open the log. Peers with an older version are refused.
-    version_min: u8,
     /// The digests of the backups that any node knows. See [`BACKUP`].
     backups: BTreeSet<String>,
     /// This node's [`BACKUP_WRITER`]. `None` without a backup.
@@ -128,8 +120,6 @@ struct PeersState {
 
     /// The peers whose log had a different id when they last connected.
     foreign: BTreeSet<NodeId>,
-    /// The peers that were refused because of their version.
-    too_old: BTreeSet<NodeId>,
     /// For each node id, the last server that was refused because another server was using that id.
     refused: BTreeMap<NodeId, RefusedServer>,
     settings: KnownSettings,
@@ -137,8 +127,7 @@ struct PeersState {
 
 struct AdmittedPeer {
     connection: PeerConnection,
-    /// `None` if the version of the peer is too old to report it.
-    identity: Option<ServerIdentity>,
+    identity: ServerIdentity,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -275,17 +264,7 @@ impl Peers {
         state.settings.remember(peer, &facts);
         state.remember_reach(peer, &facts);
         self.remember_certificate(peer, &facts);
-        let mut reported = Roster::of(&facts);
-        if state.versions.get(&peer).is_none_or(|version| *version < TRANSACTIONS_VERSION) {
-            reported.note_keeper_before_transactions();
-        }
-        if reported == Roster::default() {
-            state.with_roster.remove(&peer);
-        } else {
-            state.with_roster.insert(peer);
-        }
-        self.change_roster(|roster| roster.merge(reported));
-        state.abilities.insert(peer, Ability::reported_in(&facts));
+        self.change_roster(|roster| roster.merge(Roster::of(&facts)));
         if let Some(replicas) = facts::node_ids_of(&facts, facts::REPLICAS) {
             state.configured_replicas.insert(peer, replicas);
         } else {
@@ -301,15 +280,7 @@ impl Peers {
         state.remember_backups(facts);
     }
 
-    /// The nodes whose last known version lacks `ability`, including nodes that are down or were
-    /// removed.
-    pub(crate) fn known_to_lack(&self, ability: Ability) -> Vec<NodeId> {
-        let state = self.state.lock();
-        let lacking = state.abilities.iter().filter(|(_, known)| !known.contains(&ability));
-        lacking.map(|(node, _)| *node).collect()
-    }
-
-    /// The replicas in a peer's setting `peer`. `None` if its version does not report them.
+    /// The replicas in a peer's setting `peer`. `None` if it has not connected yet.
     pub(super) fn replicas_configured_on(&self, peer: NodeId) -> Option<BTreeSet<NodeId>> {
         self.state.lock().configured_replicas.get(&peer).cloned()
     }
@@ -317,14 +288,6 @@ impl Peers {
     /// The zones of this node and of the peers that have reported one, including those now down.
     pub(super) fn zones(&self) -> BTreeMap<NodeId, String> {
         self.state.lock().zones.clone()
-    }
-
-    fn is_known_to_have(&self, peer: NodeId, ability: Ability) -> bool {
-        self.state.lock().abilities.get(&peer).is_some_and(|known| known.contains(&ability))
-    }
-
-    fn keeps_roster(&self, peer: NodeId) -> bool {
-        self.state.lock().with_roster.contains(&peer)
     }
 
     fn roster(&self) -> Roster {
@@ -340,46 +303,9 @@ impl Peers {
         });
     }
 
-    /// Returns the `nodes` whose protocol version is unknown or older than `version`.
-    pub(super) fn nodes_lacking_version(
-        &self,
-        version: u8,
-        nodes: impl IntoIterator<Item = NodeId>,
-    ) -> Vec<NodeId> {
-        let state = self.state.lock();
-        let lacks = |node: &NodeId| state.versions.get(node).is_none_or(|known| *known < version);
-        nodes.into_iter().filter(lacks).collect()
-    }
-
-    /// A connected replica whose protocol version is older than `version`. The version of a witness
-    /// does not matter, because it has no log.
-    pub(super) fn replica_older_than(&self, version: u8) -> Option<NodeId> {
-        let state = self.state.lock();
-        for connection in state.open_connections() {
-            if connection.version() < version && self.witness != Some(connection.peer()) {
-                return Some(connection.peer());
-            }
-        }
-        None
-    }
-
-    /// Requires the protocol version that supports the format level of the log. Closes the
-    /// connections to older nodes, and refuses these nodes from now on.
-    pub(super) fn require_version_for(&self, replica: &Replica) {
-        if !ReplicaStreams::are_on(replica) {
-            return;
-        }
-        let version = TRANSACTIONS_VERSION;
-        let mut state = self.state.lock();
-        if state.version_min >= version {
-            return;
-        }
-        state.version_min = version;
-        for peer in state.connections.values() {
-            if peer.connection.version() < version {
-                peer.connection.close();
-            }
-        }
+    /// The protocol version of each peer that has connected to this process, also if it is down.
+    pub(super) fn versions(&self) -> BTreeMap<NodeId, u8> {
+        self.state.lock().versions.clone()
     }
 
     /// The address of another server with this node's id, if the peers refuse this node.
@@ -398,7 +324,7 @@ impl Peers {
         facts.push((facts::REPLICAS.to_owned(), ids.join(",")));
         facts.extend(state.connected_fact());
         facts.extend(self.roster.borrow().facts());
-        facts.extend(Ability::facts());
+        facts.extend(previous_release::expected_facts());
         facts.extend(self.certificate_fact());
         if let Some(writer) = &state.own_backup_writer {
             facts.push((BACKUP_WRITER.to_owned(), writer.clone()));

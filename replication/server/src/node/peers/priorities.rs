@@ -16,7 +16,7 @@ impl Peers {
         self.priorities.subscribe()
     }
 
-    /// Remembers the priority of a peer that connects. An older version reports none, and has 0.
+    /// Remembers the priority of a peer that connects.
     pub(super) fn remember_priority(&self, handler: &PeerHandler, peer: NodeId, facts: &Facts) {
         let priority = value_of(facts, LEADER_PRIORITY).and_then(|text| text.parse().ok());
         self.priorities.send_modify(|priorities| priorities.set(peer, priority.unwrap_or(0)));

@@ -16,7 +16,7 @@ const CONNECTING_MAX: Duration = Duration::from_secs(5);
 /// The connections that a peer has reported.
 #[derive(Debug)]
 pub(super) struct Reach {
-    /// `None` if its version does not report them.
+    /// `None` if it has too many for a fact.
     nodes: Option<BTreeSet<NodeId>>,
     /// When the peer connected, or reported a change.
     since: Instant,

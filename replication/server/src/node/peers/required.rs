@@ -1,14 +1,14 @@
-//! Decides which nodes a new feature, a new log or an erasure has to wait for.
+//! Decides which nodes a new log or an erasure has to wait for, and finds their lowest version.
 //!
 //! A removed node may stay in the setting `peer`, where it looks like a standby. The roster
 //! distinguishes the two. Tests: cli/tests/cluster/absent.rs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::driver::node_status::{NodeStatus, list_of};
-use crate::node::{Log, failure};
+use crate::driver::node_status::NodeStatus;
+use crate::node::Log;
 use crate::protocol::node_id::NodeId;
-use crate::wire::request::{Failure, Outcome, Reason};
+use crate::wire::version::VERSION;
 
 impl Log {
     /// The configured nodes, without those that were removed, and with the members that were added.
@@ -47,16 +47,10 @@ impl Log {
         self.context.peers.roster.borrow().standbys().filter(|node| !is_voter(node)).collect()
     }
 
-    /// Whether these members would all choose themselves as the nodes of a new log. A version
-    /// without a roster uses its setting `peer` instead of [`Log::current_peers`].
+    /// Whether these members would all choose themselves as the nodes of a new log.
     pub(crate) fn can_found_log_with(&self, members: &[NodeId]) -> bool {
-        let config = &self.context.config;
-        if config.replicas().eq(members.iter().copied()) {
-            return true;
-        }
-        let keeps_roster =
-            |node: &NodeId| *node == config.node || self.context.peers.keeps_roster(*node);
-        self.current_peers().keys().eq(members) && members.iter().all(keeps_roster)
+        self.context.config.replicas().eq(members.iter().copied())
+            || self.current_peers().keys().eq(members)
     }
 
     pub(in crate::node) fn all_nodes_are_connected(&self) -> bool {
@@ -64,59 +58,50 @@ impl Log {
         nodes.all(|node| node == self.context.config.node || self.context.peers.is_connected(node))
     }
 
-    /// Checks that all other nodes besides `except` have at least this protocol version, which is
-    /// the first that supports `feature`. A node may be down if the roster vouches for it.
-    pub(crate) fn require_version(
-        &self,
-        version: u8,
-        except: Option<NodeId>,
-        feature: &str,
-    ) -> Result<(), Failure> {
-        let roster = self.context.peers.roster();
-        let mut nodes = self.nodes_needing_features(version);
-        nodes.retain(|node| Some(*node) != except && !roster.vouches_for(*node, version));
-        self.require_version_of(nodes, version, feature)
-    }
-
-    /// Like [`Log::require_version`], but each node must have connected to this process.
-    pub(crate) fn require_reported_version(
-        &self,
-        version: u8,
-        feature: &str,
-    ) -> Result<(), Failure> {
-        self.require_version_of(self.nodes_needing_features(version), version, feature)
-    }
-
-    /// The other nodes that a new feature must not lock out. A configured standby counts only if it
-    /// has run an older version, because it may be a node that a version without a roster removed.
-    fn nodes_needing_features(&self, version: u8) -> BTreeSet<NodeId> {
+    /// The lowest protocol version among the members and the witness. It is the only gate for what
+    /// the previous release cannot do. Until the cluster has two members, all configured nodes
+    /// count, because they are about to join.
+    ///
+    /// # Errors
+    /// The nodes whose version is unknown, because they have not connected to this process.
+    pub(crate) fn lowest_member_version(&self) -> Result<u8, Vec<NodeId>> {
         let config = &self.context.config;
-        let members = self.protocol_status().members;
-        let roster = self.context.peers.roster();
-        let mut nodes: BTreeSet<NodeId> = self.current_peers().into_keys().collect();
-        if members.len() >= 2 {
-            nodes.retain(|node| Some(*node) == config.witness || roster.was_older(*node, version));
+        let mut nodes = BTreeSet::from_iter(self.protocol_status().members);
+        if nodes.len() < 2 {
+            nodes.extend(config.peers.keys());
         }
-        nodes.extend(members);
+        nodes.extend(config.witness);
         nodes.remove(&config.node);
-        nodes
+        lowest_version(&nodes, &self.context.peers.versions())
     }
+}
 
-    fn require_version_of(
-        &self,
-        nodes: BTreeSet<NodeId>,
-        version: u8,
-        feature: &str,
-    ) -> Result<(), Failure> {
-        let lacking = self.context.peers.nodes_lacking_version(version, nodes);
-        if lacking.is_empty() {
-            return Ok(());
+/// The lowest among this node's version and those of `peers`, or the peers without a version.
+fn lowest_version(
+    peers: &BTreeSet<NodeId>,
+    versions: &BTreeMap<NodeId, u8>,
+) -> Result<u8, Vec<NodeId>> {
+    let mut lowest = VERSION;
+    let mut unknown = Vec::new();
+    for peer in peers {
+        match versions.get(peer) {
+            Some(version) => lowest = lowest.min(*version),
+            None => unknown.push(*peer),
         }
-        let text = format!(
-            "cannot use {feature} yet: some nodes are not connected, or run a version without \
-             that feature. Start or upgrade {}, then try again",
-            list_of(&lacking)
-        );
-        Err(failure(Outcome::Final, Reason::Busy, text))
+    }
+    if unknown.is_empty() { Ok(lowest) } else { Err(unknown) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_version_needs_every_member() {
+        let [newer, older, absent] = [2, 3, 4].map(|id| NodeId::new(id).unwrap());
+        let versions = BTreeMap::from([(newer, VERSION + 1), (older, VERSION - 1)]);
+        assert_eq!(lowest_version(&[newer].into(), &versions), Ok(VERSION));
+        assert_eq!(lowest_version(&[newer, older].into(), &versions), Ok(VERSION - 1));
+        assert_eq!(lowest_version(&[newer, absent].into(), &versions), Err(vec![absent]));
     }
 }

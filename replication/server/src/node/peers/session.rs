@@ -141,33 +141,26 @@ impl Peers {
         let time_limit = INTRODUCTION_TIMEOUT.max(3 * self.round_trip);
         // Refuse the peer if it times out, or disconnects before it has introduced itself.
         let introduction = timeout(time_limit, receive_introduction(connection)).await.ok()??;
-        let identity = ServerIdentity::of(&introduction.facts);
-        let incumbent = match identity {
-            Some(identity) => self.wait_for_dead_incumbent(peer, identity).await,
-            None => Incumbent::SilentOrAbsent,
-        };
+        let identity = ServerIdentity::of(&introduction.facts)?;
+        let incumbent = self.wait_for_dead_incumbent(peer, identity).await;
 
         let mut state = self.state.lock();
         if !self.check_log_id(&mut state, peer, introduction.log_id) {
             return None;
         }
         let handler = self.handler_for(peer, &state);
-        if matches!(handler, PeerHandler::None) || !self.check_version(&mut state, connection) {
+        if matches!(handler, PeerHandler::None) {
             return None;
         }
-        if let Some(identity) = identity
-            && let Some(holder) = state.winning_incumbent(peer, identity, &handler, incumbent)
-        {
+        if let Some(holder) = state.winning_incumbent(peer, identity, &handler, incumbent) {
             let holder_address = holder.address();
             self.refuse_duplicate_node_id(&mut state, connection, identity, holder_address);
             return None;
         }
 
+        state.versions.insert(peer, connection.version());
         self.remember_priority(&handler, peer, &introduction.facts);
         self.remember_facts(&mut state, peer, introduction.facts);
-        if introduction.log_id == NO_LOG_ID {
-            self.change_roster(|roster| roster.note_empty_node(peer));
-        }
         if !introduction.address.is_empty() {
             state.addresses.insert(peer, introduction.address);
         }
@@ -214,26 +207,6 @@ impl Peers {
         }
         if state.foreign.insert(peer) {
             self.event_sink.emit(Event::new(EventKind::PeerIsStrange).node(peer));
-        }
-        false
-    }
-
-    /// Records the version of the peer. Returns false if the version is too old for the log, and
-    /// emits an event the first time.
-    fn check_version(&self, state: &mut PeersState, connection: &PeerConnection) -> bool {
-        let peer = connection.peer();
-        state.versions.insert(peer, connection.version());
-        self.change_roster(|roster| roster.note_version(peer, connection.version()));
-        if connection.version() >= state.version_min {
-            state.too_old.remove(&peer);
-            return true;
-        }
-        if self.witness == Some(peer) {
-            // A witness stores no log, so its version does not matter.
-            return true;
-        }
-        if state.too_old.insert(peer) {
-            self.event_sink.emit(Event::new(EventKind::PeerTooOld).node(peer));
         }
         false
     }
@@ -345,7 +318,7 @@ impl PeersState {
         if !admitted.connection.is_open() {
             return None;
         }
-        let holder = admitted.identity?;
+        let holder = admitted.identity;
         let member_directory = handler.member_directory(peer);
         let is_member = |server: ServerIdentity| {
             member_directory.is_some_and(|member| is_same_directory(member, server.directory))

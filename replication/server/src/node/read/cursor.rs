@@ -4,8 +4,6 @@
 //! Invariants
 //!  CURSOR-1. The records before a corrupt record can be read. Test:
 //!      `records_before_the_damage_can_be_read` in tests/reading.rs.
-//!  CURSOR-2. A client that numbers records by counting them gets none after a hole. Test:
-//!      `an_older_read_ends_at_a_hole` in tests/holes.rs.
 //!  CURSOR-3. A stable cursor gets no record of an open or aborted transaction. It takes the
 //!      committed stable end before it reads, so the reader has all holes before that end. Test:
 //!      `stable_readers_wait_at_each_node` in cli/tests/kafka/stable_reads.rs.
@@ -13,7 +11,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
 use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
 
@@ -21,7 +18,6 @@ use super::replays::ReplayPermit;
 use super::visibility::out_of_range;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
-use crate::wire::gaps::AtGap;
 use crate::wire::request::{Failure, Outcome, Reason};
 
 /// What the visitor of a read decides about a record.
@@ -97,8 +93,6 @@ enum CursorPosition {
         id: Lsn,
         /// The offsets that are left to read.
         sequences: Range<u64>,
-        /// Whether holes are skipped. Otherwise they end the read.
-        skips_holes: bool,
         /// Whether the stable end counts as the end of the stream.
         is_stable: bool,
     },
@@ -121,12 +115,11 @@ impl RecordCursor {
         RecordCursor::at(CursorPosition::Log { range, skips_gaps: true })
     }
 
-    pub(crate) fn of_stream(name: &str, id: Lsn, from: u64, at_hole: AtGap) -> RecordCursor {
+    pub(crate) fn of_stream(name: &str, id: Lsn, from: u64) -> RecordCursor {
         let position = CursorPosition::Stream {
             name: name.to_owned(),
             id,
             sequences: from..u64::MAX,
-            skips_holes: at_hole != AtGap::Fail,
             is_stable: false,
         };
         RecordCursor::at(position)
@@ -255,12 +248,6 @@ impl RecordCursor {
                 }
                 Err(error) => return Err(error),
             };
-            if let CursorPosition::Stream { name, sequences, skips_holes: false, .. } =
-                &self.position
-                && sequence > sequences.start
-            {
-                return Err(log.hole_error(name, sequences.start..sequence));
-            }
             let lsn = record.lsn;
             let decision = visit(sequence, record);
             if decision == Visit::Decline {
@@ -448,16 +435,6 @@ impl Log {
         // After an error, the gap ends at the record that cannot be read.
         let _ = records.next_record();
         removed.start..removed.end.plus(records.skipped_records())
-    }
-
-    /// To a reader that does not support holes, the stream begins after the hole (CURSOR-2).
-    fn hole_error(&self, name: &str, hole: Range<u64>) -> StreamError {
-        let streams = self.streams.get();
-        let info =
-            streams.and_then(|streams| streams.info_with(name, &ConsumerFilter::None).0.ok());
-        let end = info.map_or(hole.end, |info| info.sequences.end.max(hole.end));
-        let range = hole.end..end;
-        StreamError::OutOfRange { name: name.to_owned(), sequence: hole.start, range }
     }
 
     fn read_failure(&self, error: &ReadError) -> Failure {

@@ -5,18 +5,16 @@
 //!      frame. Tests: `large_notes_do_not_shorten_a_list` and
 //!      `a_list_beyond_one_frame_needs_pages` in tests/listing.rs.
 //!
-//! Bounds: memory holds one page of streams, and one response.
+//! Bounds: memory holds one page of streams.
 
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::StreamPage;
-use cairnlog_engine::streams::StreamOptions;
 
 use super::degraded::hide_uncommitted_in_page;
-use crate::node::requests::json;
-use crate::node::{Log, failure};
-use crate::wire::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
+use crate::node::Log;
+use crate::wire::request::Failure;
 use crate::wire::streams::LISTED_MAX;
 
 impl Log {
@@ -54,44 +52,4 @@ impl Log {
         // A stream may have been deleted since it was listed.
         committed.await.map_err(|error| Failure { outcome: Outcome::Retryable, ..error.into() })
     }
-
-    /// Returns the JSON array for a client that does not support pages. Such a client may take a
-    /// short list for the end, so all pages go into one response. It does not support options
-    /// either, so they are left out with their notes.
-    pub(crate) async fn list_in_one_response(
-        self: &Arc<Self>,
-        prefix: String,
-        mut after: Option<String>,
-        max: usize,
-    ) -> Result<String, Failure> {
-        let max = max.min(LISTED_MAX);
-        let mut text = String::from("[");
-        let mut count = 0;
-        loop {
-            let page = self.list_page(prefix.clone(), after, max - count).await?;
-            after = page.continue_after().map(str::to_owned);
-            for mut info in page.streams {
-                info.options = StreamOptions::default();
-                let separator = if count == 0 { "" } else { "," };
-                let entry = json(&info);
-                if text.len() + separator.len() + entry.len() + "]".len() > JSON_BYTES_MAX {
-                    return Err(too_long(count));
-                }
-                text.extend([separator, &entry]);
-                count += 1;
-            }
-            if after.is_none() {
-                text.push(']');
-                return Ok(text);
-            }
-        }
-    }
-}
-
-fn too_long(fitting_streams: usize) -> Failure {
-    let text = format!(
-        "the list of streams exceeds the limit of {JSON_BYTES_MAX} bytes for a response: request \
-         at most {fitting_streams} streams, use a longer prefix, or upgrade the client"
-    );
-    failure(Outcome::Final, Reason::Invalid, text)
 }

@@ -152,9 +152,6 @@ impl Task {
     /// Updates both tables, and takes a checkpoint if one is due. Returns the time until the next
     /// update is due, assuming that the log does not change.
     fn update(&mut self, log: &Log) -> Result<Duration, StorageError> {
-        // A batch or a snapshot may have raised the level. This is first, because loading a table
-        // may take long or fail.
-        log.context.peers.require_version_for(log.replica());
         let producers = self.update_producers(log);
         // An error in the table of streams is only recorded, so that appends outside of streams
         // continue.

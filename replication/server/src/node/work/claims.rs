@@ -283,7 +283,7 @@ impl Claims {
         }
         let mut was_held = last.is_held();
         // The worker presents a different claim than the recorded one. Compare the ranges, because
-        // claims from older versions carry no holder.
+        // a worker may omit the holder.
         if last.claim.to != claim.to || !is_same_stream {
             if was_held {
                 return false;

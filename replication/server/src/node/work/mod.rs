@@ -36,10 +36,8 @@ use super::error::RequestError;
 use super::{Log, NodeContext, failure};
 use crate::admission::{Append, Content};
 use crate::driver::handle::Handle;
-use crate::transport::LOGS_VERSION;
-use crate::wire::claims::CLAIMS_VERSION;
 use crate::wire::messages::Response;
-use crate::wire::request::{Ack, Failure, Outcome, Reason, UPGRADE_ADVICE, Visibility};
+use crate::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
 use crate::wire::streams::{Claim, ClaimOptions, StreamSelector};
 use claims::{Claims, Found, SearchPage};
 use idle::IdleWorkers;
@@ -209,13 +207,6 @@ impl LeaderClaims {
     }
 }
 
-impl Log {
-    /// Whether all nodes are known to accept a claim with a holder.
-    pub(crate) fn all_support_holders(&self) -> bool {
-        self.require_version(CLAIMS_VERSION, None, "claim holders").is_ok()
-    }
-}
-
 /// The claims on the streams of one log, and the workers that wait for one. The methods borrow that
 /// log to read its streams.
 pub(crate) struct WorkQueues {
@@ -249,13 +240,6 @@ impl WorkQueues {
         copy_permits: Option<&Arc<Semaphore>>,
     ) -> Result<Option<Grant>, RequestError> {
         wanted.check_lengths().map_err(RequestError::Refused)?;
-        if let Some(node) = self.context.peers.replica_older_than(LOGS_VERSION) {
-            let text = format!(
-                "cannot claim records: node {node} runs an old version that would lose consumer \
-                 offsets{UPGRADE_ADVICE}"
-            );
-            return Err(failure(Outcome::Final, Reason::Busy, text).into());
-        }
 
         let wanted = Arc::new(wanted);
         let deadline = Instant::now() + wait;

@@ -31,7 +31,7 @@ use super::claims::Claims;
 use super::{LeaderClaims, WorkQueues};
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
-use crate::wire::claims::{CLAIMS_VERSION, ClaimsPage};
+use crate::wire::claims::ClaimsPage;
 use crate::wire::request::{Failure, Outcome, Reason};
 
 /// How long a new leader waits for the claims of its predecessor. It grants no claims meanwhile.
@@ -261,11 +261,9 @@ impl WorkQueues {
         }
     }
 
-    /// Whether `node` is a different, connected node whose version supports the handover of claims.
+    /// Whether `node` is a different, connected node.
     fn can_exchange_claims_with(&self, node: NodeId) -> bool {
-        node != self.context.config.node
-            && self.context.peers.is_connected(node)
-            && self.context.peers.nodes_lacking_version(CLAIMS_VERSION, [node]).is_empty()
+        node != self.context.config.node && self.context.peers.is_connected(node)
     }
 
     async fn wait_until_disconnected(&self, node: NodeId) {

@@ -63,6 +63,7 @@ async fn a_gap_is_not_taken_for_a_forgotten_producer() {
 
     fake.with(|world| {
         world.lose();
+        world.epochs = Some(r#"[{"epoch":2,"first_lsn":1,"leader":2}]"#.to_owned());
         world.faults.push_back(Fault::Refuse(Outcome::Final, Reason::UnknownProducer));
     });
     let error = client.append(&["3"], local()).await.expect_err("one is missing");
@@ -73,7 +74,6 @@ async fn a_gap_is_not_taken_for_a_forgotten_producer() {
 async fn the_epochs_tell_whether_a_forgotten_producer_has_lost_records() {
     for (successor_lsn, is_kept) in [(3, true), (2, false)] {
         let fake = Fake::new();
-        fake.with(|world| world.new = world.up.clone());
         let client = client(&fake).await;
         client.append(&["1"], local()).await.expect("it is led");
         client.append(&["2"], local()).await.expect("it is led");

@@ -1,9 +1,6 @@
 //! Keeps the roster in a file next to the log, and reports its changes to the other nodes.
 //!
 //! Invariants
-//!  ROSTER-2. After another program has opened the log, the file vouches for no version: the whole
-//!      cluster may have been downgraded meanwhile. Test: `an_outdated_roster_vouches_for_nobody`
-//!      in cli/tests/cluster/absent.rs.
 //!  ROSTER-3. A node enters itself as a standby, at most once in each process, and not if the
 //!      process has been a member. So `member remove` holds while that process runs on. Test:
 //!      `a_standby_is_watched_until_it_is_removed` in cli/tests/cluster/standby.rs.
@@ -16,11 +13,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::standbys::Standbys;
 use super::{NODES_MAX, Roster};
 use crate::backup::has_log;
 use crate::checked_file::CheckedFile;
 use crate::driver::node_status::NodeStatus;
-use crate::layout::{UpTo, layout};
+use crate::layout::{Decoder, Layout, Malformed, Sink, UpTo, layout};
 use crate::node::Log;
 use crate::protocol::node_id::NodeId;
 use crate::status::report::Role;
@@ -32,22 +30,40 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A node that does not know yet whether it is a standby checks that at this interval.
 const STANDBY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// How many sets of nodes 0.1.4 and 0.1.5 store after the members. 0.1.3 stores one less.
+const UNUSED_SETS: usize = 4;
+
 layout! {
+    /// The content of the file.
     struct Stored {
-        /// How often the log had been opened when the file was written.
-        start_counter: u64,
-        roster: Roster,
+        /// Written as 0.
+        unused_counter: u64,
+        ever_members: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+        unused_sets: UnusedSets,
+        standbys: Standbys,
     }
 }
 
-layout! {
-    /// The file of release 0.1.3, which ignores the bytes after these fields.
-    struct StoredBeforeTransactions {
-        start_counter: u64,
-        ever_members: BTreeSet<NodeId> as UpTo<NODES_MAX>,
-        watched: BTreeSet<NodeId> as UpTo<NODES_MAX>,
-        outdated: BTreeSet<NodeId> as UpTo<NODES_MAX>,
-        before_skips: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+/// The place where releases up to 0.1.5 note which nodes ran which version. It is skipped when it
+/// is read, and written as empty sets, with which 0.1.5 vouches for no node that is down.
+struct UnusedSets;
+
+impl Layout for UnusedSets {
+    const BYTES_MIN: usize = 0;
+
+    fn put(_: &UnusedSets, out: &mut impl Sink) {
+        for _ in 0..UNUSED_SETS {
+            <UpTo<NODES_MAX> as Layout<BTreeSet<NodeId>>>::put(&BTreeSet::new(), out);
+        }
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Result<UnusedSets, Malformed> {
+        for _ in 0..UNUSED_SETS {
+            if from.left() > 0 {
+                <UpTo<NODES_MAX> as Layout<BTreeSet<NodeId>>>::take(from)?;
+            }
+        }
+        Ok(UnusedSets)
     }
 }
 
@@ -57,10 +73,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) {
     if !config.has_other_replicas() {
         return;
     }
-    if let Some(Stored { start_counter, mut roster }) = load(&config.directory) {
-        if start_counter.saturating_add(1) != log.storage.identity().start_counter {
-            roster.watched.clear();
-        }
+    if let Some(roster) = load(&config.directory) {
         log.context.peers.change_roster(|known| known.merge(roster));
     }
 
@@ -96,7 +109,7 @@ async fn keep_stored(log: Weak<Log>) {
         if stored.as_ref() != Some(&roster) {
             log.context.peers.broadcast_facts();
             let content = roster.clone();
-            let saved = log.run_blocking(|log| save(log, content)).await;
+            let saved = log.run_blocking(|log| save(&log.context.config.directory, content)).await;
             stored = matches!(saved, Ok(Ok(()))).then_some(roster);
         }
         drop(log);
@@ -124,47 +137,78 @@ fn enter_if_standby(log: &Log, status: &NodeStatus) -> bool {
     is_standby
 }
 
-fn load(directory: &Path) -> Option<Stored> {
-    if let Some(stored) = FILE.load(directory) {
-        return Some(stored);
-    }
-    let StoredBeforeTransactions { start_counter, ever_members, watched, outdated, before_skips } =
-        FILE.load(directory)?;
-    let mut roster = Roster { ever_members, watched, outdated, before_skips, ..Roster::default() };
-    roster.note_keeper_before_transactions();
-    Some(Stored { start_counter, roster })
+fn load(directory: &Path) -> Option<Roster> {
+    let Stored { ever_members, standbys, .. } = FILE.load(directory)?;
+    Some(Roster { ever_members, standbys })
 }
 
-fn save(log: &Log, roster: Roster) -> io::Result<()> {
-    let directory = &log.context.config.directory;
+fn save(directory: &Path, roster: Roster) -> io::Result<()> {
     // If the directory was emptied or its disk unmounted, do not create a file in it.
     if !has_log(directory) {
         return Err(io::ErrorKind::NotFound.into());
     }
-    FILE.save(directory, &Stored { start_counter: log.storage.identity().start_counter, roster })
+    FILE.save(directory, &Stored::of(roster))
+}
+
+impl Stored {
+    fn of(Roster { ever_members, standbys }: Roster) -> Stored {
+        Stored { unused_counter: 0, ever_members, unused_sets: UnusedSets, standbys }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::{SKIPS_VERSION, TRANSACTIONS_VERSION};
+
+    layout! {
+        struct FileOfVersion013 {
+            start_counter: u64,
+            ever_members: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+            watched: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+            outdated: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+            before_skips: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+        }
+    }
+
+    layout! {
+        struct FileOfVersion015 {
+            front: FileOfVersion013,
+            before_transactions: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+        }
+    }
+
+    fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
+        ids.iter().copied().filter_map(NodeId::new).collect()
+    }
 
     #[test]
-    fn a_downgrade_keeps_the_roster_but_ends_the_trust_for_transactions() {
+    fn the_files_of_earlier_releases_are_read() {
         let folder = tempfile::tempdir().unwrap();
-        let directory = folder.path();
-        let node = NodeId::FIRST;
-        let mut roster = Roster::default();
-        roster.note_members(&[node]);
-        roster.note_empty_node(node);
-        FILE.save(directory, &Stored { start_counter: 3, roster }).unwrap();
-        assert!(load(directory).unwrap().roster.vouches_for(node, TRANSACTIONS_VERSION));
+        let expected = Roster { ever_members: nodes(&[1, 2]), ..Roster::default() };
+        let front = FileOfVersion013 {
+            start_counter: 3,
+            ever_members: nodes(&[1, 2]),
+            watched: nodes(&[2]),
+            outdated: nodes(&[3]),
+            before_skips: nodes(&[3, 4]),
+        };
+        FILE.save(folder.path(), &front).unwrap();
+        assert_eq!(load(folder.path()).as_ref(), Some(&expected));
+        let file = FileOfVersion015 { front, before_transactions: nodes(&[5]) };
+        FILE.save(folder.path(), &file).unwrap();
+        assert_eq!(load(folder.path()), Some(expected));
+    }
 
-        let older: StoredBeforeTransactions = FILE.load(directory).unwrap();
-        FILE.save(directory, &older).unwrap();
-        let Stored { start_counter, roster } = load(directory).unwrap();
-        assert_eq!(start_counter, 3);
-        assert!(roster.is_removed(node, &[]) && roster.vouches_for(node, SKIPS_VERSION));
-        assert!(!roster.vouches_for(node, TRANSACTIONS_VERSION));
+    #[test]
+    fn the_previous_release_reads_the_members() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut roster = Roster { ever_members: nodes(&[1, 2]), ..Roster::default() };
+        roster.standbys.add(NodeId::new(3).unwrap());
+        FILE.save(folder.path(), &Stored::of(roster.clone())).unwrap();
+        assert_eq!(load(folder.path()), Some(roster));
+
+        let file: FileOfVersion015 = FILE.load(folder.path()).unwrap();
+        assert_eq!(file.front.ever_members, nodes(&[1, 2]));
+        assert!(file.front.watched.is_empty() && file.before_transactions.is_empty());
     }
 }
