@@ -88,7 +88,7 @@ impl Log {
         self.read_lsn().await?;
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
-        let lineage = self.run_blocking(Log::lineage).await?;
+        let lineage = self.run_blocking(|log| log.history_cache.lineage()).await?;
         let replay_permit = self.replay_permits.take_for_scan(self.engine(), scan.from).await;
         let permits = (replay_permit, permit.await);
         let Some(scanned) = self.scan(scan, Isolation::Unstable, lineage, permits).await? else {
