@@ -34,9 +34,6 @@ pub fn reencode_login(frame: &[u8]) -> Option<Vec<u8>> {
 /// other frames, and for JSON that a node refuses.
 #[must_use]
 pub fn normalize_json_request(frame: &[u8]) -> Option<Vec<u8>> {
-    let (Request::Streams(body) | Request::WholeStreamRead(body)) = Request::decode(frame).ok()?
-    else {
-        return None;
-    };
+    let Request::Streams(body) = Request::decode(frame).ok()? else { return None };
     Some(Request::json(body.into_request().ok()?).encode())
 }
