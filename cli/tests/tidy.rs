@@ -18,7 +18,7 @@ const PROMISED_HIDDEN_NAMES: usize = 110;
 /// The methods of `LogShared`. This number may only fall: a new job belongs to an owner.
 const LOG_SHARED_METHODS_MAX: usize = 133;
 /// The methods of `node::Log`, under the same rule.
-const NODE_LOG_METHODS_MAX: usize = 139;
+const NODE_LOG_METHODS_MAX: usize = 129;
 /// The folders of the owners in `engine/src/log`, lowest first.
 const OWNERS: &str = "read_state health space packing_queue segment_pool rate_limiter checkpoints
     scrubber compressor background_jobs";
