@@ -11,6 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
 use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
 

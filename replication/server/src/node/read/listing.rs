@@ -14,7 +14,7 @@ use cairnlog_engine::internals::StreamPage;
 
 use super::degraded::hide_uncommitted_in_page;
 use crate::node::Log;
-use crate::wire::request::Failure;
+use crate::wire::request::{Failure, Outcome};
 use crate::wire::streams::LISTED_MAX;
 
 impl Log {
