@@ -10,7 +10,7 @@ use cairnlog_replication::Ack::{self, All, Buffered, Local, Quorum};
 use cairnlog_replication::CongestionControl;
 use cairnlog_replication::events::Level;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use clap::{Args as ClapArgs, ValueEnum, value_parser};
+use clap::{Args as ClapArgs, ValueEnum};
 
 use super::units::{parse_bytes, seconds};
 

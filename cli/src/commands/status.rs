@@ -95,7 +95,6 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             query_other_members(&args.cluster, &mut responses)?;
             if output::is_terminal() {
                 output::print(&overview::to_text(&responses))?;
-                output::print(&paging::advice(statuses(&responses)))?;
             } else {
                 print_verdict_beside_pipe(&responses);
                 output::print(&to_detailed_text(&responses))?;

@@ -228,7 +228,7 @@ fn level_max_holds_level_9_and_a_lower_one_is_refused() {
     let file = scratch.path().join("cairnlog.toml");
     fs::write(&file, "level_max = 7\n").unwrap();
     for command in ["config check", "serve"] {
-        let mut command = crate::common::bare(command);
+        let mut command = bare(command);
         let command = command.arg("--config").arg(&file).env("CAIRNLOG_DIR", scratch.log());
         let refused = command.output().unwrap();
         assert!(!refused.status.success(), "{refused:?}");
