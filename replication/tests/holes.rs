@@ -28,7 +28,7 @@ struct Nodes {
     servers: Vec<Server>,
     configs: Vec<ServerConfig>,
     client: Client,
-    folder: TempDir,
+    _folder: TempDir,
 }
 
 impl Nodes {
@@ -43,7 +43,7 @@ impl Nodes {
         let config = ClientConfig::new(configs.iter().take(2).map(|config| config.listen))
             .with_tls_folder(folder.path().join("tls/client"));
         let client = Client::connect(config).await.unwrap();
-        let nodes = Nodes { servers, configs, client, folder };
+        let nodes = Nodes { servers, configs, client, _folder: folder };
 
         let bodies: Vec<String> = (0..=1202).map(|offset: u64| offset.to_string()).collect();
         let mut part = StreamAppend::to("a").creating(StreamSettings::default());
