@@ -67,7 +67,7 @@ const ORDERED_FOLDERS: &[OrderedFolder] = &[
 
 /// Layers of `cli/http/src`, lowest first. Modules of one layer do not import from each other.
 const HTTP: &[&[&str]] = &[
-    &["health", "wire"],
+    &["wire"],
     &["common"],
     &["access", "token_warnings"],
     &["cors"],
@@ -394,13 +394,11 @@ fn owners_use_only_lower_owners() {
 }
 
 /// The first name behind each `prefix` in the files of `cli/http/src`, by the file's path there.
-/// Without `health`, which only reads statuses, and is no part of the front end.
 fn names_in_http(prefix: impl Fn(&str) -> String) -> BTreeMap<String, Vec<String>> {
     let mut names_by_path = BTreeMap::new();
     for (name, text) in all() {
         if let Some(path) = name.strip_prefix("cli/http/src/")
             && path != "lib.rs"
-            && !path.starts_with("health/")
             && !is_test(&name)
         {
             names_by_path.insert(path.to_owned(), names_after(&text, &prefix(path)));

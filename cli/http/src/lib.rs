@@ -18,7 +18,6 @@
 //! | `access` | authorizes a request |
 //! | `token_warnings` | finds the parts of a token that match nothing |
 //! | `common` | parses requests, and builds responses and errors |
-//! | `health` | finds the problems in the status of a node or a cluster |
 //! | `wire` | binary formats without I/O: protobuf, frames and compression |
 
 #![forbid(unsafe_code)]
@@ -28,7 +27,6 @@ mod common;
 mod connections;
 mod cors;
 mod durable;
-pub mod health;
 mod issued;
 mod metering;
 mod monitoring;

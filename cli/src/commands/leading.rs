@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_http::health::or_null;
+use cairnlog_health::or_null;
 use cairnlog_replication::frontend::IN_SYNC_MS;
 use cairnlog_replication::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, Outcome};

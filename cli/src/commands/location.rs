@@ -1,6 +1,6 @@
 //! Lists the logs at a location (a directory or servers), for commands that cover all of them.
 
-use cairnlog_http::health::replicas_of;
+use cairnlog_health::replicas_of;
 use cairnlog_replication::internals::ParsedStatus;
 use tokio::time::timeout;
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use cairnlog_http::health::{ClusterHealth, Kind, Problem, or_null};
+use cairnlog_health::{ClusterHealth, Kind, Problem, or_null};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs};

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairnlog_http::health::replicas_of;
+use cairnlog_health::replicas_of;
 use cairnlog_replication::{ClientError, ErrorKind, MembershipChange, NodeId, Outcome};
 
 use super::leading::rejection_failure;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use cairnlog_engine::offline::{Inspected, inspect};
 use cairnlog_engine::streams::{LogEntry, LogList, StreamReader};
-use cairnlog_http::health::format_log_numbers;
+use cairnlog_health::format_log_numbers;
 use cairnlog_replication::backup::{directories, directory_of};
 
 use super::open;

@@ -20,7 +20,7 @@ mod watch;
 
 use std::time::Duration;
 
-use cairnlog_http::health::{
+use cairnlog_health::{
     ClusterHealth, KnownAddress, Level, NodeHealth, Outlook, SilentServer, Verdict, or_null,
 };
 use cairnlog_replication::internals::ParsedStatus;

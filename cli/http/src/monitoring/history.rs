@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::NodeSnapshot;
-use crate::health::{Growth, ParsedStatus, highest, replicas_of};
+use cairnlog_health::{Growth, ParsedStatus, highest, replicas_of};
 
 /// The time between two samples.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use cairnlog_replication::frontend::NodeMonitor;
 use cairnlog_replication::{LogStatus, Status};
 use serde_json::{Value, json};
 
-use crate::health::{ParsedStatus, PeerLink};
+use cairnlog_health::{ParsedStatus, PeerLink};
 
 /// A snapshot of a node's state.
 pub struct NodeSnapshot {
@@ -88,7 +88,7 @@ mod tests {
     use cairnlog_replication::frontend::Permissions;
 
     use super::*;
-    use crate::health::NodeHealth;
+    use cairnlog_health::NodeHealth;
 
     #[test]
     fn hidden_names_are_not_in_the_problems() {

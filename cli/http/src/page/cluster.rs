@@ -9,8 +9,8 @@ use cairnlog_replication::EventKind;
 use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
 use serde_json::{Value, json};
 
-use crate::health::{ClusterHealth, Outlook, ParsedStatus, SilentServer, Verdict, replicas_of};
 use crate::monitoring::Monitor;
+use cairnlog_health::{ClusterHealth, Outlook, ParsedStatus, SilentServer, Verdict, replicas_of};
 
 /// The timeout for fetching another node's status.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);

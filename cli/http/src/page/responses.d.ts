@@ -16,7 +16,7 @@ export interface Cluster {
 
 export type Level = "ok" | "attention" | "at_risk" | "down";
 
-/** How the cluster is, and why: see `health/verdict.rs`. */
+/** How the cluster is, and why: see `cli/health/src/verdict.rs`. */
 export interface Verdict {
     /** `null` if no problem is known, but a leader is missing. */
     level: Level | null;
@@ -32,7 +32,7 @@ export interface Cause {
     page: string;
 }
 
-/** What the next failure would do to all logs: see `health/outlook.rs`. */
+/** What the next failure would do to all logs: see `cli/health/src/outlook.rs`. */
 export interface Prediction {
     spare_nodes: number;
     pause_ms: number | null;

@@ -11,7 +11,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::LEVEL_STREAMS;
 use cairnlog_engine::internals::RecordOrigin;
 use cairnlog_engine::streams::StreamReader;
-use cairnlog_http::health::replicas_of;
+use cairnlog_health::replicas_of;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError, log_source};
 use cairnlog_replication::internals::ParsedStatus;

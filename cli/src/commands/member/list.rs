@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_http::health::ClusterHealth;
+use cairnlog_health::ClusterHealth;
 use serde::Serialize;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_http::health::replicas_of;
+use cairnlog_health::replicas_of;
 use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{Client, ClientError};
 use futures_util::future::join_all;

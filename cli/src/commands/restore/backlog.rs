@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{Fate, Generation};
-use cairnlog_http::health::replicas_of;
+use cairnlog_health::replicas_of;
 use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
 use cairnlog_replication::backup::{LogStore, RestoreError, Store, log_source, read_outline};
 use cairnlog_replication::{Client, ClientError, StreamError};

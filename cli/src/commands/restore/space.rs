@@ -12,7 +12,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_engine::Config;
-use cairnlog_http::health::{ClusterHealth, Replica, replicas_of};
+use cairnlog_health::{ClusterHealth, Replica, replicas_of};
 use cairnlog_replication::Role;
 use cairnlog_replication::internals::ParsedStatus;
 use indicatif::BinaryBytes;

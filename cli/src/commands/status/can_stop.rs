@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairnlog_http::health::{ClusterHealth, Kind, format_estimate, format_log_numbers};
+use cairnlog_health::{ClusterHealth, Kind, format_estimate, format_log_numbers};
 use cairnlog_replication::frontend::IN_SYNC_MS;
 use cairnlog_replication::internals::{ParsedStatus, ParsedSurvival};
 

@@ -1,6 +1,6 @@
 //! The part of `status` about nodes that lag: how much they lack, and when they will have it.
 
-use cairnlog_http::health::{ClusterHealth, format_estimate, or_null};
+use cairnlog_health::{ClusterHealth, format_estimate, or_null};
 use cairnlog_replication::internals::{Nullable, ParsedStatus};
 
 use crate::output::human;

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use cairnlog_http::health::{ClusterHealth, or_null, replicas_of};
+use cairnlog_health::{ClusterHealth, or_null, replicas_of};
 use cairnlog_replication::internals::ParsedCompaction;
 use indicatif::BinaryBytes;
 

@@ -1,7 +1,7 @@
 //! Tells the user that a command covered only log 1, if the servers run several logs and `--log`
 //! was not given. `server_logs` does the same for directories.
 
-use cairnlog_http::health::ClusterHealth;
+use cairnlog_health::ClusterHealth;
 use cairnlog_replication::Client;
 use cairnlog_replication::internals::ParsedStatus;
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! Formats the detailed table of `status`: one row for each log on each node, with its problems.
 
-use cairnlog_http::health::{ClusterHealth, replicas_of};
+use cairnlog_health::{ClusterHealth, replicas_of};
 use cairnlog_replication::internals::ParsedStatus;
 use indicatif::BinaryBytes;
 

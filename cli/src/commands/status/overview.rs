@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_http::health::{ClusterHealth, Outlook, format_log_numbers};
+use cairnlog_health::{ClusterHealth, Outlook, format_log_numbers};
 use cairnlog_replication::Role;
 
 use super::nodes::{Row, rows_of_cluster};

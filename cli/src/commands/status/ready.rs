@@ -5,7 +5,7 @@ use std::error::Error;
 use axum::body::{Body, to_bytes};
 use axum::http::header::HOST;
 use axum::http::{Request, StatusCode};
-use cairnlog_http::health::NodeHealth;
+use cairnlog_health::NodeHealth;
 use cairnlog_replication::internals::ParsedStatus;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;

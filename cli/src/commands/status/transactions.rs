@@ -1,6 +1,6 @@
 //! The part of `status` about transactions: the oldest open one, and the holes of aborted ones.
 
-use cairnlog_http::health::ClusterHealth;
+use cairnlog_health::ClusterHealth;
 use cairnlog_replication::internals::ParsedStreams;
 
 use crate::commands::transaction::format_age;

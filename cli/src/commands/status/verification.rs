@@ -1,6 +1,6 @@
 //! Says when the servers last verified their backup.
 
-use cairnlog_http::health::replicas_of;
+use cairnlog_health::replicas_of;
 use cairnlog_replication::internals::ParsedStatus;
 
 use crate::commands::backup::local_time;

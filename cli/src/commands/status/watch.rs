@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use cairnlog_http::health::{ClusterHealth, Growth, highest, or_null, sum};
+use cairnlog_health::{ClusterHealth, Growth, highest, or_null, sum};
 use cairnlog_replication::internals::ParsedStatus;
 use chrono::Local;
 

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_http::health::format_log_numbers;
+use cairnlog_health::format_log_numbers;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{Client, StreamAppend, StreamInfo};
 use tokio::runtime::Runtime;

@@ -4,7 +4,7 @@
 //! Units: seconds, bytes and LSNs. True and false are 1 and 0.
 
 use self::Source::{Flag, Millis, Number, SignedMillis};
-use crate::health::{
+use cairnlog_health::{
     ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStandby, ParsedStatus,
     ParsedTransaction,
 };

@@ -21,9 +21,9 @@ use self::fields::{
 };
 use super::exposition::{Exposition, Label};
 use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
-use crate::health::{
-    self, ClusterHealth, Kind, NodeHealth, Nullable, ParsedStatus, ParsedTransaction, PeerLink,
-    Verdict, or_null, replicas_of,
+use cairnlog_health::{
+    ClusterHealth, Kind, NodeHealth, Nullable, ParsedStatus, ParsedTransaction, PeerLink, Verdict,
+    or_null, replicas_of,
 };
 
 const ROLES: [Role; 5] =
@@ -105,8 +105,8 @@ impl<'a> SampleWriter<'a> {
         }
     }
 
-    fn add_health(&mut self, current: Option<health::Level>) {
-        for level in health::Level::ALL {
+    fn add_health(&mut self, current: Option<cairnlog_health::Level>) {
+        for level in cairnlog_health::Level::ALL {
             let help = "1 for the level of the verdict on the log, from what this node knows.";
             let label = Label::new("level", level.name());
             self.add("health", help, &[label], u8::from(Some(level) == current));

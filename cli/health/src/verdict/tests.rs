@@ -1,7 +1,7 @@
 //! Verdicts on statuses that are made up. `cli/tests/clients/verdict.rs` has real failures.
 
 use super::*;
-use crate::health::SilentServer;
+use crate::SilentServer;
 
 /// A healthy node of three, of which node 1 leads, with the fields in `changes` replaced.
 fn node(node_id: u64, changes: &Value) -> ParsedStatus {

@@ -95,7 +95,7 @@ impl Outlook {
     }
 
     /// The sentence and its figures, for the web UI.
-    pub(crate) fn to_json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         let prediction = self.prediction().map(|prediction| {
             json!({
                 "spare_nodes": prediction.spare_nodes,
@@ -163,7 +163,7 @@ pub fn format_estimate(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::ParsedStatus;
+    use crate::ParsedStatus;
 
     fn leader(log: u32, spare_nodes: u64, pause_ms: Option<u64>, lost: u64) -> Value {
         json!({"log": log, "role": "leader", "survival": {"spare_nodes": spare_nodes,

@@ -93,7 +93,7 @@ impl Verdict {
     }
 
     /// [`Verdict::level`] for one log.
-    pub(crate) fn level_of(&self, log: u32) -> Option<Level> {
+    pub fn level_of(&self, log: u32) -> Option<Level> {
         let causes = self.causes.iter().filter(|cause| cause.logs.contains(&log));
         let worst = causes.map(|cause| cause.level).max();
         worst.or((!self.unseen_logs.contains(&log)).then_some(Level::Ok))

@@ -1,12 +1,16 @@
 //! The health report: what is wrong with each log on each node.
 //!
+//! A part of the `cairnlog` program. **Its Rust API may change in any release.**
+//!
 //! `status`, `log list`, `ready --all-logs`, `/status`, `/metrics` and the web UI all show this
 //! report, so a new kind of problem is added in `kinds` and `problems` alone. The report derives
-//! from the JSON status, which nodes of every version send. So it also covers an upgrade.
+//! from the statuses of the nodes.
 //!
 //! `problems` checks one node, `cluster` compares the nodes, and `figures` aggregates numbers
 //! across logs. `settings` words the differences between settings. `outlook` says what the next
 //! failure would do, and `verdict` how bad the present state is. Nothing here does I/O.
+
+#![forbid(unsafe_code)]
 
 mod cluster;
 mod figures;
@@ -18,7 +22,7 @@ mod verdict;
 
 use serde_json::Value;
 
-pub(crate) use cairnlog_replication::internals::{
+pub use cairnlog_replication::internals::{
     Nullable, ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStandby,
     ParsedStatus, ParsedTransaction, PeerLink,
 };
