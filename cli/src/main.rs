@@ -11,6 +11,7 @@ mod args;
 mod commands;
 mod completeness;
 mod exit;
+mod members;
 mod output;
 mod progress;
 mod signals;

@@ -11,7 +11,6 @@ use cairnlog_replication::backup::BackupUrl;
 use cairnlog_replication::events::Level;
 use cairnlog_replication::frontend::TrustedNetwork;
 use cairnlog_replication::internals::MEMBERS_MAX;
-use cairnlog_replication::lineage::StoppedLog;
 use cairnlog_replication::{CongestionControl, NodeId};
 use clap::{Arg, Args as ClapArgs, ValueEnum, value_parser};
 
@@ -23,6 +22,7 @@ use super::peers::{Peer, PeerList, parse_node, parse_peers};
 use super::units::{milliseconds, parse_bytes, retention_period, seconds};
 use super::values::{CONGESTION_CONTROLS, Format, LEVELS, Limits, Switch, one_of};
 use crate::exit::{Context, Failure};
+use crate::members;
 
 /// Run a server, alone or as a node of a cluster.
 ///
@@ -397,8 +397,7 @@ impl ServeArgs {
             // The open of the log reports what is wrong with the path.
             _ => return Ok(false),
         }
-        let others = StoppedLog::at(directory).and_then(|log| log.other_members());
-        Ok(others.map_err(|error| Failure::open(directory, &error))? > 1)
+        Ok(members::count_others(directory)? > 1)
     }
 
     /// The address to listen on.

@@ -9,7 +9,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::offline::{ForkError, ForkReader};
 use cairnlog_engine::{LogReader, Lsn};
-use cairnlog_replication::lineage::{self, LineageError, StoppedLog};
+use cairnlog_replication::lineage::{self, LineageError};
 use serde_json::json;
 
 use super::ownership::switch_to_owner_of;
@@ -19,6 +19,7 @@ use super::stream::print_paused_expiry;
 use crate::args::{ForkArgs, RecordFormat};
 use crate::completeness::Completeness;
 use crate::exit::{Exit, Failure};
+use crate::members;
 use crate::output::{self, human, print_message};
 
 pub(crate) fn run(args: &ForkArgs, completeness: &Completeness) -> Result<(), Failure> {
@@ -133,9 +134,7 @@ fn restore(
     completeness: &Completeness,
 ) -> Result<(), Failure> {
     switch_to_owner_of(directory);
-    let other_members = StoppedLog::at(directory)
-        .and_then(|log| log.other_members())
-        .map_err(|error| Failure::open(directory, &error))?;
+    let other_members = members::count_others(directory)?;
     let undone = lineage::undo(directory, lsn, epoch).map_err(|error| match error {
         LineageError::Open(error) => Failure::open(directory, &error),
         LineageError::Fork(error) => fork_failure(error),

@@ -6,13 +6,13 @@ use cairnlog_engine::errors::{Fault, OpenError, ReadError};
 use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
 use cairnlog_replication::StreamError;
-use cairnlog_replication::lineage::StoppedLog;
 
 use super::ownership::switch_to_owner_of;
 use super::trim::segment_bytes;
 use crate::args::config_for;
 use crate::completeness::Completeness;
 use crate::exit::Failure;
+use crate::members;
 use crate::output::print_message;
 
 /// Opens the log for writing. Prints a message if recovery changed something, or if io_uring is not
@@ -125,8 +125,7 @@ pub(super) fn stream_reader_for(
 }
 
 pub(super) fn has_other_voters(directory: &Path) -> Result<bool, Failure> {
-    let others = StoppedLog::at(directory).and_then(|log| log.other_members());
-    Ok(others.map_err(|error| Failure::open(directory, &error))? > 0)
+    Ok(members::count_others(directory)? > 0)
 }
 
 /// For a look at the streams of a directory that a command can do without: `None` if they are
