@@ -36,7 +36,7 @@ const STREAMS: &str =
     "duration_text error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries cleaning
     key_erasure stream_log stream_reader test_random";
-const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
+const FRONTEND: &str = "memory incoming network tls scope tokens permissions access monitor route
     known_ends log_limits log_handle node_streams history
     notes leader_notes issued append transactions receipt ordered describe
     consumers tree basins read counting read_index consumed prefix descriptions many claims chunks

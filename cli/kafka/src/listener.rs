@@ -4,22 +4,20 @@
 //! Bounds: [`CONNECTIONS_MAX`] connections, and a quarter of the process's open files.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use cairnlog_replication::frontend::{
-    Caller, ClientCertificate, ConnectionMeter, Frontend, HandshakeFailure, KafkaGroups,
-    ListenerKind, ListenerTls, NodeMonitor, NodeStreams,
+    Caller, ConnectionMeter, Frontend, HandshakeFailure, KafkaGroups, ListenerKind, ListenerTls,
+    NodeMonitor, NodeStreams, accept_tls,
 };
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 
 use super::broker::{Broker, BrokerConfig, Client};
 use super::cluster::{Address, logs_of};
@@ -224,33 +222,19 @@ impl Running {
             return Ok(());
         }
         // Boxed, so that a plain connection holds no memory for TLS.
-        Box::pin(async {
-            let (socket, certificate) = match self.accept_tls(socket, own.ip()).await {
-                Ok(accepted) => accepted,
-                Err(failure) => {
-                    return traffic.failed_handshakes.record(ListenerKind::Kafka, peer, &failure);
-                }
-            };
+        let served = Box::pin(async {
+            let socket = accept_tls(self.tls.kafka(), socket, HANDSHAKE_TIMEOUT).await?;
+            let (_, session) = socket.get_ref();
+            self.tls.record_host(session.server_name(), own.ip());
+            let certificate = self.tls.client_certificate(session.peer_certificates())?;
             let login = Login::new(Caller::encrypted(peer, own.ip()), certificate);
             connection::serve(socket, client, login, meter, groups).await;
-        })
-        .await;
+            Ok::<(), HandshakeFailure>(())
+        });
+        if let Err(failure) = served.await {
+            traffic.failed_handshakes.record(ListenerKind::Kafka, peer, &failure);
+        }
         Ok(())
-    }
-
-    async fn accept_tls(
-        &self,
-        socket: TcpStream,
-        own_address: IpAddr,
-    ) -> Result<(TlsStream<TcpStream>, Option<ClientCertificate>), HandshakeFailure> {
-        let tls = self.tls.kafka().ok_or_else(HandshakeFailure::without_server_certificate)?;
-        let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await;
-        let accepted = accepted.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        let socket = accepted.map_err(|error| HandshakeFailure::of_tcp(&error))?;
-        let (_, session) = socket.get_ref();
-        self.tls.record_host(session.server_name(), own_address);
-        let certificate = self.tls.client_certificate(session.peer_certificates())?;
-        Ok((socket, certificate))
     }
 }
 

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{Caller, HandshakeFailure};
+use cairnlog_replication::frontend::{Caller, accept_tls};
 use futures_util::FutureExt;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -20,8 +20,6 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 
 use super::activity::Activity;
 use super::exchange::exchange;
@@ -97,7 +95,7 @@ impl<H: Handler> Connection<H> {
     }
 
     async fn serve_tls(self, socket: TcpStream, local_address: IpAddr) {
-        let socket = match self.accept_tls(socket).await {
+        let socket = match accept_tls(self.handler.tls(), socket, self.limits.handshake).await {
             Ok(socket) => socket,
             Err(failure) => return self.handler.report_failed_handshake(self.peer, &failure),
         };
@@ -110,16 +108,6 @@ impl<H: Handler> Connection<H> {
         };
         let caller = Caller::encrypted(self.peer, local_address);
         self.serve_http(socket, caller, version).await;
-    }
-
-    async fn accept_tls(
-        &self,
-        socket: TcpStream,
-    ) -> Result<TlsStream<TcpStream>, HandshakeFailure> {
-        let tls = self.handler.tls().ok_or_else(HandshakeFailure::without_server_certificate)?;
-        let accepted = timeout(self.limits.handshake, TlsAcceptor::from(tls).accept(socket)).await;
-        let accepted = accepted.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        accepted.map_err(|error| HandshakeFailure::of_tcp(&error))
     }
 
     async fn serve_http(
