@@ -28,9 +28,10 @@ const OWNERS: &str = "read_state health space packing_queue segment_pool rate_li
 const ENGINE: &str = "setters clock_jumps sync lsn epoch stats disk format config segment_lengths
     error events jobs directory wal record segment checkpoint epoch_history recovery log read
     consumer state_log replica streams offline engine_error raft_log sim";
-const CLIENT: &str = "boxed text_file wire transport client";
+const CLIENT: &str = "boxed text_file wire transport status client";
 const DATADIR: &str = "wall_clock storage_error checked_file cluster_state lineage_file producers dates_ahead lineage";
-const SERVER: &str = "setters ticks coordination events driver admission tables traffic status node
+const SERVER: &str =
+    "setters ticks coordination events driver admission tables traffic survival node
     server frontend internals sim";
 const STREAMS: &str =
     "duration_text error names logs operation batch index table replay shared reading compaction
@@ -83,8 +84,9 @@ const HTTP: &[&[&str]] = &[
 /// that this API accepts and returns, and the types of its fields. None of it gives access to a
 /// node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
-    Command Envelope ErrorKind Event EventKind Header Level LogStatus Lsn NewRecord OptionsChange Role
+    Command Envelope ErrorKind Event EventKind Header Level Lsn NewRecord OptionsChange Role
     ConsumerInfo Epoch KeyOptions Outcome ProducerBatch Status
+    CertificateReport FollowerStatus JobStatus PeerLink SlowConsumer StandbyStatus TransactionStatus
     StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
 
 fn root() -> PathBuf {
@@ -457,8 +459,6 @@ fn kafka_uses_only_the_api_for_front_ends() {
     let mut imports = 0;
     for (name, text) in files {
         assert!(!text.contains("cairnlog_engine::"), "{name} uses the engine");
-        // This type only reads the JSON that the API returns.
-        let text = text.replace("cairnlog_replication::internals::ParsedStatus", "");
         for import in names_after(&text, "cairnlog_replication::") {
             imports += 1;
             let is_data = FRONT_END_DATA.split_whitespace().any(|data| data == import);

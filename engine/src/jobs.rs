@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::disk::Disk;
 use crate::sync::Arc;
@@ -93,11 +93,11 @@ impl Job {
 }
 
 /// The state of a background job; see [`Log::jobs`](crate::Log::jobs).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobStatus {
     /// A stable name for programs, such as `scrub` or `stream_retention`.
-    pub name: &'static str,
+    pub name: String,
     /// The number of rounds without an error since the job started in this process.
     pub rounds: u64,
     /// The time since the last round without an error, or else since the job started.
@@ -118,7 +118,7 @@ impl JobStatus {
     /// A sentence for operators, if the job is overdue or failing.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        let name = self.name;
+        let name = &self.name;
         if self.is_overdue {
             let seconds = self.round_age_ms / 1000;
             return Some(format!(
@@ -170,7 +170,7 @@ impl JobState {
     fn status(&self, job: Job, now_ms: u64) -> JobStatus {
         let since = |time_ms: u64| now_ms.saturating_sub(time_ms);
         JobStatus {
-            name: job.name(),
+            name: job.name().to_owned(),
             rounds: self.rounds,
             round_age_ms: since(self.completed_ms).saturating_add(self.inherited_age_ms),
             last_error: self.last_error.clone(),

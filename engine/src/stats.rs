@@ -94,7 +94,7 @@ pub struct JobBacklog {
 
 /// Compression statistics for old segments: how much space [`Config::pack`](crate::Config::pack)
 /// saves, or would save.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Archive {
     /// Segments in the log.

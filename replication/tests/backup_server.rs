@@ -158,7 +158,7 @@ async fn all_logs_are_restored() {
         let status = server.status();
         let is_complete =
             |log: &Status| is_verified(log) && log.backup.as_ref().unwrap().end_lsn == log.end_lsn;
-        is_complete(&status) && status.logs.iter().all(|log| is_complete(&log.status))
+        is_complete(&status) && status.logs.iter().all(is_complete)
     })
     .await;
     client.close().await;
@@ -178,7 +178,7 @@ async fn all_logs_are_restored() {
             error.is_some_and(|error| error.contains("made before this log was restored"))
         };
         let status = server.status();
-        refuses(&status) && status.logs.iter().any(|log| refuses(&log.status))
+        refuses(&status) && status.logs.iter().any(refuses)
     })
     .await;
     assert!(!others.exists());
@@ -190,7 +190,7 @@ async fn all_logs_are_restored() {
     second.backup = None;
     let emptied = start_again(&second).await;
     until("log 2 takes the streams of its folder", || {
-        emptied.status().logs.iter().any(|log| log.status.is_ready)
+        emptied.status().logs.iter().any(|log| log.is_ready)
     })
     .await;
     assert_eq!(create(&emptied, "debug/a").await.unwrap(), 2);
@@ -198,7 +198,7 @@ async fn all_logs_are_restored() {
     emptied.shutdown().await.unwrap();
     until("both logs are open", || {
         let status = server.status();
-        status.is_ready && status.logs.len() == 1 && status.logs[0].status.is_ready
+        status.is_ready && status.logs.len() == 1 && status.logs[0].is_ready
     })
     .await;
     for name in ["orders", "debug/a"] {

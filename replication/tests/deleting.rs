@@ -113,8 +113,8 @@ async fn the_stream_that_keeps_removed_records_is_named() {
     fill(&client, "contracts", 1).await;
     fill(&client, "debug", 40).await;
     change(&client, StreamAppend::to("debug").deleting()).await;
-    until("the status names the stream", || summary().held_back.is_some()).await;
-    assert!(summary().held_back.unwrap().starts_with("stream contracts still needs"));
+    until("the status names the stream", || summary().held_back_because.is_some()).await;
+    assert!(summary().held_back_because.unwrap().starts_with("stream contracts still needs"));
     until("the removed records are counted", || summary().dead_bytes == 40 * RECORD_BYTES as u64)
         .await;
 
@@ -122,7 +122,7 @@ async fn the_stream_that_keeps_removed_records_is_named() {
     until("the node has one segment", || has_one_segment(&servers[0])).await;
     until("the figure follows", || summary().dead_bytes < SEGMENT_BYTES).await;
     assert!(summary().dead_bytes.is_multiple_of(RECORD_BYTES as u64), "{:?}", summary());
-    until("no stream is named", || summary().held_back.is_none()).await;
+    until("no stream is named", || summary().held_back_because.is_none()).await;
     client.close().await;
     stop_all(servers).await;
 }

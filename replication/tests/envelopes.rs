@@ -110,7 +110,7 @@ async fn envelopes_reach_every_node_and_survive_a_restart() {
     stop_all(servers).await;
     let servers = start_cluster(&configs).await;
     until("log 2 is ready", || {
-        servers.iter().all(|server| server.status().logs.iter().any(|log| log.status.is_ready))
+        servers.iter().all(|server| server.status().logs.iter().any(|log| log.is_ready))
     })
     .await;
     until_committed(&servers).await;

@@ -54,8 +54,9 @@ async fn erase(folder: &Path, servers: &[Server]) {
     let config = ClientConfig::new(servers.iter().map(Server::local_addr));
     let client = Client::connect(config.with_tls_folder(folder.join("tls/client"))).await.unwrap();
     let end_lsn = client.start_erasure(Duration::ZERO).await.unwrap().expect("it has streams");
-    let has_erased =
-        |server: &Server| server.status().compaction.is_some_and(|of| of.erased_lsn >= end_lsn);
+    let has_erased = |server: &Server| {
+        server.status().compaction.is_some_and(|of| of.erased_lsn >= end_lsn.get())
+    };
     until("the nodes have erased", || servers.iter().all(has_erased)).await;
 }
 

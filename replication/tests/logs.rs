@@ -135,7 +135,7 @@ async fn a_folder_has_a_log_of_its_own() {
     let server = start_again(&config).await;
     let streams = server.streams();
     assert_eq!(texts(&streams, "debug/old").await, ["debug/old", "more"]);
-    until("log 2 is open", || server.status().logs.iter().any(|log| log.status.is_ready)).await;
+    until("log 2 is open", || server.status().logs.iter().any(|log| log.is_ready)).await;
     assert_eq!(texts(&streams, "debug/new").await, ["debug/new"]);
     // It is deleted, and begins in the other log.
     let delete = StreamAppend::to("debug/old").deleting();
@@ -189,8 +189,7 @@ async fn a_folder_moves_to_newer_logs() {
     std::fs::rename(&two, &away).unwrap();
     let server = start_again(&config).await;
     let streams = server.streams();
-    let is_ready =
-        |log: usize| server.status().logs.get(log).is_some_and(|log| log.status.is_ready);
+    let is_ready = |log: usize| server.status().logs.get(log).is_some_and(|log| log.is_ready);
     until("the other logs are open", || is_ready(1) && is_ready(2)).await;
     assert_eq!(texts(&streams, "a/x4").await, ["a/x4", "more"]);
     for name in ["a/x3", "a/none"] {
@@ -201,8 +200,7 @@ async fn a_folder_moves_to_newer_logs() {
     std::fs::rename(&away, &two).unwrap();
     let server = start_again(&config).await;
     let streams = server.streams();
-    until("log 2 is open", || server.status().logs.first().is_some_and(|log| log.status.is_ready))
-        .await;
+    until("log 2 is open", || server.status().logs.first().is_some_and(|log| log.is_ready)).await;
     assert_eq!(texts(&streams, "a/x3").await, ["a/x3", "more"]);
     server.shutdown().await.unwrap();
 }
@@ -338,8 +336,8 @@ async fn a_log_that_is_missing_stays_closed() {
         let server = start_again(&config).await;
         let streams = server.streams();
         assert_eq!(texts(&streams, "orders").await, ["orders"]);
-        let is_settled = |log: &cairnlog_replication::LogStatus| {
-            log.status.is_ready || !log.status.not_ready_because.clone().unwrap().contains("opened")
+        let is_settled = |log: &Status| {
+            log.is_ready || !log.not_ready_because.clone().unwrap().contains("opened")
         };
         until("both are open or closed", || {
             let logs = server.status().logs;
@@ -389,7 +387,7 @@ async fn a_log_keeps_what_its_limits_say() {
     fill("orders").await;
     fill("debug/a").await;
     // A log removes old records after its second checkpoint, which may need another record.
-    let is_cut = || server.status().logs[0].status.first_lsn > 1;
+    let is_cut = || server.status().logs[0].first_lsn > 1;
     for _ in 0..600 {
         if is_cut() {
             break;
@@ -404,15 +402,18 @@ async fn a_log_keeps_what_its_limits_say() {
     let client = connect(&server, None).await;
     let limits = LogLimits { log: 2, retain_bytes: Some(0), confirm: true, ..LogLimits::default() };
     assert!(client.set_log(&limits).await.unwrap().is_done);
-    until("the limit is gone", || server.status().logs[0].entry.retain_bytes.is_none()).await;
+    until("the limit is gone", || {
+        server.status().logs[0].listed.as_ref().unwrap().retain_bytes.is_none()
+    })
+    .await;
     // The list has no other door.
-    let mut list = LogList { version: 99, logs: vec![server.status().logs[0].entry.clone()] };
+    let mut list = LogList { version: 99, logs: client.fetch_log_list().await.unwrap().logs };
     list.logs[0].retain_bytes = Some(1);
     let set = [StreamAppend::set_logs(1, &list)];
     let refused =
         client.append_to_streams(&set, AppendOptions::default()).await.unwrap_err().to_string();
     assert!(refused.contains("an append cannot change the list of logs"), "{refused}");
-    assert_eq!(server.status().logs[0].entry.retain_bytes, None);
+    assert_eq!(server.status().logs[0].listed.as_ref().unwrap().retain_bytes, None);
     client.close().await;
     server.shutdown().await.unwrap();
 }
@@ -471,9 +472,7 @@ async fn begin(folder: &Path, configs: &[ServerConfig]) -> Vec<Server> {
 /// Whether all logs of a node are ready, and have so many members.
 fn has_members(status: &Status, others: usize, members: usize) -> bool {
     let has_all = |status: &Status| status.is_ready && status.members.len() == members;
-    has_all(status)
-        && status.logs.len() == others
-        && status.logs.iter().all(|log| has_all(&log.status))
+    has_all(status) && status.logs.len() == others && status.logs.iter().all(has_all)
 }
 
 /// All nodes respond for all logs, also one that was away while a log was added to, and one without
@@ -512,10 +511,10 @@ async fn every_node_has_every_log() {
     assert_eq!(create(&streams, "debug/api/new").await.unwrap(), 3);
     until("the node has a copy again", || {
         let status = back.status();
-        status.is_ready && status.logs.first().is_some_and(|log| log.status.is_ready)
+        status.is_ready && status.logs.first().is_some_and(|log| log.is_ready)
     })
     .await;
-    assert!(!back.status().logs[1].status.is_ready, "nothing is begun on a damaged disk");
+    assert!(!back.status().logs[1].is_ready, "nothing is begun on a damaged disk");
     servers.push(back);
     for server in &servers {
         for name in ["debug/old", "debug/0", "debug/api/new"] {
@@ -565,7 +564,7 @@ async fn members_change_in_all_logs() {
     config.tls_folder = Some(folder.path().join("tls/client"));
     let client = Client::connect(config).await.unwrap();
     let address = servers[place].local_addr().to_string();
-    let leads = || servers[place].status().logs[0].status.role == Role::Leader;
+    let leads = || servers[place].status().logs[0].role == Role::Leader;
     while !leads() {
         client.promote(&address, false).await.unwrap();
     }
@@ -642,8 +641,7 @@ async fn a_lost_log_is_replaced() {
     std::fs::write(copies[2].join("superblock"), "damaged").unwrap();
     let servers = start_all(&configs).await;
     // Log 1 is not ready yet on its followers: they still wait for log 2.
-    let is_ready =
-        |server: &Server| server.status().logs.get(1).is_some_and(|log| log.status.is_ready);
+    let is_ready = |server: &Server| server.status().logs.get(1).is_some_and(|log| log.is_ready);
     until("the other log is ready", || servers.iter().all(is_ready)).await;
 
     // Log 2 may have a stream with a new name. Appends to others do not wait for that.
@@ -722,7 +720,7 @@ async fn one_node_goes_on_with_the_newest_list() {
         }
     };
     assert_eq!(created, 2);
-    assert_eq!(server.status().logs[0].entry.retain_bytes, limits.retain_bytes);
+    assert_eq!(server.status().logs[0].listed.as_ref().unwrap().retain_bytes, limits.retain_bytes);
     server.shutdown().await.unwrap();
 }
 

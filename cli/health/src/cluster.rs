@@ -1,11 +1,11 @@
 //! The health report of a cluster: finds leaders, replication lag and problems by comparing the
-//! JSON statuses of the nodes.
+//! statuses of the nodes.
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::Role;
+use cairnlog_replication::{Role, Status};
 
-use super::{Kind, NodeHealth, ParsedStatus, Problem, Replica, replicas_of, settings};
+use super::{Kind, NodeHealth, Problem, Replica, replicas_of, settings};
 
 /// A node's replication progress in one log, according to the leader of that log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +41,13 @@ pub struct SilentServer {
 /// The statuses of the nodes that have responded.
 #[derive(Debug)]
 pub struct ClusterHealth<'a> {
-    nodes: Vec<&'a ParsedStatus>,
+    nodes: Vec<&'a Status>,
     silent: Vec<SilentServer>,
 }
 
 impl<'a> ClusterHealth<'a> {
     /// Collects the statuses.
-    pub fn of(nodes: impl IntoIterator<Item = &'a ParsedStatus>) -> ClusterHealth<'a> {
+    pub fn of(nodes: impl IntoIterator<Item = &'a Status>) -> ClusterHealth<'a> {
         ClusterHealth { nodes: nodes.into_iter().collect(), silent: Vec::new() }
     }
 
@@ -68,19 +68,14 @@ impl<'a> ClusterHealth<'a> {
 
     /// Whether a node reports that it has no connection to this one, and no node has one.
     pub fn is_disconnected(&self, node_id: u64) -> bool {
-        let mut reports = Vec::new();
         // A standby need not know all nodes.
-        for node in self.nodes.iter().filter(|node| !node.has_role(Role::Learner)) {
-            // Older versions report only the connections of a leader.
-            let follower = node.followers.iter().find(|other| other.node_id == Some(node_id));
-            let listed = node.connected.as_ref().map(|connected| connected.contains(&node_id));
-            reports.extend(listed.or(follower.and_then(|follower| follower.connected)));
-        }
-        !reports.is_empty() && !reports.contains(&true)
+        let reporting: Vec<_> =
+            self.nodes.iter().filter(|node| node.role != Role::Learner).collect();
+        !reporting.is_empty() && reporting.iter().all(|node| !node.connected.contains(&node_id))
     }
 
     /// The status of each node.
-    pub fn nodes(&self) -> &[&'a ParsedStatus] {
+    pub fn nodes(&self) -> &[&'a Status] {
         &self.nodes
     }
 
@@ -102,14 +97,14 @@ impl<'a> ClusterHealth<'a> {
 
     /// The status of a log on its leader. The highest epoch wins, because a deposed leader may
     /// still report itself as leader.
-    pub fn leader(&self, log: u32) -> Option<&'a ParsedStatus> {
+    pub fn leader(&self, log: u32) -> Option<&'a Status> {
         let leaders =
             self.replicas().filter(|replica| replica.log == log && replica.status.is_leader());
         leaders.map(|replica| replica.status).max_by_key(|status| status.epoch)
     }
 
     /// The most reliable status of a log: the leader's or, without a leader, the longest replica's.
-    pub fn best(&self, log: u32) -> Option<&'a ParsedStatus> {
+    pub fn best(&self, log: u32) -> Option<&'a Status> {
         self.leader(log).or_else(|| {
             let replicas = self.replicas().filter(|replica| replica.log == log);
             // `false` sorts before `true`, so every replica outranks a witness.
@@ -122,61 +117,58 @@ impl<'a> ClusterHealth<'a> {
     /// `None` if the log has no leader, or if the node has not reported to that leader.
     pub fn progress(&self, node_id: u64, log: u32) -> Option<Progress> {
         let leader = self.leader(log)?;
-        if leader.node_id == Some(node_id) {
-            let durable_lsn = leader.durable_lsn?;
-            return Some(Progress { durable_lsn, behind_bytes: 0, behind_ms: 0 });
+        if leader.node_id == node_id {
+            return Some(Progress {
+                durable_lsn: leader.durable_lsn,
+                behind_bytes: 0,
+                behind_ms: 0,
+            });
         }
-        let follower =
-            leader.followers.iter().find(|follower| follower.node_id == Some(node_id))?;
-        let durable_lsn = follower.durable_lsn?;
+        let follower = leader.followers.iter().find(|follower| follower.node_id == node_id)?;
         // A leader assumes an empty log (LSN 1 is the first) for a node that it has not heard from
         // since its election. That is not real progress.
-        if durable_lsn <= 1 && follower.connected != Some(true) {
+        if follower.durable_lsn <= 1 && !follower.connected {
             return None;
         }
         Some(Progress {
-            durable_lsn,
-            behind_bytes: follower.behind_bytes?,
-            behind_ms: follower.behind_ms.unwrap_or(0),
+            durable_lsn: follower.durable_lsn,
+            behind_bytes: follower.behind_bytes,
+            behind_ms: follower.behind_ms,
         })
     }
 
     /// The addresses of the leaders of all logs, and of their followers.
     pub fn addresses(&self) -> Vec<KnownAddress<'a>> {
         let mut addresses = Vec::new();
-        let mut add = |node_id: Option<u64>, address: Option<&'a str>| {
-            if let Some(node_id) = node_id
-                && let Some(address) = address.filter(|address| !address.is_empty())
-            {
+        for Replica { status, .. } in self.replicas() {
+            if let (Some(node_id), Some(address)) = (status.leader, &status.leader_address) {
                 addresses.push(KnownAddress { node_id, address });
             }
-        };
-        for replica in self.replicas() {
-            add(replica.status.leader.value().copied(), replica.status.leader_address.as_deref());
-            for follower in &replica.status.followers {
-                add(follower.node_id, follower.address.as_deref());
+            for follower in &status.followers {
+                let address = &follower.address;
+                addresses.push(KnownAddress { node_id: follower.node_id, address });
             }
         }
+        addresses.retain(|known| !known.address.is_empty());
         addresses
     }
 
     /// The ids of members (of any log) that have not responded.
     pub fn missing_members(&self) -> BTreeSet<u64> {
-        let members = self.replicas().flat_map(|replica| replica.status.members.iter().flatten());
+        let members = self.replicas().flat_map(|replica| &replica.status.members);
         members.copied().filter(|node_id| self.node(*node_id).is_none()).collect()
     }
 
     /// The status of a node, if it has responded.
-    pub fn node(&self, node_id: u64) -> Option<&'a ParsedStatus> {
-        self.nodes.iter().copied().find(|node| node.node_id == Some(node_id))
+    pub fn node(&self, node_id: u64) -> Option<&'a Status> {
+        self.nodes.iter().copied().find(|node| node.node_id == node_id)
     }
 
     /// The problems of a node, for display: each cause is listed once.
-    pub fn problems(&self, node: &ParsedStatus) -> Vec<Problem> {
+    pub fn problems(&self, node: &Status) -> Vec<Problem> {
         // Peers also report a node's expiring certificate. Their reports are dropped if the node
-        // reports the certificate itself, which old versions do not.
-        let reports_own_certificate =
-            |node_id| self.node(node_id).is_some_and(|other| other.certificates.is_some());
+        // reports the certificate itself.
+        let reports_own_certificate = |node_id| self.node(node_id).is_some();
         let logs = self.logs();
         let mut problems = NodeHealth::of(node).problems;
         problems.retain(|problem| {
@@ -203,15 +195,15 @@ impl<'a> ClusterHealth<'a> {
     /// Returns a problem if the id of the node's log 1 differs from that of most nodes. This
     /// happens if a wiped node was started without its peers; each log then looks healthy by
     /// itself.
-    fn detect_foreign_cluster(&self, node: &ParsedStatus) -> Option<Problem> {
-        let own_id = node.log_id.value()?;
-        let log_ids = || self.nodes.iter().filter_map(|other| other.log_id.value());
-        let count = |log_id: &str| log_ids().filter(|other| *other == log_id).count();
+    fn detect_foreign_cluster(&self, node: &Status) -> Option<Problem> {
+        let own_id = node.log_id?;
+        let log_ids = || self.nodes.iter().filter_map(|other| other.log_id);
+        let count = |log_id: u128| log_ids().filter(|other| *other == log_id).count();
         // With a tie, either side may be the wrong one, so both are reported.
-        let other = log_ids().find(|other| *other != own_id && count(other) >= count(own_id))?;
+        let other = log_ids().find(|other| *other != own_id && count(*other) >= count(own_id))?;
         let text = format!(
-            "the node belongs to another cluster: its log ID is {own_id}, but other nodes have \
-             {other}. Check its --dir and --peer"
+            "the node belongs to another cluster: its log ID is {own_id:032x}, but other nodes \
+             have {other:032x}. Check its --dir and --peer"
         );
         Some(Problem::new(1, Kind::NotReady, &text))
     }
@@ -222,28 +214,30 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::samples;
 
     #[test]
     fn a_node_of_another_cluster_is_a_problem() {
         let node = |role: &str, id: &str| {
-            ParsedStatus::from(json!({"role": role, "ready": true, "log_id": id}))
+            samples::status(json!({"role": role, "ready": true, "log_id": id}))
         };
         let nodes = [node("leader", "0a"), node("leader", "7f"), node("follower", "0a")];
         let health = ClusterHealth::of(&nodes);
         assert_eq!(health.problems(&nodes[0]), []);
         let [problem] = &health.problems(&nodes[1])[..] else { panic!("one problem") };
-        assert!(problem.text.contains("another cluster: its log ID is 7f"), "{problem:?}");
+        let expected = format!("another cluster: its log ID is {:032x}", 0x7f);
+        assert!(problem.text.contains(&expected), "{problem:?}");
         let pair = ClusterHealth::of(&nodes[..2]);
         assert_eq!(pair.problems(&nodes[0]).len(), 1, "either of two may be the wrong one");
     }
 
     #[test]
     fn a_replica_without_kafka_is_a_problem_if_another_has_it() {
-        let with = ParsedStatus::from(
+        let with = samples::status(
             json!({"role": "leader", "ready": true, "advertised": {"kafka": ["a:9092"]}}),
         );
         let [without, witness] = ["follower", "witness"]
-            .map(|role| ParsedStatus::from(json!({"role": role, "ready": true})));
+            .map(|role| samples::status(json!({"role": role, "ready": true})));
         let health = ClusterHealth::of([&with, &without, &witness]);
         let [problem] = &health.problems(&without)[..] else { panic!("one problem") };
         assert_eq!(problem.kind, Kind::WithoutKafka);
@@ -255,26 +249,26 @@ mod tests {
     fn another_token_file_is_a_problem_after_the_rollout() {
         let node = |fingerprint: &str, age_ms: u64| {
             let file = json!({"fingerprint": fingerprint, "age_ms": age_ms});
-            ParsedStatus::from(json!({"ready": true, "token_file": file}))
+            samples::status(json!({"ready": true, "token_file": file}))
         };
         let [missed, updated] = ["0a", "7f"].map(|text| node(text, 10_000));
-        let older_release = ParsedStatus::from(json!({"ready": true}));
-        let health = ClusterHealth::of([&missed, &updated, &updated, &older_release]);
+        let without_file = samples::status(json!({"ready": true}));
+        let health = ClusterHealth::of([&missed, &updated, &updated, &without_file]);
         let [problem] = &health.problems(&missed)[..] else { panic!("one problem") };
         assert_eq!(problem.kind, Kind::TokensDiffer);
-        assert_eq!([health.problems(&updated), health.problems(&older_release)], [[], []]);
+        assert_eq!([health.problems(&updated), health.problems(&without_file)], [[], []]);
         assert_eq!(ClusterHealth::of([&missed, &node("7f", 0)]).problems(&missed), []);
     }
 
     #[test]
     fn a_log_that_a_node_does_not_report_is_a_problem() {
         let log = |number: u32, role: &str| json!({"log": number, "role": role, "ready": true});
-        let knowing = ParsedStatus::from(
+        let knowing = samples::status(
             json!({"role": "follower", "ready": true, "logs": [log(4, "follower")]}),
         );
-        let late = ParsedStatus::from(json!({"role": "follower", "ready": true}));
+        let late = samples::status(json!({"role": "follower", "ready": true}));
         // Log 4 has replaced log 2.
-        let witness = ParsedStatus::from(json!({"role": "witness", "ready": true,
+        let witness = samples::status(json!({"role": "witness", "ready": true,
             "logs": [{"log": 2, "role": "witness", "ready": false}, log(4, "witness")]}));
         let health = ClusterHealth::of([&late, &witness, &knowing]);
         assert_eq!(health.logs(), [1, 4]);

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::ParsedStatus;
+use cairnlog_replication::Status;
 
 /// The sum of a field; `None` if no status contains the field.
-pub fn sum(statuses: &[&ParsedStatus], field: fn(&ParsedStatus) -> Option<u64>) -> Option<u64> {
+pub fn sum(statuses: &[&Status], field: fn(&Status) -> Option<u64>) -> Option<u64> {
     statuses.iter().copied().filter_map(field).reduce(u64::saturating_add)
 }
 
 /// The highest value of a field; `None` if no status contains the field. Latencies cannot be added
 /// up.
-pub fn highest(statuses: &[&ParsedStatus], field: fn(&ParsedStatus) -> Option<f64>) -> Option<f64> {
+pub fn highest(statuses: &[&Status], field: fn(&Status) -> Option<f64>) -> Option<f64> {
     statuses.iter().copied().filter_map(field).reduce(f64::max)
 }
 

@@ -98,7 +98,6 @@ const DISK: &str = "run/disk-space.md#what-fills-the-disk";
 const JOBS: &str = "reference/status.md#background-jobs";
 const COMPACTION: &str = "reference/status.md#compaction";
 const NAMES: &str = "reference/security.md#permitted-names";
-const GROUPS: &str = "reference/kafka.md#groups";
 const SETTINGS: &str = "reference/settings.md#settings-that-must-agree";
 
 kinds! {
@@ -183,8 +182,6 @@ kinds! {
     NamesDiffer: "names_differ", Attention, Cluster, DETAILS, NAMES;
     /// Other nodes serve Kafka's clients, but this one does not.
     WithoutKafka: "without_kafka", Attention, Node, RESTART, SETTINGS;
-    /// Kafka's groups use the new protocol, which some nodes lack.
-    OlderCoordinator: "older_coordinator", Attention, Cluster, DETAILS, GROUPS;
     /// A limit keeps partitions from the Kafka groups that have subscribed to them.
     UnassignedPartitions: "unassigned_partitions", Attention, Cluster,
         "cairnlog group list", "reference/limits.md#kafka";

@@ -17,15 +17,13 @@ mod figures;
 mod kinds;
 mod outlook;
 mod problems;
+#[cfg(any(test, feature = "samples"))]
+pub mod samples;
 mod settings;
 mod verdict;
 
-use serde_json::Value;
+use cairnlog_replication::{Role, Status};
 
-pub use cairnlog_replication::internals::{
-    Nullable, ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStandby,
-    ParsedStatus, ParsedTransaction, PeerLink,
-};
 pub use cluster::{ClusterHealth, KnownAddress, Progress, SilentServer};
 pub use figures::{Growth, highest, sum};
 pub use kinds::{Kind, Level};
@@ -39,39 +37,27 @@ pub struct Replica<'a> {
     /// The number of the log.
     pub log: u32,
     /// What the node reports about this log.
-    pub status: &'a ParsedStatus,
+    pub status: &'a Status,
 }
 
 impl Replica<'_> {
     /// Whether the node has opened the log. If not, it reports 0 for its LSNs.
     pub fn is_open(&self) -> bool {
-        // `log_id` is `null` until the log is open. Old versions omit the field, and count as open.
-        self.status.log_id != Nullable::Null
+        self.status.log_id.is_some()
     }
 
     /// The role to display. `None` for a node that has not opened the log, although such a node
     /// reports itself as a learner.
-    pub fn role(&self) -> Option<&str> {
+    pub fn role(&self) -> Option<Role> {
         let has_role = self.is_open() || self.status.is_witness();
-        self.status.role.as_deref().filter(|_| has_role)
+        has_role.then_some(self.status.role)
     }
 }
 
 /// The replicas in the status of a node. The top level of the status describes log 1, and its array
 /// `logs` describes the other logs.
-pub fn replicas_of(node: &ParsedStatus) -> Vec<Replica<'_>> {
-    let mut replicas = vec![Replica { log: 1, status: node }];
-    for status in &node.logs {
-        if let Some(log) = status.log {
-            replicas.push(Replica { log, status });
-        }
-    }
-    replicas
-}
-
-/// Shows a field of a status in a message: as JSON, and so as `null` if it is missing.
-pub fn or_null(field: Option<impl Into<Value>>) -> Value {
-    field.into()
+pub fn replicas_of(node: &Status) -> Vec<Replica<'_>> {
+    node.all_logs().map(|(log, status)| Replica { log, status }).collect()
 }
 
 /// Formats log numbers for a message, for example `log 2`, or `logs 2, 3`.

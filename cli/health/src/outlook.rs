@@ -16,15 +16,13 @@ pub enum Outlook {
     Known(Prediction),
     /// These logs have no leader that has responded.
     NoLeader(Vec<u32>),
-    /// The leaders of these logs are too old to make a prediction.
-    OlderLeader(Vec<u32>),
 }
 
 /// The predictions of all leaders together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prediction {
     /// How many nodes may fail now.
-    pub spare_nodes: u64,
+    pub spare_nodes: usize,
     /// How long appends would then pause. `None` if they might not resume.
     pub pause_ms: Option<u64>,
     /// The acknowledged records that would be lost with the leaders.
@@ -35,13 +33,13 @@ pub struct Prediction {
 }
 
 impl Prediction {
-    /// `None` if the log has no leader, or one that predicts nothing.
+    /// `None` if the log has no leader.
     fn of_log(health: &ClusterHealth<'_>, log: u32) -> Option<Prediction> {
         let survival = health.leader(log)?.survival.as_ref()?;
         Some(Prediction {
-            spare_nodes: survival.spare_nodes?,
+            spare_nodes: survival.spare_nodes,
             pause_ms: survival.pause_ms,
-            lost_with_leader: survival.lost_with_leader?,
+            lost_with_leader: survival.lost_with_leader,
             lost_with_cluster: survival.lost_with_cluster,
         })
     }
@@ -65,19 +63,14 @@ impl Outlook {
     pub fn of(health: &ClusterHealth<'_>) -> Outlook {
         let mut predictions = Vec::new();
         let mut without_leader = Vec::new();
-        let mut with_older_leader = Vec::new();
         for log in health.logs() {
             match Prediction::of_log(health, log) {
                 Some(prediction) => predictions.push(prediction),
-                None if health.leader(log).is_some() => with_older_leader.push(log),
                 None => without_leader.push(log),
             }
         }
         if !without_leader.is_empty() {
             return Outlook::NoLeader(without_leader);
-        }
-        if !with_older_leader.is_empty() {
-            return Outlook::OlderLeader(with_older_leader);
         }
         match predictions.into_iter().reduce(Prediction::combine) {
             Some(worst) => Outlook::Known(worst),
@@ -90,7 +83,7 @@ impl Outlook {
     pub fn prediction(&self) -> Option<Prediction> {
         match self {
             Outlook::Known(prediction) => Some(*prediction),
-            Outlook::NoLeader(_) | Outlook::OlderLeader(_) => None,
+            Outlook::NoLeader(_) => None,
         }
     }
 
@@ -116,11 +109,6 @@ impl fmt::Display for Outlook {
                 formatter,
                 "No leader of {} responds, so it is unknown when appends resume, and what a \
                  further failure would lose.",
-                format_log_numbers(logs)
-            ),
-            Outlook::OlderLeader(logs) => write!(
-                formatter,
-                "It is unknown whether a node may fail now: an older version leads {}.",
                 format_log_numbers(logs)
             ),
         }
@@ -163,7 +151,7 @@ pub fn format_estimate(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ParsedStatus;
+    use crate::samples;
 
     fn leader(log: u32, spare_nodes: u64, pause_ms: Option<u64>, lost: u64) -> Value {
         json!({"log": log, "role": "leader", "survival": {"spare_nodes": spare_nodes,
@@ -174,7 +162,7 @@ mod tests {
     fn outlook_with(log_2: &Value) -> Outlook {
         let mut node = leader(1, 2, Some(390), 1);
         node["logs"] = json!([log_2]);
-        Outlook::of(&ClusterHealth::of([&ParsedStatus::from(node)]))
+        Outlook::of(&ClusterHealth::of([&samples::status(node)]))
     }
 
     #[test]
@@ -200,12 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn a_log_without_a_prediction_is_not_left_out() {
+    fn a_log_without_a_leader_is_not_left_out() {
         let leaderless = outlook_with(&json!({"log": 2, "role": "follower"}));
         assert_eq!(leaderless, Outlook::NoLeader(vec![2]));
-        let older = outlook_with(&json!({"log": 2, "role": "leader", "at_risk_records": 0}));
-        assert_eq!(older, Outlook::OlderLeader(vec![2]));
-        assert_eq!(older.to_json()["prediction"], Value::Null);
+        assert_eq!(leaderless.to_json()["prediction"], Value::Null);
         assert_eq!(Outlook::of(&ClusterHealth::of([])), Outlook::NoLeader(vec![1]));
     }
 }

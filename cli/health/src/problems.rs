@@ -1,12 +1,10 @@
-//! Derives the problems of one node, in all of its logs, from the node's JSON status.
+//! Derives the problems of one node, in all of its logs, from the node's status.
 
 use cairnlog_engine::internals::Job;
+use cairnlog_replication::{Restorability, Status};
 use serde_json::{Value, json};
 
-use super::{
-    ClusterHealth, Kind, ParsedStatus, Replica, Verdict, format_estimate, or_null, replicas_of,
-    settings,
-};
+use super::{ClusterHealth, Kind, Replica, Verdict, format_estimate, replicas_of, settings};
 
 /// The failures of these jobs have their own kinds of problem.
 const JOBS_WITH_OWN_KIND: [Job; 4] =
@@ -59,7 +57,7 @@ pub struct NodeHealth {
 
 impl NodeHealth {
     /// Finds the problems in the status of a node.
-    pub fn of(node: &ParsedStatus) -> NodeHealth {
+    pub fn of(node: &Status) -> NodeHealth {
         let mut problems = Vec::new();
         for replica in replicas_of(node) {
             let mut checker = Checker { replica, problems: &mut problems };
@@ -98,19 +96,17 @@ impl NodeHealth {
         self.problems.iter().any(|problem| problem.log == log && problem.kind == kind)
     }
 
-    /// Returns the JSON of a node's status, and adds `all_logs_ready`, `problems` and `verdict`.
-    pub fn added_to(node: &ParsedStatus) -> Value {
+    /// Adds `all_logs_ready`, `problems` and `verdict` to `json`, which shows the status `node`.
+    pub fn add_to_json(node: &Status, json: &mut Value) {
         let health = NodeHealth::of(node);
         let verdict = Verdict::of(&ClusterHealth::of([node]));
-        let mut node = node.json.clone();
-        if let Some(fields) = node.as_object_mut() {
+        if let Some(fields) = json.as_object_mut() {
             let is_ready = health.not_ready().next().is_none();
             fields.insert("all_logs_ready".to_owned(), is_ready.into());
             let problems = health.problems.iter().map(Problem::to_json).collect();
             fields.insert("problems".to_owned(), problems);
             fields.insert("verdict".to_owned(), verdict.to_json());
         }
-        node
     }
 }
 
@@ -128,10 +124,10 @@ impl Checker<'_> {
     fn check_availability(&mut self) {
         let status = self.replica.status;
         let not_ready = status.not_ready_because.as_deref().unwrap_or("no reason given");
-        if !status.is_ready() {
+        if !status.is_ready {
             self.add(Kind::NotReady, not_ready);
         }
-        if let Some(reason) = status.refuses_because.value() {
+        if let Some(reason) = &status.refuses_because {
             let text = format!("appends are rejected: {reason}");
             let problem = Problem::new(self.replica.log, Kind::Refuses, &text);
             self.problems.push(Problem { is_duplicate: not_ready.contains(reason), ..problem });
@@ -146,7 +142,7 @@ impl Checker<'_> {
 
     fn check_storage(&mut self) {
         let status = self.replica.status;
-        if let Some(lsn) = status.missing_lsn.value() {
+        if let Some(lsn) = status.missing_lsn {
             let text = format!("some records below LSN {lsn} are corrupt or lost on this node");
             self.add(Kind::Damaged, &text);
         }
@@ -168,12 +164,12 @@ impl Checker<'_> {
     fn check_backup(&mut self) {
         let Some(backup) = &self.replica.status.backup else { return };
         let reason = backup.state_because.as_deref();
-        if backup.is_broken() {
+        if backup.state == Some(Restorability::Broken) {
             let reason = reason.unwrap_or("no reason given");
             self.add(Kind::BackupBroken, &format!("the backup cannot be restored: {reason}"));
         }
-        if let Some(error) = backup.error.as_deref().or(reason.filter(|_| backup.is_unreachable()))
-        {
+        let is_unreachable = backup.state == Some(Restorability::Unreachable);
+        if let Some(error) = backup.error.as_deref().or(reason.filter(|_| is_unreachable)) {
             self.add(Kind::BackupFails, &format!("the backup is failing: {error}"));
         }
         if let Some(damage) = backup.damage.as_deref() {
@@ -184,9 +180,9 @@ impl Checker<'_> {
         if !self.replica.status.is_leader() {
             return;
         }
-        let age_ms_max = BACKUP_AGE_MS_MAX.saturating_add(backup.interval_ms.unwrap_or(0));
-        if let Some(age_ms) = backup.age_ms.filter(|age_ms| *age_ms > age_ms_max) {
-            let text = format!("the backup is {} behind the log", format_estimate(age_ms));
+        let age_ms_max = BACKUP_AGE_MS_MAX.saturating_add(backup.interval_ms);
+        if backup.age_ms > age_ms_max {
+            let text = format!("the backup is {} behind the log", format_estimate(backup.age_ms));
             self.add(Kind::BackupOld, &text);
         }
         if let Some(newest) = backup.gaps.last() {
@@ -207,12 +203,12 @@ impl Checker<'_> {
             self.add(Kind::CompactionFails, &format!("cannot turn compaction on: {reason}"));
         }
         let Some(compaction) = &status.compaction else { return };
-        if compaction.falls_behind == Some(true) {
+        if compaction.falls_behind {
             let text = format!(
                 "compaction does not keep up with the appends: its backlog has grown to {} \
                  segments. Raise or remove `scrub_bytes_per_second` if it is set, or else lower \
                  the load",
-                or_null(compaction.backlog_segments)
+                compaction.backlog_segments
             );
             self.add(Kind::CompactionBehind, &text);
         }
@@ -228,16 +224,16 @@ impl Checker<'_> {
             self.add(Kind::FallsBehind, reason);
         }
         for job in &self.replica.status.jobs {
-            let name = job.name.as_deref().unwrap_or_default();
-            if job.overdue == Some(true) {
-                let seconds = job.round_age_ms.unwrap_or(0) / 1000;
+            let name = job.name.as_str();
+            if job.is_overdue {
+                let seconds = job.round_age_ms / 1000;
                 let text = format!(
                     "the background job {name} is overdue: it has completed no round for \
                      {seconds} s. Check the disk and the CPU load"
                 );
                 self.add(Kind::JobOverdue, &text);
             }
-            if job.failing == Some(true) && !JOBS_WITH_OWN_KIND.map(Job::name).contains(&name) {
+            if job.is_failing && !JOBS_WITH_OWN_KIND.map(Job::name).contains(&name) {
                 let error = job.last_error.as_deref().unwrap_or_default();
                 self.add(Kind::JobFails, &format!("the background job {name} is failing: {error}"));
             }
@@ -265,17 +261,17 @@ impl Checker<'_> {
     fn check_delays(&mut self) {
         let status = self.replica.status;
         let Some(streams) = status.streams.as_ref().filter(|_| status.is_leader()) else { return };
-        let age_ms = streams.oldest_transaction.as_ref().and_then(|oldest| oldest.age_ms);
+        let age_ms = streams.oldest_transaction.as_ref().map(|oldest| oldest.age_ms);
         if let Some(age_ms) = age_ms.filter(|age_ms| *age_ms > TRANSACTION_AGE_MS_MAX) {
             let age = format_estimate(age_ms);
             let text = format!("a transaction has been open for {age}, and delays its readers");
             self.add(Kind::TransactionStuck, &text);
         }
-        if let Some(wait_ms) = streams.cleaning_wait_ms.filter(|ms| *ms > CLEANING_WAIT_MS_MAX) {
+        if streams.cleaning_wait_ms > CLEANING_WAIT_MS_MAX {
             let text = format!(
                 "streams have waited {} for the removal of superseded records: raise \
                  `scrub_bytes_per_second`, or spread them over more leaders",
-                format_estimate(wait_ms)
+                format_estimate(streams.cleaning_wait_ms)
             );
             self.add(Kind::CleaningBehind, &text);
         }
@@ -290,19 +286,18 @@ impl Checker<'_> {
         }
     }
 
-    fn check_free_space(&mut self, node: &ParsedStatus) {
+    fn check_free_space(&mut self, node: &Status) {
         let status = self.replica.status;
-        // Nodes before 0.1.5 report no headroom.
-        let Some(free_bytes) = status.headroom_bytes.or(status.disk_free_bytes) else { return };
+        let Some(free_bytes) = status.headroom_bytes else { return };
         let total_bytes = status.disk_total_bytes.unwrap_or(0);
         let Some(percent) = free_bytes.saturating_mul(100).checked_div(total_bytes) else { return };
-        let compacts = status.compaction.as_ref().is_some_and(|state| state.on == Some(true));
+        let compacts = status.compaction.as_ref().is_some_and(|state| state.is_on);
         if percent >= if compacts { FREE_PERCENT_MIN_COMPACTED } else { FREE_PERCENT_MIN } {
             return;
         }
         // A large disk that other programs have filled may still have plenty of space for the logs.
         let replicas = replicas_of(node);
-        let sizes = replicas.iter().filter_map(|replica| replica.status.file_bytes());
+        let sizes = replicas.iter().map(|replica| replica.status.file_bytes());
         if free_bytes >= sizes.fold(0, u64::saturating_add) {
             return;
         }
@@ -327,26 +322,26 @@ impl Checker<'_> {
 
     fn check_followers(&mut self) {
         for follower in &self.replica.status.followers {
-            let problem = if follower.connected == Some(false) {
+            let problem = if !follower.connected {
                 "is not connected"
-            } else if follower.retained == Some(false) {
+            } else if !follower.retained {
                 // The leader no longer retains the records that this follower needs.
                 "needs a full resync: the leader has already deleted the records that this \
                  follower lacks"
-            } else if follower.in_service == Some(false) {
+            } else if !follower.in_service {
                 "is lagging behind the leader"
             } else {
                 continue;
             };
-            self.add(Kind::Follower, &format!("node {} {problem}", or_null(follower.node_id)));
+            self.add(Kind::Follower, &format!("node {} {problem}", follower.node_id));
         }
     }
 
     fn check_standbys(&mut self) {
         for standby in &self.replica.status.standbys {
-            let node = or_null(standby.node_id);
+            let node = standby.node_id;
             let problem = match standby.behind_ms {
-                _ if standby.connected == Some(false) => {
+                _ if !standby.connected => {
                     format!("is not connected: start it, or run `cairnlog member remove {node}`")
                 }
                 None => "accepts no records: its own status has the reason".to_owned(),
@@ -381,34 +376,33 @@ impl Checker<'_> {
     }
 
     /// Detects an interrupted `log add` or `member` command. `log_1` is the status of log 1.
-    fn check_interrupted_changes(&mut self, log_1: &ParsedStatus) {
+    fn check_interrupted_changes(&mut self, log_1: &Status) {
         let status = self.replica.status;
         if !self.replica.status.is_leader() {
             return;
         }
-        if status.folder.is_none() {
+        if status.listed.as_ref().is_some_and(|listed| listed.folder.is_none()) {
             self.add(
                 Kind::Unfinished,
                 "`cairnlog log add` was interrupted before a stream prefix was assigned to this \
                  log: run that command again",
             );
         }
-        let has_members = log_1.members.as_ref().is_some_and(|members| !members.is_empty());
-        if has_members && status.members != log_1.members {
+        if !log_1.members.is_empty() && status.members != log_1.members {
             let text = format!(
                 "a membership change is incomplete: this log has the voting members {}, but log 1 \
                  has {}; run the `cairnlog member` command again",
-                or_null(status.members.as_deref()),
-                or_null(log_1.members.as_deref())
+                json!(status.members),
+                json!(log_1.members)
             );
             self.add(Kind::MembersDiffer, &text);
         }
     }
 
     fn check_certificates(&mut self) {
-        for certificate in self.replica.status.certificates.iter().flatten() {
+        for certificate in &self.replica.status.certificates {
             let Some(warning) = certificate.warning.as_deref() else { continue };
-            let name = certificate.certificate.as_deref().unwrap_or_default();
+            let name = &certificate.certificate;
             let certificate_of = name.strip_prefix("node-").and_then(|node| node.parse().ok());
             let problem = Problem::new(self.replica.log, Kind::Certificate, warning);
             self.problems.push(Problem { certificate_of, ..problem });
@@ -423,15 +417,6 @@ impl Checker<'_> {
 
     fn check_kafka_groups(&mut self) {
         let Some(groups) = &self.replica.status.kafka_groups else { return };
-        if groups.in_use && !groups.older_nodes.is_empty() {
-            let nodes: Vec<String> = groups.older_nodes.iter().map(u64::to_string).collect();
-            let text = format!(
-                "Kafka's consumers with group.protocol=consumer stop while an older version leads \
-                 log 1: upgrade node {}",
-                nodes.join(", ")
-            );
-            self.add(Kind::OlderCoordinator, &text);
-        }
         if groups.unassigned_partitions > 0 {
             let text = format!(
                 "a limit keeps {} partitions from the Kafka groups that have subscribed to them: \
@@ -446,10 +431,11 @@ impl Checker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples;
 
     fn troubled() -> Value {
         json!({"role": "leader", "ready": false, "not_ready_because": "late", "members": [1, 2],
-            "log_bytes": 90, "disk_free_bytes": 1, "disk_total_bytes": 100,
+            "log_bytes": 90, "headroom_bytes": 1, "disk_total_bytes": 100,
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
             "mismatches": [{"segment": 3}],
             "backup": {"error": "no bucket", "damage": "x is missing", "state": "broken",
@@ -476,34 +462,31 @@ mod tests {
             "setting_differences": [{"setting": "kafka", "minority": true}, {"setting": "tokens"},
                 {"setting": "backup_to"}, {"setting": "names"}],
             "refused_files": ["no list"],
-            "kafka_groups": {"in_use": true, "older_nodes": [2], "unassigned_partitions": 7},
+            "kafka_groups": {"unassigned_partitions": 7},
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
-        let node = ParsedStatus::from(node);
+        let node = samples::status(node);
         let health = NodeHealth::of(&node);
         for kind in Kind::of_nodes() {
-            let concerns_node = matches!(
-                kind,
-                Kind::Certificate
-                    | Kind::RefusedFile
-                    | Kind::OlderCoordinator
-                    | Kind::UnassignedPartitions
-            ) || settings::KINDS.contains(&kind);
+            let concerns_node =
+                matches!(kind, Kind::Certificate | Kind::RefusedFile | Kind::UnassignedPartitions)
+                    || settings::KINDS.contains(&kind);
             assert_eq!(health.has(1, kind), concerns_node, "{kind:?}");
             assert!(!health.has(2, kind), "{kind:?}");
             assert_eq!(health.has(3, kind), !concerns_node, "{kind:?}");
         }
-        let reported = NodeHealth::added_to(&node);
+        let mut reported = node.to_json();
+        NodeHealth::add_to_json(&node, &mut reported);
         assert_eq!(reported["ready"], true);
         assert_eq!(reported["all_logs_ready"], false);
-        assert_eq!(reported["problems"][8], json!({"log": 3, "kind": "not_ready", "text": "late"}));
+        assert_eq!(reported["problems"][7], json!({"log": 3, "kind": "not_ready", "text": "late"}));
     }
 
     #[test]
     fn a_disk_is_low_if_the_logs_can_fill_it_soon() {
         let is_low = |free_bytes: u64, log_bytes: u64, compacts: bool| {
-            let node = json!({"disk_free_bytes": free_bytes, "disk_total_bytes": 100,
+            let node = json!({"headroom_bytes": free_bytes, "disk_total_bytes": 100,
                 "log_bytes": log_bytes, "compaction": {"on": compacts}});
-            NodeHealth::of(&ParsedStatus::from(node)).has(1, Kind::DiskLow)
+            NodeHealth::of(&samples::status(node)).has(1, Kind::DiskLow)
         };
         assert!(is_low(24, 70, false));
         assert!(!is_low(25, 70, false));
@@ -517,15 +500,15 @@ mod tests {
         for (headroom_bytes, is_low) in [(24, true), (25, false)] {
             let node = json!({"disk_free_bytes": 30, "headroom_bytes": headroom_bytes,
                 "disk_total_bytes": 100, "log_bytes": 70});
-            assert_eq!(NodeHealth::of(&ParsedStatus::from(node)).has(1, Kind::DiskLow), is_low);
+            assert_eq!(NodeHealth::of(&samples::status(node)).has(1, Kind::DiskLow), is_low);
         }
     }
 
     #[test]
     fn a_low_disk_names_what_waits_for_compression() {
-        let node = json!({"disk_free_bytes": 1, "disk_total_bytes": 100, "log_bytes": 70,
+        let node = json!({"headroom_bytes": 1, "disk_total_bytes": 100, "log_bytes": 70,
             "archive": {"could_save_bytes": 9 << 20}});
-        let health = format!("{:?}", NodeHealth::of(&ParsedStatus::from(node)));
+        let health = format!("{:?}", NodeHealth::of(&samples::status(node)));
         assert!(health.contains("can free about 9 MiB"), "{health}");
     }
 }

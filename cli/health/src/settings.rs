@@ -3,9 +3,10 @@
 //! The nodes on both sides of a difference report it, so that it shows whichever node is asked. A
 //! view of the whole cluster lists it only at the nodes that are likely to be wrong.
 
+use cairnlog_replication::Status;
 use cairnlog_replication::internals::{SettingDifference, SharedSettings};
 
-use super::{Kind, ParsedStatus, Problem};
+use super::{Kind, Problem};
 
 /// The kinds of problem that this file finds. They are reported for log 1.
 pub(super) const KINDS: [Kind; 4] =
@@ -32,9 +33,8 @@ pub(super) fn problem_of(difference: &SettingDifference) -> Problem {
         return Problem::new(1, Kind::TokensDiffer, &text);
     }
     if setting == SharedSettings::NAMES {
-        let text = "names.toml is missing on some nodes, or differs, or a node is too old to use \
-                    it, so an unlisted certificate may have full access: copy the file to all \
-                    nodes, and upgrade them";
+        let text = "names.toml is missing on some nodes, or differs, so an unlisted certificate \
+                    may have full access: copy the file to all nodes";
         return Problem::new(1, Kind::NamesDiffer, text);
     }
 
@@ -52,9 +52,9 @@ pub(super) fn problem_of(difference: &SettingDifference) -> Problem {
 }
 
 /// The problems of `node`, without those that other `nodes` of the view report as their own.
-pub(super) fn problems_among(node: &ParsedStatus, nodes: &[&ParsedStatus]) -> Vec<Problem> {
+pub(super) fn problems_among(node: &Status, nodes: &[&Status]) -> Vec<Problem> {
     let is_reported_by = |node_id: u64, setting: &str| {
-        let other = nodes.iter().find(|other| other.node_id == Some(node_id));
+        let other = nodes.iter().find(|other| other.node_id == node_id);
         let differences = other.map(|other| differences_of(other, nodes)).unwrap_or_default();
         differences.iter().any(|found| found.setting == setting && found.minority)
     };
@@ -71,8 +71,8 @@ pub(super) fn problems_among(node: &ParsedStatus, nodes: &[&ParsedStatus]) -> Ve
 }
 
 /// The differences that a node reports, and those that the statuses reveal. The latter also cover
-/// nodes of older versions, and nodes that are not connected to each other.
-fn differences_of(node: &ParsedStatus, nodes: &[&ParsedStatus]) -> Vec<SettingDifference> {
+/// nodes that are not connected to each other.
+fn differences_of(node: &Status, nodes: &[&Status]) -> Vec<SettingDifference> {
     let all: Vec<SharedSettings> = nodes.iter().copied().map(SharedSettings::of_status).collect();
     let mut differences = SharedSettings::of_status(node).differences(&all);
     differences.retain(|revealed| revealed.minority);
@@ -89,12 +89,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::samples;
 
     /// A node whose `undo_seconds` differs from that of node `other`.
-    fn differing(node_id: u64, other: u64, minority: bool) -> ParsedStatus {
+    fn differing(node_id: u64, other: u64, minority: bool) -> Status {
         let difference = json!({"setting": "undo_seconds", "value": "60", "minority": minority,
             "others": [{"node_id": other, "value": "5"}]});
-        ParsedStatus::from(json!({"node_id": node_id, "setting_differences": [difference]}))
+        samples::status(json!({"node_id": node_id, "setting_differences": [difference]}))
     }
 
     #[test]
@@ -107,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn other_nodes_report_for_one_that_is_older_or_not_in_the_view() {
+    fn other_nodes_report_for_one_that_is_unaware_or_not_in_the_view() {
         let common = differing(1, 2, false);
-        let older = ParsedStatus::from(json!({"node_id": 2}));
+        let unaware = samples::status(json!({"node_id": 2}));
         assert_eq!(problems_among(&common, &[&common]).len(), 1);
-        assert_eq!(problems_among(&common, &[&common, &older]).len(), 1);
-        assert_eq!(problems_among(&older, &[&common, &older]), []);
+        assert_eq!(problems_among(&common, &[&common, &unaware]).len(), 1);
+        assert_eq!(problems_among(&unaware, &[&common, &unaware]), []);
     }
 }

@@ -15,10 +15,11 @@ mod tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use cairnlog_replication::Status;
 use serde_json::{Value, json};
 
 use super::kinds::Scope;
-use super::{ClusterHealth, Kind, Level, ParsedStatus, Problem, format_log_numbers, replicas_of};
+use super::{ClusterHealth, Kind, Level, Problem, format_log_numbers, replicas_of};
 
 /// An election that takes longer than this is an outage.
 const ELECTION_MS_MAX: u64 = 5000;
@@ -47,7 +48,7 @@ struct Cause {
 
 /// A problem, and the node that reports it.
 struct Report<'a> {
-    node: &'a ParsedStatus,
+    node: &'a Status,
     problem: Problem,
 }
 
@@ -166,7 +167,7 @@ impl Verdict {
                 continue;
             }
             let mut cause =
-                Cause { kind, ..Cause::new(problem.kind, node.node_id, log, &problem.text) };
+                Cause { kind, ..Cause::new(problem.kind, Some(node.node_id), log, &problem.text) };
             // While there is a leader, the state of its followers is not what stops appends.
             let decides = is_leader || leader_id.is_none();
             if problem.kind == Kind::NotReady && service != Service::Running && decides {
@@ -295,13 +296,13 @@ impl Cause {
 }
 
 /// The statuses of one log.
-fn replicas<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<&'a ParsedStatus> {
+fn replicas<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<&'a Status> {
     health.replicas().filter(|replica| replica.log == log).map(|replica| replica.status).collect()
 }
 
 /// The members of a log, as its leader or else its longest replica knows them.
 fn members<'a>(health: &ClusterHealth<'a>, log: u32) -> &'a [u64] {
-    health.best(log).and_then(|status| status.members.as_deref()).unwrap_or_default()
+    health.best(log).map(|status| status.members.as_slice()).unwrap_or_default()
 }
 
 /// The members and the witness that have sent no status, and either were asked in vain or are
@@ -312,13 +313,8 @@ fn missing_voters(health: &ClusterHealth<'_>, log: u32) -> BTreeSet<u64> {
         // These include a node without which the leader has continued.
         voters.extend(leader.survival.iter().flat_map(|survival| survival.without.keys()));
     }
-    let is_connected = |node_id: &u64| {
-        health
-            .nodes()
-            .iter()
-            .filter_map(|node| node.connected.as_ref())
-            .any(|ids| ids.contains(node_id))
-    };
+    let is_connected =
+        |node_id: &u64| health.nodes().iter().any(|node| node.connected.contains(node_id));
     voters.retain(|node_id| {
         health.node(*node_id).is_none() && (health.is_silent(*node_id) || !is_connected(node_id))
     });
@@ -341,7 +337,7 @@ fn service_of(health: &ClusterHealth<'_>, log: u32, missing: &BTreeSet<u64>) -> 
             replicas.iter().any(|witness| reaches_leader(health, witness))
         }
         // A follower is ready only while it hears its leader.
-        None => replicas.iter().any(|status| status.is_ready() && !status.is_witness()),
+        None => replicas.iter().any(|status| status.is_ready && !status.is_witness()),
     };
     if has_leader {
         return Service::Running;
@@ -350,12 +346,11 @@ fn service_of(health: &ClusterHealth<'_>, log: u32, missing: &BTreeSet<u64>) -> 
     let members = members(health, log);
     let missing_count = members.iter().filter(|node_id| missing.contains(node_id)).count();
     let present_count = members.len() - missing_count;
-    let is_recent = |status: &&ParsedStatus| {
-        status.leader_heard_ms.is_some_and(|age_ms| age_ms <= ELECTION_MS_MAX)
-    };
+    let is_recent =
+        |status: &&Status| status.leader_heard_ms.is_some_and(|age_ms| age_ms <= ELECTION_MS_MAX);
     // A leader that is not ready still sends heartbeats, so only its own status counts.
     let may_be_electing = match health.leader(log) {
-        Some(leader) => is_recent(&leader) && leader.refuses_because.value().is_none(),
+        Some(leader) => is_recent(&leader) && leader.refuses_because.is_none(),
         None => replicas.iter().any(is_recent),
     };
     // One of two replicas can continue alone.
@@ -369,18 +364,19 @@ fn service_of(health: &ClusterHealth<'_>, log: u32, missing: &BTreeSet<u64>) -> 
 }
 
 /// A leader that `degrade_after_ms` lets acknowledge alone is not ready, but appends continue.
-fn accepts_appends(leader: &ParsedStatus) -> bool {
-    let continues_alone = leader.degraded == Some(true)
+fn accepts_appends(leader: &Status) -> bool {
+    let continues_alone = leader.degraded
         && leader.awaited.is_empty()
-        && leader.live != Some(false)
-        && leader.refuses_because.value().is_none();
-    leader.is_ready() || continues_alone
+        && leader.is_live
+        && leader.refuses_because.is_none();
+    leader.is_ready || continues_alone
 }
 
 /// A witness stays ready without any replica, and keeps the name of the last leader.
-fn reaches_leader(health: &ClusterHealth<'_>, witness: &ParsedStatus) -> bool {
-    let leader = witness.leader.value();
-    leader.is_some_and(|leader| !health.is_silent(*leader) && !health.is_disconnected(*leader))
+fn reaches_leader(health: &ClusterHealth<'_>, witness: &Status) -> bool {
+    witness
+        .leader
+        .is_some_and(|leader| !health.is_silent(leader) && !health.is_disconnected(leader))
 }
 
 /// The cause for a log that accepts no appends, although no node reports why.
@@ -401,9 +397,9 @@ fn without_advice(reason: &str) -> &str {
     parts.map_or(reason, |(facts, _)| facts)
 }
 
-fn refuses(node: &ParsedStatus, log: u32) -> bool {
+fn refuses(node: &Status, log: u32) -> bool {
     let replica = replicas_of(node).into_iter().find(|replica| replica.log == log);
-    replica.is_some_and(|replica| replica.status.refuses_because.value().is_some())
+    replica.is_some_and(|replica| replica.status.refuses_because.is_some())
 }
 
 /// The kind of the cause to which a report belongs. `reports` are those of its log.
@@ -438,7 +434,7 @@ fn is_explained(
     let of_kind = |kind: Kind| reports.iter().filter(move |other| other.problem.kind == kind);
     if matches!(problem.kind, Kind::Follower | Kind::Fragile) {
         // A node knows better than its leader why it cannot serve.
-        let unready = of_kind(Kind::NotReady).filter_map(|other| other.node.node_id);
+        let unready = of_kind(Kind::NotReady).map(|other| other.node.node_id);
         return missing.iter().copied().chain(unready).any(|node_id| {
             [' ', ','].iter().any(|end| problem.text.contains(&format!("node {node_id}{end}")))
         });

@@ -18,7 +18,6 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_kafka::operator::Operator;
-use cairnlog_replication::Role;
 use cairnlog_replication::frontend::{
     AccessPolicy, Caller, ConsumerFilter, Frontend, HandshakeFailure, ListenerKind, ListenerTls,
     NodeStreams, Permissions, Requester, Resources,
@@ -211,7 +210,7 @@ impl HttpServer {
     async fn metrics(&self, caller: Caller, head: &Parts) -> Report {
         let observed = self.observe_for_caller(caller, head);
         let mut report = probes::metrics(&observed);
-        let leads = observed.status["role"] == Role::Leader.name();
+        let leads = observed.status.is_leader();
         match self.operator.get().filter(|_| leads) {
             Some(operator) => {
                 let permissions = self.permissions_for_probe(caller, head);

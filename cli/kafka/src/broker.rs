@@ -16,7 +16,7 @@ use ring::rand::{SystemRandom, generate};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
-use super::cluster::{Address, Cluster, View, logs_of};
+use super::cluster::{Address, Cluster, View};
 use super::configs::Retention;
 use super::names::{partition_of_stream, topic_of_stream};
 use super::produce::Descriptions;
@@ -146,7 +146,10 @@ impl Broker {
         permits: &'a Semaphore,
     ) -> Result<(SemaphorePermit<'a>, Reservation), Refusal> {
         let permit = permits.acquire().await.expect("the semaphore is never closed");
-        let streams: u64 = logs_of(&self.cluster.status())
+        let streams: u64 = self
+            .cluster
+            .status()
+            .all_logs()
             .filter_map(|(_, log)| Some(log.streams.as_ref()?.streams))
             .sum();
         let bytes =

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairnlog_replication::frontend::{IN_SYNC_MS, NodeMonitor};
-use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{Role, Status};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
@@ -70,11 +69,10 @@ struct Peer {
 }
 
 impl Peer {
-    fn of(status: &ParsedStatus) -> Peer {
+    fn of(status: &Status) -> Peer {
         let mut peer = Peer {
             addresses: status
-                .advertised
-                .kafka
+                .kafka_addresses()
                 .iter()
                 .filter_map(|text| Address::parse(text))
                 .collect(),
@@ -84,17 +82,12 @@ impl Peer {
             ready_logs: BTreeSet::new(),
             in_sync: BTreeMap::new(),
         };
-        let others = status.logs.iter().filter_map(|log| Some((log.log?, log)));
-        for (number, log) in std::iter::once((1, status)).chain(others) {
-            if log.is_ready() {
+        for (number, log) in status.all_logs() {
+            if log.is_ready {
                 peer.ready_logs.insert(number);
             }
             if log.is_leader() {
-                let followers = log.followers.iter().filter(|follower| {
-                    follower.connected == Some(true)
-                        && follower.behind_ms.is_some_and(|lag_ms| lag_ms < IN_SYNC_MS)
-                });
-                let members = followers.filter_map(|follower| follower.node_id).chain(log.node_id);
+                let members = followers_in_sync(log).chain([log.node_id]);
                 peer.in_sync.insert(number, members.collect());
             }
         }
@@ -164,7 +157,6 @@ impl Cluster {
                 peers.entry(node.get()).and_modify(|peer| peer.is_up = false);
                 continue;
             };
-            let status = ParsedStatus::from(status);
             let peer = Peer::of(&status);
             if peer.addresses.is_empty() && !status.is_witness() {
                 without_listener.push(node.get());
@@ -179,8 +171,8 @@ impl Cluster {
     pub(super) fn view(&self, listener: usize, own_address: &Address) -> View {
         let status = self.monitor.status().unwrap_or_default();
         let own_id = broker_id(status.node_id);
-        let leaders: BTreeSet<u64> = logs_of(&status).filter_map(|(_, log)| log.leader).collect();
-        let lacks_leader = logs_of(&status).any(|(_, log)| trusted_leader(log).is_none());
+        let leaders: BTreeSet<u64> = status.all_logs().filter_map(|(_, log)| log.leader).collect();
+        let lacks_leader = status.all_logs().any(|(_, log)| trusted_leader(log).is_none());
         let mut brokers = BTreeMap::from([(own_id, own_address.clone())]);
         let mut zones = BTreeMap::new();
         zones.extend(self.zone.clone().map(|zone| (own_id, zone)));
@@ -211,7 +203,7 @@ impl Cluster {
         if candidates.is_empty() {
             return replicas;
         }
-        for (number, log) in logs_of(&self.status()) {
+        for (number, log) in self.status().all_logs() {
             let mut members = self.others_in_sync(number, log);
             members.retain(|id| candidates.contains(&(number, *id)));
             replicas.insert(number, members.into_iter().map(broker_id).collect());
@@ -222,9 +214,7 @@ impl Cluster {
     /// The members of a log that its leader takes for in sync. This node may be left out.
     fn others_in_sync(&self, number: u32, log: &Status) -> Vec<u64> {
         if log.role == Role::Leader {
-            let followers = log.followers.iter();
-            let in_sync = followers.filter(|one| one.connected && one.behind_ms < IN_SYNC_MS);
-            return in_sync.map(|follower| follower.node_id).collect();
+            return followers_in_sync(log).collect();
         }
         let peers = self.peers.lock();
         let leader = trusted_leader(log).and_then(|id| peers.get(&id)).filter(|peer| peer.is_up);
@@ -278,7 +268,7 @@ impl Cluster {
     }
 
     fn is_leaderless(&self) -> bool {
-        logs_of(&self.status()).all(|(_, log)| trusted_leader(log).is_none())
+        self.status().all_logs().all(|(_, log)| trusted_leader(log).is_none())
     }
 
     pub(super) fn status(&self) -> Status {
@@ -326,18 +316,18 @@ impl View {
     }
 
     fn status_of(&self, log: u32) -> Option<&Status> {
-        logs_of(&self.status).find(|(number, _)| *number == log.max(1)).map(|(_, status)| status)
+        self.status.all_logs().find(|(number, _)| *number == log.max(1)).map(|(_, status)| status)
     }
 }
 
-/// The number and the status of each log of a node.
-pub(super) fn logs_of(status: &Status) -> impl Iterator<Item = (u32, &Status)> {
-    let others = status.logs.iter().map(|log| (log.entry.number, &log.status));
-    std::iter::once((1, status)).chain(others)
+/// The followers that this leader takes for in sync.
+fn followers_in_sync(leader: &Status) -> impl Iterator<Item = u64> {
+    let in_sync = leader.followers.iter().filter(|one| one.connected && one.behind_ms < IN_SYNC_MS);
+    in_sync.map(|follower| follower.node_id)
 }
 
 fn epochs_with_leader(status: &Status) -> BTreeMap<u32, u64> {
-    let led = logs_of(status).filter(|(_, log)| trusted_leader(log).is_some());
+    let led = status.all_logs().filter(|(_, log)| trusted_leader(log).is_some());
     led.map(|(number, log)| (number, log.epoch)).collect()
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::broker::{Broker, BrokerConfig, Client};
-use super::cluster::{Address, logs_of};
+use super::cluster::Address;
 use super::configs::Configs;
 use super::connection;
 use super::groups::{Groups, uses_consumer_protocol};
@@ -291,7 +291,7 @@ async fn warn_of_uncleaned_topics(broker: &Broker) {
 async fn watch_retention(broker: &Broker) {
     loop {
         let status = broker.cluster.status();
-        if logs_of(&status).any(|(log, _)| has_retention(broker, log)) {
+        if status.all_logs().any(|(log, _)| has_retention(broker, log)) {
             let compacted = broker.streams.list_topics(|info| {
                 Configs::of(&info).keeps_everything().then_some((info.name, info.log))
             });

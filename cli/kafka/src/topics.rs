@@ -290,8 +290,8 @@ pub(super) fn has_retention(broker: &Broker, log: u32) -> bool {
 /// The limits of a log, which overrule those of its streams.
 pub(super) fn log_retention(broker: &Broker, log: u32) -> Retention {
     let logs = if log > 1 { broker.cluster.status().logs } else { Vec::new() };
-    match logs.iter().find(|other| other.entry.number == log) {
-        Some(log) => Retention { seconds: log.entry.retain_seconds, bytes: log.entry.retain_bytes },
+    match logs.into_iter().filter_map(|other| other.listed).find(|listed| listed.number == log) {
+        Some(listed) => Retention { seconds: listed.retain_seconds, bytes: listed.retain_bytes },
         None => broker.config.retention,
     }
 }

@@ -8,9 +8,8 @@ use std::path::Path;
 use std::sync::Once;
 use std::time::Duration;
 
-use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{
-    CertificateStatus, Client, ClientConfig, ClientError, SlowConnect, certificates_in,
+    CertificateStatus, Client, ClientConfig, ClientError, SlowConnect, Status, certificates_in,
 };
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -199,7 +198,16 @@ pub(super) fn parse_json(text: &str) -> Result<Value, Failure> {
     serde_json::from_str(text).context("the server's response is not valid JSON")
 }
 
+/// The status of the client's server. A witness has no log, so its leader is asked instead.
+pub(super) async fn status_of_replica(client: &Client) -> Result<Status, Failure> {
+    let status = parse_status(&client.status().await?)?;
+    match &status.leader_address {
+        Some(leader) if status.is_witness() => parse_status(&client.status_of(leader).await?),
+        _ => Ok(status),
+    }
+}
+
 /// Parses the response to a status request.
-pub(super) fn parse_status(text: &str) -> Result<ParsedStatus, Failure> {
-    parse_json(text).map(ParsedStatus::from)
+pub(super) fn parse_status(text: &str) -> Result<Status, Failure> {
+    Status::from_json(text).context("the server's status is invalid")
 }

@@ -11,7 +11,6 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_health::or_null;
 use cairnlog_replication::frontend::IN_SYNC_MS;
 use cairnlog_replication::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, Outcome};
@@ -169,12 +168,10 @@ pub(crate) fn hand_over(args: &HandoverArgs) -> Result<(), Failure> {
     if cluster.log.is_none() {
         left_out::report_from_statuses(nodes.iter().map(|node| &node.status));
     }
-    let is_target = |node: &&Reached| node.status.is_leader() && node.status.node_id == args.to;
+    let is_target =
+        |node: &&Reached| node.status.is_leader() && Some(node.status.node_id) == args.to;
     if let Some(leader) = nodes.iter().find(is_target) {
-        print_message(format_args!(
-            "node {} is already the leader",
-            or_null(leader.status.node_id)
-        ));
+        print_message(format_args!("node {} is already the leader", leader.status.node_id));
         return Ok(());
     }
 
@@ -194,18 +191,18 @@ struct Successor {
 /// among equals the one with the most records.
 fn choose_successor(nodes: &[Reached], to: Option<u64>) -> Result<Successor, String> {
     let leader = status::leader_of(nodes)?;
-    let priority_of = |node_id: Option<u64>| {
+    let priority_of = |node_id: u64| {
         let reached = nodes.iter().find(|node| node.status.node_id == node_id);
-        reached.and_then(|node| node.status.leader_priority).unwrap_or(0)
+        reached.map_or(0, |node| node.status.leader_priority)
     };
     let follower = leader
         .status
         .followers
         .iter()
-        .filter(|follower| to.is_none_or(|to| follower.node_id == Some(to)))
-        .filter(|follower| follower.connected == Some(true) && follower.in_service == Some(true))
+        .filter(|follower| to.is_none_or(|to| follower.node_id == to))
+        .filter(|follower| follower.connected && follower.in_service)
         .min_by_key(|follower| {
-            let is_caught_up = follower.behind_ms.is_some_and(|lag_ms| lag_ms < IN_SYNC_MS);
+            let is_caught_up = follower.behind_ms < IN_SYNC_MS;
             let priority = if is_caught_up { priority_of(follower.node_id) } else { 0 };
             (Reverse(priority), follower.behind_bytes)
         })
@@ -213,12 +210,12 @@ fn choose_successor(nodes: &[Reached], to: Option<u64>) -> Result<Successor, Str
             "cannot transfer leadership: no eligible follower is connected and in sync with the \
              leader; check --to and `cairnlog status`",
         )?;
-    let node_id = follower.node_id.unwrap_or_default();
+    let node_id = follower.node_id;
 
     // Prefer the address at which the node was just reached to the one that the leader reports.
-    let reached = nodes.iter().find(|node| node.status.node_id == Some(node_id));
+    let reached = nodes.iter().find(|node| node.status.node_id == node_id);
     let reached_address = reached.map(|node| node.server.as_str());
-    let reported_address = follower.address.as_deref().filter(|address| !address.is_empty());
+    let reported_address = Some(follower.address.as_str()).filter(|address| !address.is_empty());
     let Some(address) = reached_address.or(reported_address) else {
         return Err(format!(
             "cannot transfer leadership to node {node_id}, because its address is unknown: list \
@@ -230,6 +227,8 @@ fn choose_successor(nodes: &[Reached], to: Option<u64>) -> Result<Successor, Str
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_health::samples;
+
     use super::*;
 
     #[test]
@@ -247,8 +246,10 @@ mod tests {
                 json!({"node_id": 2, "role": "follower"}),
                 json!({"node_id": 3, "role": "follower", "leader_priority": 1}),
             ];
-            let nodes =
-                statuses.map(|status| Reached { server: "a:1".to_owned(), status: status.into() });
+            let nodes = statuses.map(|status| Reached {
+                server: "a:1".to_owned(),
+                status: samples::status(status),
+            });
             choose_successor(&nodes, None).unwrap().node_id
         };
         assert_eq!([40, 5000].map(chosen), [3, 2]);
@@ -259,10 +260,10 @@ mod tests {
         let follower = |node: u64, behind: u64, connected: bool| json!({"node_id": node, "behind_bytes": behind, "connected": connected, "in_service": true});
         let followers = [follower(1, 0, false), follower(3, 9, true), follower(4, 5, true)];
         let leader = json!({"node_id": 2, "role": "leader", "followers": followers});
-        let leader = Reached { server: "b:1".to_owned(), status: leader.into() };
+        let leader = Reached { server: "b:1".to_owned(), status: samples::status(leader) };
         let others = [1, 3, 4].map(|node: u64| Reached {
             server: format!("n{node}:1"),
-            status: json!({"node_id": node, "role": "follower"}).into(),
+            status: samples::status(json!({"node_id": node, "role": "follower"})),
         });
         let all = [&[leader][..], &others].concat();
         assert_eq!(
@@ -279,7 +280,7 @@ mod tests {
         );
         assert!(choose_successor(&all[..1], None).unwrap_err().contains("--server"));
         let mut known = all[0].clone();
-        known.status.followers[2].address = Some("n4:2".into());
+        known.status.followers[2].address = "n4:2".to_owned();
         assert_eq!(
             choose_successor(&[known], None),
             Ok(Successor { node_id: 4, address: "n4:2".to_owned() })

@@ -1,7 +1,9 @@
 //! Lists the logs at a location (a directory or servers), for commands that cover all of them.
 
+use std::ops::Range;
+
 use cairnlog_health::replicas_of;
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::Status;
 use tokio::time::timeout;
 
 use super::connecting::{self, REQUEST_TIMEOUT};
@@ -41,9 +43,22 @@ pub(super) fn of_all_logs(location: &Location) -> Result<Vec<LogLocation>, Failu
 }
 
 /// One log in the status of a node. That describes all logs, or only the one that was asked for.
-pub(super) fn status_of_log(node: &ParsedStatus, log: u32) -> &ParsedStatus {
+pub(super) fn status_of_log(node: &Status, log: u32) -> &Status {
     let own = replicas_of(node).into_iter().find(|replica| replica.log == log);
     own.map_or(node, |replica| replica.status)
+}
+
+/// The LSNs of the records that a node stores. A node without an open log reports 0 for both ends,
+/// which must not count as a log without records.
+pub(super) fn stored_lsns(status: &Status) -> Result<Range<u64>, Failure> {
+    if status.log_id.is_none() {
+        let node_id = status.node_id;
+        return Err(format!(
+            "node {node_id} has not opened the log, or is a witness: name another node in --server"
+        )
+        .into());
+    }
+    Ok(status.first_lsn..status.end_lsn)
 }
 
 async fn log_numbers(cluster: &Cluster) -> Result<Vec<u32>, Failure> {
@@ -54,11 +69,37 @@ async fn log_numbers(cluster: &Cluster) -> Result<Vec<u32>, Failure> {
 
     // Only the leader has the complete list. Without a leader, the status of any node is used.
     let status = connecting::parse_status(&client.status().await?)?;
-    if !status.is_ready() {
+    if !status.is_ready {
         print_message(
             "there is no leader, so the list of logs may be incomplete: only the logs on this \
              server are included",
         );
     }
     Ok(replicas_of(&status).iter().map(|replica| replica.log).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_health::samples;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn unknown_lsns_are_no_empty_log() {
+        let lsns_in = |text: String| stored_lsns(&connecting::parse_status(&text)?);
+        let whole = samples::status(json!({"first_lsn": 5, "end_lsn": 9})).to_json();
+        assert_eq!(lsns_in(whole.to_string()).unwrap(), 5..9);
+
+        for field in ["first_lsn", "end_lsn"] {
+            let mut lacking = whole.clone();
+            lacking.as_object_mut().unwrap().remove(field);
+            let message = lsns_in(lacking.to_string()).unwrap_err().message.unwrap();
+            assert!(message.contains(&format!("missing field `{field}`")), "{message}");
+        }
+
+        let closed = Status::default().to_json();
+        let message = lsns_in(closed.to_string()).unwrap_err().message.unwrap();
+        assert!(message.contains("has not opened the log"), "{message}");
+    }
 }

@@ -5,15 +5,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use cairnlog_health::{ClusterHealth, Kind, Problem, or_null};
+use cairnlog_health::{ClusterHealth, Kind, Problem};
 use cairnlog_replication::events::now_ms;
-use cairnlog_replication::internals::ParsedStatus;
-use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs};
+use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs, Status};
 use serde_json::{Value, json};
 
 use super::connecting;
 use super::facts::plain;
-use super::location::status_of_log;
+use super::location::{status_of_log, stored_lsns};
 use super::removal::{Compacted, Removal, Report};
 use super::status::query_cluster;
 use super::streams::PAGE_STREAMS;
@@ -88,9 +87,9 @@ async fn try_count_losses(
     let mut effects = Vec::new();
     if let Some(seconds) = seconds {
         let end = client.lsn_at_time(now_ms().saturating_sub(seconds.saturating_mul(1000))).await?;
-        let node = connecting::parse_status(&client.status().await?)?;
+        let node = connecting::status_of_replica(&client).await?;
         let status = status_of_log(&node, log);
-        let lsns = status.first_lsn.unwrap_or(0)..status.end_lsn.unwrap_or(0);
+        let lsns = stored_lsns(status)?;
         let old = Removal::of_log(lsns, end.get()).describe("the log");
         effects.push(("records".to_owned(), format!("{old} are past the age limit now")));
     }
@@ -185,7 +184,7 @@ fn describe_limits(limits: &LogLimitArgs) -> Option<String> {
 
 /// A problem of a log, and the node that reports it.
 struct NodeProblem {
-    node_id: Option<u64>,
+    node_id: u64,
     problem: Problem,
 }
 
@@ -202,8 +201,9 @@ fn problems_of(health: &ClusterHealth<'_>, log: u32) -> Vec<NodeProblem> {
 
 /// Describes a log as JSON, using its leader's status and the problems reported by all nodes.
 fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
-    let unknown = ParsedStatus::default();
+    let unknown = Status::default();
     let status = health.best(log).unwrap_or(&unknown);
+    let listed = status.listed.clone().unwrap_or_default();
     let with_node = |entry: &NodeProblem| {
         let mut problem = entry.problem.to_json();
         problem["node_id"] = entry.node_id.into();
@@ -213,15 +213,15 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
     let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
     json!({
         "log": log,
-        "leader": status.leader.value(),
-        "folder": status.folder,
+        "leader": status.leader,
+        "folder": listed.folder,
         "streams": count_streams(status),
         "bytes": status.log_bytes,
         "file_bytes": status.file_bytes(),
-        "retain_seconds": status.retain_seconds,
-        "retain_bytes": status.retain_bytes,
+        "retain_seconds": listed.retain_seconds,
+        "retain_bytes": listed.retain_bytes,
         "members": status.members,
-        "ready": not_ready.is_none() && status.is_ready(),
+        "ready": not_ready.is_none() && status.is_ready,
         "not_ready_because": not_ready.map(|entry| &entry.problem.text),
         "problems": problems.iter().map(with_node).collect::<Value>(),
     })
@@ -232,32 +232,32 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     let mut rows = vec![HEADER.map(str::to_owned)];
     for log in health.logs() {
         let Some(status) = health.best(log) else { continue };
-        let folder =
-            if log == 1 { "everything else".to_owned() } else { plain(&json!(status.folder)) };
+        let folder = match &status.listed {
+            Some(listed) => plain(&json!(listed.folder)),
+            None => "everything else".to_owned(),
+        };
         rows.push([
             log.to_string(),
-            plain(&json!(status.leader.value())),
+            plain(&json!(status.leader)),
             folder,
             count_streams(status).to_string(),
-            human::size(status.file_bytes().unwrap_or(0)),
-            format_retention(log, status),
+            human::size(status.file_bytes()),
+            format_retention(status),
             summarize_state(&problems_of(health, log)),
         ]);
     }
     output::table(&rows)
 }
 
-fn count_streams(status: &ParsedStatus) -> u64 {
-    status.streams.as_ref().and_then(|streams| streams.streams).unwrap_or(0)
+fn count_streams(status: &Status) -> u64 {
+    status.streams.as_ref().map_or(0, |streams| streams.streams)
 }
 
-fn format_retention(log: u32, status: &ParsedStatus) -> String {
+fn format_retention(status: &Status) -> String {
     // The limits of log 1 are not replicated: each server has its own configuration.
-    if log == 1 {
-        return "as configured".to_owned();
-    }
-    let age = status.retain_seconds.map(human::seconds);
-    let bytes = status.retain_bytes.map(human::size);
+    let Some(listed) = &status.listed else { return "as configured".to_owned() };
+    let age = listed.retain_seconds.map(human::seconds);
+    let bytes = listed.retain_bytes.map(human::size);
     let limits: Vec<String> = age.into_iter().chain(bytes).collect();
     if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
 }
@@ -266,7 +266,7 @@ fn format_retention(log: u32, status: &ParsedStatus) -> String {
 fn summarize_state(problems: &[NodeProblem]) -> String {
     let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
     let Some(worst) = not_ready.or(problems.first()) else { return "ready".to_owned() };
-    let state = format!("on node {}: {}", or_null(worst.node_id), worst.problem.text);
+    let state = format!("on node {}: {}", worst.node_id, worst.problem.text);
     match problems.len() {
         1 => state,
         count => format!("{count} problems; {state}"),
@@ -275,6 +275,8 @@ fn summarize_state(problems: &[NodeProblem]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_health::samples;
+
     use super::*;
 
     #[test]
@@ -299,13 +301,13 @@ mod tests {
             2    3       debug/           3120     200.27 MiB  30d              ready\n\
             3    3       s/               3120     200.27 MiB  1h30m, 7.45 GiB  ready\n\
             4    3       s/               3120     200.27 MiB  all              ready\n";
-        assert_eq!(to_text(&ClusterHealth::of([&status.clone().into()])), expected);
-        let second = to_json(&ClusterHealth::of([&status.clone().into()]), 2);
+        assert_eq!(to_text(&ClusterHealth::of([&samples::status(status.clone())])), expected);
+        let second = to_json(&ClusterHealth::of([&samples::status(status.clone())]), 2);
         assert_eq!(second["bytes"], 900_000_000);
         assert_eq!(second["file_bytes"], 210_000_000);
         status["members"] = json!([1, 2, 4]);
         status["logs"][0]["members"] = json!([1, 2, 3]);
-        let text = to_text(&ClusterHealth::of([&status.into()]));
+        let text = to_text(&ClusterHealth::of([&samples::status(status)]));
         assert!(
             text.contains(
                 "[1,2,3], but log 1 has [1,2,4]; run the `cairnlog member` command again"

@@ -115,7 +115,7 @@ impl Lag {
                 has_shrunk |= bytes < *lowest;
                 *lowest = bytes.min(*lowest);
             } else if let Some(lowest) = self.lowest_by_log.get_mut(&replica.log)
-                && replica.status.members.as_ref().is_some_and(|ids| ids.contains(&self.node_id))
+                && replica.status.members.contains(&self.node_id)
             {
                 // The node has caught up in this log, and became a member.
                 has_shrunk |= *lowest > 0;
@@ -132,6 +132,7 @@ impl Lag {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_health::samples;
     use cairnlog_replication::Why;
     use cairnlog_replication::wire::request::Reason;
     use serde_json::json;
@@ -144,7 +145,7 @@ mod tests {
         let [first, second] = lags.map(|lag| BTreeMap::from([(node_id, lag)]));
         let log_2 = json!({"log": 2, "learners_behind_bytes": second});
         let status = json!({"learners_behind_bytes": first, "logs": [log_2]});
-        [Reached { server: "a:1".to_owned(), status: status.into() }]
+        [Reached { server: "a:1".to_owned(), status: samples::status(status) }]
     }
 
     #[test]
@@ -159,7 +160,9 @@ mod tests {
         assert!(!lag.update(&leader(4, [95, 20])), "a fluctuating lag must end the wait");
 
         let status = json!({"logs": [{"log": 2, "members": [1, 2, 3, 4]}]});
-        assert!(lag.update(&[Reached { server: "a:1".to_owned(), status: status.into() }]));
+        assert!(
+            lag.update(&[Reached { server: "a:1".to_owned(), status: samples::status(status) }])
+        );
         assert_eq!(lag.bytes(), 90);
     }
 

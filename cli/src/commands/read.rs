@@ -25,8 +25,7 @@ use std::time::Duration;
 
 use cairnlog_engine::Lsn;
 use cairnlog_kafka::{partition_of_stream, topic_stream};
-use cairnlog_replication::internals::{Nullable, ParsedStatus};
-use cairnlog_replication::{Client, ReadOptions, Reader, StreamInfo, Visibility};
+use cairnlog_replication::{Client, ReadOptions, Reader, Status, StreamInfo, Visibility};
 use tokio::time::timeout;
 
 use super::connecting;
@@ -295,9 +294,10 @@ async fn print_records(mut reader: Reader, printer: &mut Printer<'_>) -> Result<
 /// Explains an empty result if there is no leader: a restarted node does not know which records are
 /// committed until a leader is elected.
 async fn report_missing_leader(client: &Client, completeness: &Completeness) {
-    let status = client.status().await.unwrap_or_default();
-    let status = ParsedStatus::from_text(&status);
-    if status.leader == Nullable::Null {
+    let Ok(text) = client.status().await else { return };
+    if let Ok(status) = Status::from_json(&text)
+        && status.leader.is_none()
+    {
         let reason = status.not_ready_because.as_deref().unwrap_or("there is no leader");
         completeness.incomplete(format_args!(
             "{reason}. The result may be incomplete: without a leader, this server may not know \

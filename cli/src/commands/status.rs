@@ -21,9 +21,9 @@ mod watch;
 use std::time::Duration;
 
 use cairnlog_health::{
-    ClusterHealth, KnownAddress, Level, NodeHealth, Outlook, SilentServer, Verdict, or_null,
+    ClusterHealth, KnownAddress, Level, NodeHealth, Outlook, SilentServer, Verdict,
 };
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::Status;
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -43,14 +43,26 @@ const SILENT: &str = "does not answer";
 struct Response {
     server: String,
     /// The server's status, or the reason why the request failed.
-    status: Result<ParsedStatus, String>,
+    status: Result<Status, String>,
+    /// For output: the status as it was sent, also with the fields of a newer version, and with the
+    /// field `server`. `null` without a status.
+    json: Value,
 }
 
 /// A server that has responded to a status request.
 #[derive(Clone)]
 pub(super) struct Reached {
     pub(super) server: String,
-    pub(super) status: ParsedStatus,
+    pub(super) status: Status,
+}
+
+impl Response {
+    /// The JSON of the status, with the node's health. `None` if the request failed.
+    fn json_with_health(&self) -> Option<Value> {
+        let mut json = self.json.clone();
+        NodeHealth::add_to_json(self.status.as_ref().ok()?, &mut json);
+        Some(json)
+    }
 }
 
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
@@ -66,7 +78,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let have_all_responded = responses.iter().all(|response| response.status.is_ok());
     match args.format {
         Format::Json => {
-            let mut objects: Vec<Value> = statuses(&responses).map(NodeHealth::added_to).collect();
+            let mut objects: Vec<Value> =
+                responses.iter().filter_map(Response::json_with_health).collect();
             query_connected_members(&args.cluster, &mut responses)?;
             let verdict = verdict_of(&responses).to_json();
             for object in &mut objects {
@@ -81,7 +94,11 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             output::print(&describe_verdict(&responses))?;
         }
         Format::Text if args.verbose => {
-            let texts: Vec<String> = statuses(&responses).map(to_verbose_text).collect();
+            let texts: Vec<String> = responses
+                .iter()
+                .filter_map(Response::json_with_health)
+                .map(to_verbose_text)
+                .collect();
             if output::is_terminal() {
                 query_other_members(&args.cluster, &mut responses)?;
                 let outlook = Outlook::of(&ClusterHealth::of(statuses(&responses)));
@@ -111,7 +128,7 @@ fn verdict_of(responses: &[Response]) -> Verdict {
     let health = ClusterHealth::of(statuses(responses));
     let addresses = health.addresses();
     let mut silent = Vec::new();
-    for Response { server, status } in responses {
+    for Response { server, status, .. } in responses {
         if let Err(reason) = status {
             let known = addresses.iter().find(|known| known.address == server);
             let node_id = known.map(|known| known.node_id);
@@ -147,22 +164,22 @@ fn to_detailed_text(responses: &[Response]) -> String {
 }
 
 /// Formats a node's full status: first log 1, then a paragraph for each additional log.
-fn to_verbose_text(node: &ParsedStatus) -> String {
-    let mut log_1 = NodeHealth::added_to(node);
-    if let Some(fields) = log_1.as_object_mut() {
-        fields.remove("logs");
+fn to_verbose_text(mut node: Value) -> String {
+    let mut other_logs = Value::Null;
+    if let Some(fields) = node.as_object_mut() {
+        other_logs = fields.remove("logs").unwrap_or_default();
         fields.remove("verdict");
     }
-    let mut paragraphs = vec![facts::to_text(&log_1)];
-    for status in &node.logs {
-        paragraphs.push(format!("log {}:\n{}", or_null(status.log), facts::to_text(&status.json)));
+    let mut paragraphs = vec![facts::to_text(&node)];
+    for status in other_logs.as_array().into_iter().flatten() {
+        paragraphs.push(format!("log {}:\n{}", status["log"], facts::to_text(status)));
     }
     paragraphs.join("\n")
 }
 
 /// Returns the status of every cluster member that responds, including members that the user did
 /// not specify. Prints an error for each member that does not respond.
-pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<ParsedStatus>, Failure> {
+pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<Status>, Failure> {
     let mut responses = query_each(cluster, &cluster.servers, REQUEST_TIMEOUT)?;
     query_other_members(cluster, &mut responses)?;
     print_failures(&responses);
@@ -176,7 +193,7 @@ pub(super) fn query_all_members(cluster: &Cluster) -> Result<(Vec<Reached>, Vec<
     let missing = ClusterHealth::of(statuses(&responses)).missing_members();
     let mut reached = Vec::new();
     let mut failures = Vec::new();
-    for Response { server, status } in responses {
+    for Response { server, status, .. } in responses {
         match status {
             Ok(status) => reached.push(Reached { server, status }),
             Err(reason) => failures.push(format!("{server}: {reason}")),
@@ -235,7 +252,7 @@ pub(super) fn query_with_leader(cluster: &Cluster) -> Vec<Reached> {
         }
     }
     print_failures(&responses);
-    let reached = |Response { server, status }| Some(Reached { server, status: status.ok()? });
+    let reached = |Response { server, status, .. }| Some(Reached { server, status: status.ok()? });
     responses.into_iter().filter_map(reached).collect()
 }
 
@@ -246,9 +263,11 @@ fn query_each(
     time_limit: Duration,
 ) -> Result<Vec<Response>, Failure> {
     let response = async |server: &String| {
-        let status = query(cluster, server, time_limit).await;
-        let status = status.map_err(|failure| describe_failure(server, failure));
-        Response { server: server.clone(), status }
+        query(cluster, server, time_limit).await.unwrap_or_else(|failure| Response {
+            server: server.clone(),
+            status: Err(describe_failure(server, failure)),
+            json: Value::Null,
+        })
     };
     connecting::run(async { Ok(join_all(servers.iter().map(response)).await) })
 }
@@ -263,7 +282,7 @@ fn describe_failure(server: &str, failure: Failure) -> String {
 }
 
 fn print_failures(responses: &[Response]) {
-    for Response { server, status } in responses {
+    for Response { server, status, .. } in responses {
         if let Err(reason) = status {
             // "ADDR does not answer" is a sentence, while other reasons follow a colon.
             let colon = if reason.starts_with("does not") { "" } else { ":" };
@@ -282,7 +301,7 @@ pub(super) fn leader_of(nodes: &[Reached]) -> Result<&Reached, String> {
     }
     for Reached { status, .. } in nodes {
         if let Some(reason) = status.not_ready_because.as_deref() {
-            let node_id = or_null(status.node_id);
+            let node_id = status.node_id;
             return Err(format!(
                 "none of the specified servers is the leader. Node {node_id} reports: {reason}"
             ));
@@ -292,17 +311,15 @@ pub(super) fn leader_of(nodes: &[Reached]) -> Result<&Reached, String> {
 }
 
 /// Requests one server's status, and adds its address to the JSON as the field `server`.
-async fn query(
-    cluster: &Cluster,
-    server: &str,
-    time_limit: Duration,
-) -> Result<ParsedStatus, Failure> {
+async fn query(cluster: &Cluster, server: &str, time_limit: Duration) -> Result<Response, Failure> {
     let client = connecting::connect_to(cluster, server, time_limit).await?;
-    let mut status = connecting::parse_json(&client.status_of(server).await?)?;
-    if let Value::Object(facts) = &mut status {
+    let text = client.status_of(server).await?;
+    let status = connecting::parse_status(&text)?;
+    let mut json = connecting::parse_json(&text)?;
+    if let Value::Object(facts) = &mut json {
         facts.insert("server".to_owned(), server.into());
     }
-    Ok(status.into())
+    Ok(Response { server: server.to_owned(), status: Ok(status), json })
 }
 
 /// The addresses of nodes that were not queried, and have not responded at another address.
@@ -319,6 +336,6 @@ fn unqueried_addresses(responses: &[Response]) -> Vec<String> {
     found.into_iter().map(|known| known.address.to_owned()).collect()
 }
 
-fn statuses(responses: &[Response]) -> impl Iterator<Item = &ParsedStatus> {
+fn statuses(responses: &[Response]) -> impl Iterator<Item = &Status> {
     responses.iter().filter_map(|response| response.status.as_ref().ok())
 }

@@ -209,7 +209,10 @@ fn an_older_node_without_a_list_or_another_list_is_a_problem() {
     }
     wait_for_problem(&cluster.nodes[&1], "names_differ", true);
     let status = cluster.client("status", &[1, 2, 3]).output().unwrap();
-    assert!(String::from_utf8_lossy(&status.stdout).contains("too old to use it"), "{status:?}");
+    assert!(
+        String::from_utf8_lossy(&status.stdout).contains("names.toml is missing"),
+        "{status:?}"
+    );
 
     cluster.kill(3);
     cluster.programs.clear();

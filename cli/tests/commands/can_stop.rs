@@ -1,5 +1,5 @@
-//! `can-stop` for a single server, with a witness, with manual coordination, and beside the last
-//! release. `netns/cases_restarts.rs` has a rolling restart.
+//! `can-stop` for a single server, with a witness, and with manual coordination.
+//! `netns/cases_restarts.rs` has a rolling restart.
 
 use std::process::Output;
 

@@ -111,7 +111,7 @@ fn every_node_pages_through_two_logs() {
 
         let leaf = browser.get("tree", &[("prefix", "shop/01/")]);
         assert_eq!(leaf["entries"][0]["stream"]["log"], 2);
-        assert_eq!(leaf["entries"][0]["stream"]["lag_max"], 30);
+        assert_eq!(leaf["entries"][0]["sums"]["lag_max"], 30);
         let sums = json!({"records": 990, "bytes": 5940, "consumers": 60, "lag_max": 30,
             "is_partial": false});
         assert_eq!(browser.get("tree", &[])["entries"][0]["sums"], sums);

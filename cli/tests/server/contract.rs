@@ -6,14 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::eventually;
 use crate::common::{Scratch, assert_code, bare, feed, stdout_of};
-use cairnlog_engine::answers::{Archive, JobStatus};
-use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
+use cairnlog_health::samples;
+use cairnlog_replication::Status;
 use cairnlog_replication::events::EventKind;
-use cairnlog_replication::{
-    BackupGap, BackupPeriod, BackupStatus, CertificateStatus, MismatchStatus, Restorability, Role,
-    Status,
-};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const EVENTS: &str = include_str!("../../docs/reference/events.md");
 const STATUS: &str = include_str!("../../docs/reference/status.md");
@@ -110,67 +106,49 @@ fn assert_fields_are_documented(mut found: BTreeMap<String, BTreeSet<&'static st
 
 /// Replicas with different records are too rare for a running cluster, so this status is made up.
 fn with_mismatches() -> Value {
-    let mismatch = |node_id| {
-        let mut mismatch = MismatchStatus::default();
-        mismatch.segment = 3;
-        mismatch.node_id = node_id;
-        mismatch
-    };
-    let mut status = Status::default();
-    status.role = Role::Learner;
-    status.members = vec![1];
-    status.degraded_because = Some("few".to_owned());
-    status.refuses_because = Some("full".to_owned());
-    status.clients_refused_because = Some("too many".to_owned());
-    status.not_ready_because = Some("it waits".to_owned());
-    status.dates_ahead_because = Some("a jump".to_owned());
-    status.build_commit = Some("0badc0de".to_owned());
-    status.zone = Some("eu-west-1a".to_owned());
-    status.damaged_segments = vec![3];
-    status.mismatches = vec![mismatch(None), mismatch(Some(2))];
-    status.missing_lsn = Some(9);
-    status.append_p50_ms = Some(0.2);
-    status.append_p99_ms = Some(1.5);
-    let mut archive = Archive::default();
-    archive.error = Some("no room".to_owned());
-    status.archive = Some(archive);
-    let mut backup = BackupStatus::default();
-    backup.error = Some("no bucket".to_owned());
-    backup.damage = Some("an object is missing".to_owned());
-    backup.state_because = Some("no bucket".to_owned());
-    backup.gaps = vec![BackupGap::default()];
-    status.backup = Some(backup);
-    let mut streams = StreamsSummary::default();
-    streams.slowest = vec![(None, "archive".to_owned(), 3)];
-    streams.expiry_paused = true;
-    streams.log_retain_seconds = Some(60);
-    streams.oldest_transaction.get_or_insert_default().age_ms = 7;
-    streams.held_back = Some("stream audit keeps the oldest segment".to_owned());
-    status.streams = Some(streams);
-    let mut compaction = CompactionStatus::default();
-    compaction.waits_for = Some(CompactionWait::Backup);
-    status.compaction = Some(compaction);
-    status.compaction_refused_because = Some("node 3 is too old".to_owned());
-    let mut job = JobStatus::default();
-    job.last_error = Some("no permission".to_owned());
-    job.last_error_age_ms = Some(7);
-    status.jobs = vec![job];
-    // It has ended long ago.
-    status.certificates = vec![CertificateStatus::default()];
+    let streams = json!({
+        "slowest_consumers": [{"stream": null, "consumer": "archive", "lag": 3}],
+        "expiry_paused_because": "restored",
+        "log_retain_seconds": 60,
+        "oldest_transaction": {"id": "pay", "age_ms": 7, "waiting": []},
+        "held_back_because": "stream audit keeps the oldest segment",
+    });
+    let backup = json!({
+        "error": "no bucket",
+        "damage": "an object is missing",
+        "state_because": "no bucket",
+        "gaps": [{"first_lsn": 1, "end_lsn": 2}],
+    });
+    let status = samples::status(json!({
+        "role": "learner",
+        "members": [1],
+        "degraded_because": "few",
+        "refuses_because": "full",
+        "clients_refused_because": "too many",
+        "not_ready_because": "it waits",
+        "dates_ahead_because": "a jump",
+        "build_commit": "0badc0de",
+        "zone": "eu-west-1a",
+        "damaged_segments": [3],
+        "mismatches": [{"segment": 3, "node_id": null}, {"segment": 3, "node_id": 2}],
+        "missing_lsn": 9,
+        "append_p50_ms": 0.2,
+        "append_p99_ms": 1.5,
+        "archive": {"error": "no room"},
+        "backup": backup,
+        "streams": streams,
+        "compaction": {"waits_for": "backup", "waits_because": "the backup is behind"},
+        "compaction_refused_because": "node 3 is too old",
+        "jobs": [{"last_error": "no permission", "last_error_age_ms": 7}],
+        "certificates": [{"starts_ms": 0, "warning": "it has ended long ago"}],
+    }));
     status.to_json()
 }
 
 /// A status whose backup can be restored, with or without the times.
 fn with_backup_period(time_ms: Option<u64>) -> Value {
-    let mut period = BackupPeriod::default();
-    period.first_ms = time_ms;
-    period.last_ms = time_ms;
-    let mut backup = BackupStatus::default();
-    backup.state = Some(Restorability::Restorable);
-    backup.restorable = Some(period);
-    let mut status = Status::default();
-    status.backup = Some(backup);
-    status.to_json()
+    let period = json!({"first_lsn": 1, "first_ms": time_ms, "end_lsn": 2, "last_ms": time_ms});
+    samples::status(json!({"backup": {"state": "restorable", "restorable": period}})).to_json()
 }
 
 /// Adds the fields and types that a running cluster seldom has.
@@ -180,10 +158,9 @@ fn add_rare_fields(found: &mut BTreeMap<String, BTreeSet<&'static str>>) {
     fields(&with_backup_period(None), "", found);
     fields(&with_backup_period(Some(1)), "", found);
     // `a_restart_during_an_outage_changes_no_figure` has a server that reports this.
-    fields(&serde_json::json!({"lost_with_cluster": null}), "survival.", found);
+    fields(&json!({"lost_with_cluster": null}), "survival.", found);
     // These need a backlog of 1 GiB.
-    let slowed =
-        serde_json::json!({"falls_behind_because": "", "append_limit_bytes_per_second": 1});
+    let slowed = json!({"falls_behind_because": "", "append_limit_bytes_per_second": 1});
     fields(&slowed, "", found);
 }
 
@@ -243,7 +220,7 @@ fn every_field_and_metric_is_on_the_page() {
         if status["verdict"]["level"].is_null() { Ok(status) } else { Err(status.to_string()) }
     });
     for name in ["leader_heard_ms", "verdict"] {
-        fields(&serde_json::json!({name: following[name]}), "", &mut found);
+        fields(&json!({name: following[name]}), "", &mut found);
     }
     cluster.kill(follower);
     let troubled = eventually("a problem", || match cluster.status(cluster.leader()) {

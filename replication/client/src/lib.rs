@@ -15,6 +15,7 @@ pub mod client;
 #[cfg(test)]
 #[path = "../../tests/common/golden.rs"]
 mod golden_tests;
+pub mod status;
 pub mod text_file;
 pub mod transport;
 pub mod wire;
@@ -24,6 +25,7 @@ mod setters {
     pub(crate) use cairnlog_engine::setters;
 }
 
+pub use cairnlog_engine::answers::JobStatus;
 pub use cairnlog_engine::streams::{
     BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,
     NewRecord, OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
@@ -40,7 +42,15 @@ pub use client::options::{Ack, AppendOptions, ClientConfig, ReadOptions, Visibil
 pub use client::reader::{Reader, Record};
 pub use client::slow_connect::SlowConnect;
 pub use client::streams::{AppendedToStreams, StreamReadOptions, StreamReader, StreamRecord};
-pub use transport::{CertificateStatus, CongestionControl, TransportError, certificates_in};
+pub use status::report::{
+    BackupGap, BackupPeriod, BackupStatus, CertificateReport, FollowerStatus, ListedLog,
+    MismatchStatus, NotedPeriod, Restorability, Role, StandbyStatus, Status, Survival,
+    TokenFileStatus,
+};
+pub use status::streams::{CompactionProgress, SlowConsumer, StreamsStatus, TransactionStatus};
+pub use transport::{
+    CertificateStatus, CongestionControl, PeerLink, TransportError, certificates_in,
+};
 #[cfg(feature = "certificates")]
 pub use transport::{
     development_hosts, make_development_certificates, make_development_certificates_for,

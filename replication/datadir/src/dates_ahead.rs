@@ -35,11 +35,11 @@ layout! {
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub struct DatesAhead {
         /// The clock when it first saw them.
-        first_seen_ms: u64,
+        pub first_seen_ms: u64,
         /// The clock when it last saw them ahead.
-        last_seen_ms: u64,
+        pub last_seen_ms: u64,
         /// The date of the newest one.
-        dated_ms: u64,
+        pub dated_ms: u64,
     }
 }
 
@@ -107,7 +107,7 @@ layout! {
     #[serde(transparent)]
     pub struct NotedDates {
         /// Oldest first.
-        periods: Vec<DatesAhead> as UpTo<PERIODS_MAX>,
+        pub periods: Vec<DatesAhead> as UpTo<PERIODS_MAX>,
     }
 }
 

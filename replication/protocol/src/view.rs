@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
+use serde::{Deserialize, Serialize};
 
 use super::divergence::Summary;
 use super::node::{Node, Role};
@@ -12,7 +13,8 @@ use super::node_id::NodeId;
 use super::quorum::{commit_quorum, vote_quorum};
 
 /// The role of a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum RoleKind {
     /// It leads.
     Leader,

@@ -25,12 +25,6 @@ pub use crate::server::predecessor::retry_while_in_use;
 #[doc(inline)]
 pub use crate::status::kafka_groups::KafkaGroups;
 #[doc(inline)]
-pub use crate::status::parsed::{
-    Nullable, ParsedArchive, ParsedBackup, ParsedBackupGap, ParsedBackupPeriod, ParsedCertificate,
-    ParsedCompaction, ParsedConsumer, ParsedFollower, ParsedJob, ParsedListeners, ParsedStandby,
-    ParsedStatus, ParsedStreams, ParsedSurvival, ParsedTokenFile, ParsedTransaction,
-};
-#[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};
 #[doc(inline)]
 pub use crate::storage_error::StorageError;
@@ -38,8 +32,6 @@ pub use crate::storage_error::StorageError;
 pub use crate::text_file::{decode_stream, decode_text, decode_utf8, describe_lookalike};
 #[doc(hidden)]
 pub use crate::transport::bare_endpoint;
-#[doc(inline)]
-pub use crate::transport::{Limits, PeerLink};
 #[doc(inline)]
 pub use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
 #[doc(inline)]

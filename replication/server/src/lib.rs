@@ -33,19 +33,20 @@ mod server;
 mod setters;
 #[cfg(feature = "sim")]
 pub mod sim;
-mod status;
+mod survival;
 mod tables;
 mod ticks;
 mod traffic;
 
 pub use cairnlog_backup as backup;
-use cairnlog_client::{boxed, text_file};
+use cairnlog_client::{boxed, status, text_file};
 pub use cairnlog_client::{client, transport, wire};
 use cairnlog_datadir::{checked_file, dates_ahead, lineage_file, storage_error, wall_clock};
 pub use cairnlog_datadir::{cluster_state, lineage, producers};
 pub use cairnlog_protocol as protocol;
 use cairnlog_protocol::layout;
 
+pub use cairnlog_engine::answers::JobStatus;
 pub use cairnlog_engine::streams::{
     BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,
     NewRecord, OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
@@ -67,10 +68,14 @@ pub use protocol::members::MembershipChange;
 pub use protocol::node_id::NodeId;
 pub use server::handle::Server;
 pub use status::report::{
-    AtRisk, BackupGap, BackupPeriod, BackupStatus, FollowerStatus, LogStatus, MismatchStatus,
-    Restorability, Role, Status,
+    BackupGap, BackupPeriod, BackupStatus, CertificateReport, FollowerStatus, ListedLog,
+    MismatchStatus, NotedPeriod, Restorability, Role, StandbyStatus, Status, Survival,
+    TokenFileStatus,
 };
-pub use transport::{CertificateStatus, CongestionControl, TransportError, certificates_in};
+pub use status::streams::{CompactionProgress, SlowConsumer, StreamsStatus, TransactionStatus};
+pub use transport::{
+    CertificateStatus, CongestionControl, PeerLink, TransportError, certificates_in,
+};
 pub use transport::{
     development_hosts, make_development_certificates, make_development_certificates_for,
 };

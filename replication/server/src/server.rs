@@ -28,15 +28,15 @@ mod shutdown;
 mod spreading;
 mod usage;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use cairnlog_engine::streams::LogEntry;
 use parking_lot::Mutex;
 
 use crate::node::LocalNode;
 use crate::status::kafka_groups::KafkaGroups;
-use crate::status::report::{LoadedTokens, LogStatus, Role, Status};
+use crate::status::report::{ListedLog, Role, Status, TokenFileStatus};
 use crate::status::settings::SharedSettings;
 use crate::traffic::Traffic;
 use crate::traffic::changes::ChangeLog;
@@ -63,6 +63,26 @@ pub(crate) struct Process {
     pub(crate) kafka_groups: Arc<Mutex<KafkaGroups>>,
 }
 
+/// The content of the token file that a node uses.
+#[derive(Debug)]
+pub(crate) struct LoadedTokens {
+    pub(crate) fingerprint: String,
+    pub(crate) tokens: u64,
+    pub(crate) since: Instant,
+    /// Whether the last reload has failed.
+    pub(crate) is_refused: Arc<AtomicBool>,
+}
+
+impl LoadedTokens {
+    fn status(&self) -> TokenFileStatus {
+        TokenFileStatus {
+            fingerprint: self.fingerprint.clone(),
+            tokens: self.tokens,
+            age_ms: u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+}
+
 impl Process {
     pub(crate) fn status(&self) -> Status {
         let mut status = self.node.status();
@@ -79,7 +99,7 @@ impl Process {
             status.missing_host_because = renewal::missing_host(&self.node.context);
             let serves_kafka = status.advertised.contains_key(SharedSettings::KAFKA);
             status.kafka_groups = serves_kafka.then(|| self.kafka_groups.lock().clone());
-            status.token_file.clone_from(&self.token_file.lock());
+            status.token_file = self.token_file.lock().as_ref().map(LoadedTokens::status);
             status.setting_differences =
                 self.node.context.peers.setting_differences(&status.members, &status.awaited);
             status.logs = match status.role {
@@ -111,8 +131,8 @@ impl Process {
             return None;
         }
 
-        let late_log_status = status.logs.iter().find(|log| log.entry.number == late_log_number);
-        let reason = late_log_status.and_then(|log| log.status.not_ready_because.as_deref());
+        let late_log_status = status.all_logs().find(|(number, _)| *number == late_log_number);
+        let reason = late_log_status.and_then(|(_, log)| log.not_ready_because.as_deref());
         let reason = reason.unwrap_or("it is catching up");
         Some(format!(
             "log {late_log_number} has not become ready since this node started: {reason}"
@@ -121,23 +141,15 @@ impl Process {
 
     /// The logs for which other nodes have connected to this witness. A witness has no list of
     /// logs, and so it knows only their numbers.
-    fn witnessed_logs(&self) -> Vec<LogStatus> {
+    fn witnessed_logs(&self) -> Vec<Status> {
         let mut logs = Vec::new();
         for node in self.logs.nodes() {
             if node.context.quorum_store().is_none() && !node.is_closed() {
                 continue;
             }
             let number = node.context.log_number();
-            let entry = LogEntry {
-                number,
-                log_id: 0,
-                folder: None,
-                first: number,
-                count: 1,
-                retain_seconds: None,
-                retain_bytes: None,
-            };
-            logs.push(LogStatus { entry, status: node.status() });
+            let listed = ListedLog { number, ..ListedLog::default() };
+            logs.push(Status { listed: Some(listed), ..node.status() });
         }
         logs
     }

@@ -57,7 +57,7 @@ async fn churn(server: &Server, prefix: &str) {
 
 fn end_of_log(server: &Server, log: u32) -> u64 {
     let status = server.status();
-    if log == 1 { status.end_lsn } else { status.logs[0].status.end_lsn }
+    if log == 1 { status.end_lsn } else { status.logs[0].end_lsn }
 }
 
 /// The time of the checkpoint at `lsn`, once a prune by that checkpoint has finished.

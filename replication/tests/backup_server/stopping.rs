@@ -53,7 +53,7 @@ async fn a_single_server_copies_the_last_records_of_all_logs() {
     let status = server.status();
     server.shutdown().await.unwrap();
     let ends = stored_ends(folder.path());
-    assert!(ends[0] >= status.end_lsn && ends[1] >= status.logs[0].status.end_lsn, "{ends:?}");
+    assert!(ends[0] >= status.end_lsn && ends[1] >= status.logs[0].end_lsn, "{ends:?}");
 }
 
 #[derive(Clone, Copy, Debug)]

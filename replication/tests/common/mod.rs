@@ -134,7 +134,7 @@ pub(crate) async fn until_ready(servers: &[Server]) {
 pub(crate) async fn until_committed(servers: &[Server]) {
     let logs_of = |server: &Server| {
         let mut first = server.status();
-        let others = std::mem::take(&mut first.logs).into_iter().map(|log| log.status);
+        let others = std::mem::take(&mut first.logs);
         std::iter::once(first).chain(others)
     };
     until("all nodes know that the records are committed", || {

@@ -8,7 +8,7 @@ pub(super) const SURVIVAL: &[Mutation] = &[
     Mutation {
         what: "survival: the log is always healthy",
         edits: &[(
-            "server/src/status/survival.rs",
+            "server/src/survival.rs",
             "if failed.contains(&self.voters.leader) {",
             "if failed.len() == 1 { Some(400) } else if failed.contains(&self.voters.leader) {",
         )],

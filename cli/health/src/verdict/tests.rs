@@ -1,10 +1,10 @@
 //! Verdicts on statuses that are made up. `cli/tests/clients/verdict.rs` has real failures.
 
 use super::*;
-use crate::SilentServer;
+use crate::{SilentServer, samples};
 
 /// A healthy node of three, of which node 1 leads, with the fields in `changes` replaced.
-fn node(node_id: u64, changes: &Value) -> ParsedStatus {
+fn node(node_id: u64, changes: &Value) -> Status {
     let connected: Vec<u64> = (1..=3).filter(|other| *other != node_id).collect();
     let mut status = json!({"node_id": node_id, "role": "follower", "leader": 1, "ready": true,
         "members": [1, 2, 3], "connected": connected, "leader_heard_ms": 20});
@@ -15,14 +15,14 @@ fn node(node_id: u64, changes: &Value) -> ParsedStatus {
     for (name, value) in changes.as_object().unwrap() {
         status[name] = value.clone();
     }
-    status.into()
+    samples::status(status)
 }
 
-fn healthy(node_id: u64) -> ParsedStatus {
+fn healthy(node_id: u64) -> Status {
     node(node_id, &json!({}))
 }
 
-fn judge(nodes: &[ParsedStatus], silent: &[u64]) -> Verdict {
+fn judge(nodes: &[Status], silent: &[u64]) -> Verdict {
     let server = |node_id: &u64| SilentServer {
         node_id: Some(*node_id),
         address: String::new(),
@@ -32,7 +32,7 @@ fn judge(nodes: &[ParsedStatus], silent: &[u64]) -> Verdict {
 }
 
 /// The level, followed by the kind and the nodes of each cause.
-fn outline(nodes: &[ParsedStatus], silent: &[u64]) -> String {
+fn outline(nodes: &[Status], silent: &[u64]) -> String {
     let verdict = judge(nodes, silent);
     let mut parts = vec![verdict.level().map_or("none", Level::name).to_owned()];
     for cause in &verdict.causes {
@@ -202,21 +202,6 @@ fn a_lost_quorum_is_one_cause_for_all_logs() {
     let text = judge(&[node(2, &changes)], &[]).to_string();
     let causes: Vec<&str> = text.lines().filter(|line| line.starts_with('-')).collect();
     assert_eq!(causes, ["- nodes 1, 3, logs 1, 2: not connected; no leader"]);
-}
-
-/// Version 0.1.4 sends neither `connected` nor `leader_heard_ms`.
-#[test]
-fn older_nodes_are_judged_by_what_they_send() {
-    let older = |node_id: u64, mut changes: Value| {
-        changes["connected"] = Value::Null;
-        changes["leader_heard_ms"] = Value::Null;
-        node(node_id, &changes)
-    };
-    assert_eq!(outline(&[older(1, json!({})), older(2, json!({})), healthy(3)], &[]), "ok");
-    let leader = older(1, json!({"followers": [{"node_id": 3, "connected": false}]}));
-    assert_eq!(outline(&[leader], &[]), "at_risk; unreachable {3}");
-    let survivor = older(2, json!({"ready": false, "leader": null}));
-    assert_eq!(outline(&[survivor], &[]), "down; not_ready {2}");
 }
 
 #[test]

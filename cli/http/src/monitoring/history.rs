@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use cairnlog_health::{Growth, highest, replicas_of};
+use cairnlog_replication::Status;
 use cairnlog_replication::frontend::now_ms;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::NodeSnapshot;
-use cairnlog_health::{Growth, ParsedStatus, highest, replicas_of};
 
 /// The time between two samples.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -44,16 +45,13 @@ struct Sample {
 impl History {
     /// Adds a sample for the time since the previous call.
     pub(super) fn add_sample(&self, observed: &NodeSnapshot) {
-        let node = observed.parse_status();
-        let replicas = replicas_of(&node);
+        let replicas = replicas_of(&observed.status);
         let mut commit_lsns = BTreeMap::new();
         for replica in replicas.iter().filter(|replica| replica.is_open()) {
-            if let Some(lsn) = replica.status.commit_lsn {
-                commit_lsns.insert(replica.log, lsn);
-            }
+            commit_lsns.insert(replica.log, replica.status.commit_lsn);
         }
-        let written_bytes = written_bytes(observed);
-        let statuses: Vec<&ParsedStatus> = replicas.iter().map(|replica| replica.status).collect();
+        let written_bytes = written_bytes(&observed.status);
+        let statuses: Vec<&Status> = replicas.iter().map(|replica| replica.status).collect();
 
         let mut state = self.0.lock();
         let sample = Sample {
@@ -86,12 +84,12 @@ impl History {
 
 /// Returns the total number of bytes that each log has written, by log number.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count")]
-fn written_bytes(observed: &NodeSnapshot) -> BTreeMap<u32, u64> {
+fn written_bytes(node: &Status) -> BTreeMap<u32, u64> {
     let mut bytes_by_log = BTreeMap::new();
-    for counts in &observed.counts {
-        let counter = counts.counters.iter().find(|counter| counter.name == "batch_bytes_total");
-        if let Some(counter) = counter {
-            bytes_by_log.insert(counts.log, counter.value as u64);
+    for (log, status) in node.all_logs() {
+        let counter = status.counters.iter().find(|(name, ..)| *name == "batch_bytes_total");
+        if let Some(&(_name, _help, bytes)) = counter {
+            bytes_by_log.insert(log, bytes as u64);
         }
     }
     bytes_by_log
@@ -99,16 +97,16 @@ fn written_bytes(observed: &NodeSnapshot) -> BTreeMap<u32, u64> {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_replication::Status;
-
     use super::*;
 
     #[test]
     fn samples_have_rates_and_latencies() {
         let history = History::default();
-        let mut status = Status::default();
-        status.log_id = Some(1);
-        status.counters = vec![("batch_bytes_total", "", 0.0)];
+        let mut status = Status {
+            log_id: Some(1),
+            counters: vec![("batch_bytes_total", "", 0.0)],
+            ..Status::default()
+        };
         history.add_sample(&status.clone().into());
         status.commit_lsn = 500;
         status.append_p99_ms = Some(1.5);

@@ -10,9 +10,9 @@
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use cairnlog_health::NodeHealth;
 
 use super::{NodeSnapshot, metrics};
-use cairnlog_health::NodeHealth;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -42,7 +42,7 @@ impl IntoResponse for Report {
 }
 
 pub(crate) fn livez(node: &NodeSnapshot) -> Report {
-    if node.parse_status().live == Some(false) {
+    if !node.status.is_live {
         let reason = "this node has failed, because of a storage error or a crashed thread";
         return Report::line(StatusCode::SERVICE_UNAVAILABLE, reason);
     }
@@ -50,8 +50,8 @@ pub(crate) fn livez(node: &NodeSnapshot) -> Report {
 }
 
 pub(crate) fn readyz(node: &NodeSnapshot) -> Report {
-    let status = node.parse_status();
-    if status.is_ready() {
+    let status = &node.status;
+    if status.is_ready {
         return Report::line(StatusCode::OK, "ready");
     }
     let reason = status.not_ready_because.as_deref().unwrap_or("not ready");
@@ -62,11 +62,9 @@ pub(crate) fn readyz(node: &NodeSnapshot) -> Report {
 /// most fields are missing, and the status code is 503.
 pub(crate) fn status(node: &NodeSnapshot) -> Report {
     let code = if node.is_open { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    Report {
-        code,
-        content_type: JSON,
-        body: format!("{}\n", NodeHealth::added_to(&node.parse_status())),
-    }
+    let mut json = node.status_json();
+    NodeHealth::add_to_json(&node.status, &mut json);
+    Report { code, content_type: JSON, body: format!("{json}\n") }
 }
 
 /// Always responds with 200, because a scraper treats a failed scrape as a dead node.

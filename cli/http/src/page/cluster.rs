@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairnlog_replication::EventKind;
+use cairnlog_health::{ClusterHealth, Outlook, SilentServer, Verdict, replicas_of};
 use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
+use cairnlog_replication::{EventKind, Status};
 use serde_json::{Value, json};
 
 use crate::monitoring::Monitor;
-use cairnlog_health::{ClusterHealth, Outlook, ParsedStatus, SilentServer, Verdict, replicas_of};
 
 /// The timeout for fetching another node's status.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,7 +20,9 @@ type Unreachable = BTreeMap<u64, String>;
 
 /// Collects the status of every node, and combines the results into one JSON report.
 pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Value {
-    let observed = monitor.observe();
+    let mut observed = monitor.observe();
+    permissions.redact_status(&mut observed.status);
+    let own_json = observed.status_json();
     let peers = match &observed.node {
         Some(node) => node.peer_statuses(PEER_TIMEOUT).await,
         None => BTreeMap::new(),
@@ -31,17 +33,16 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
     let mut unreachable = Unreachable::new();
     for (node_id, response) in peers {
         match response {
-            Ok(status) => statuses.push(status),
+            Ok(mut status) => {
+                permissions.redact_status(&mut status);
+                statuses.push(status);
+            }
             Err(reason) => {
                 unreachable.insert(node_id.get(), reason);
             }
         }
     }
-    for status in &mut statuses {
-        permissions.redact_status(status);
-    }
 
-    let statuses: Vec<ParsedStatus> = statuses.into_iter().map(ParsedStatus::from).collect();
     let silent = unreachable.iter().map(|(node_id, reason)| SilentServer {
         node_id: Some(*node_id),
         address: String::new(),
@@ -51,7 +52,7 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
     let logs: Value = health.logs().into_iter().map(|log| describe_log(&health, log)).collect();
     json!({
         "now_ms": now_ms(),
-        "status": statuses[0].json,
+        "status": own_json,
         "outlook": Outlook::of(&health).to_json(),
         "verdict": Verdict::of(&health).to_json(),
         "logs": logs,
@@ -63,8 +64,8 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
 }
 
 /// Where a node serves the web UI. `None` for a node of version 0.1.5, which does not report it.
-fn describe_address(status: &ParsedStatus) -> Option<Value> {
-    let address = status.json["advertised"]["http"][0].as_str()?;
+fn describe_address(status: &Status) -> Option<Value> {
+    let address = status.advertised.get("http")?.first()?;
     Some(json!({"node_id": status.node_id, "address": address}))
 }
 
@@ -84,18 +85,18 @@ fn describe_events(monitor: &Monitor, permissions: &Permissions) -> Vec<Value> {
 /// Describes a log from its leader's status. Without a leader, uses the status of the longest
 /// replica.
 fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
-    let leader_id = health.leader(log).and_then(|leader| leader.node_id);
-    let unknown = ParsedStatus::default();
+    let leader_id = health.leader(log).map(|leader| leader.node_id);
+    let unknown = Status::default();
     let status = health.best(log).unwrap_or(&unknown);
     json!({
         "log": log,
         "leader": leader_id,
-        "folder": status.folder,
+        "folder": status.listed.as_ref().map(|listed| &listed.folder),
         "epoch": status.epoch,
         "commit_lsn": status.commit_lsn,
         "log_bytes": status.log_bytes,
-        "streams": status.json["streams"],
-        "backup": status.json["backup"],
+        "streams": status.streams,
+        "backup": status.backup,
         "at_risk_records": status.at_risk_records,
         "at_risk_bytes": status.at_risk_bytes,
         "at_risk_ms": status.at_risk_ms,
@@ -107,7 +108,7 @@ fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
 /// Returns one JSON object for each log on each node, sorted by node id.
 fn describe_replicas(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<Value> {
     let mut node_ids: Vec<u64> = unreachable.keys().copied().collect();
-    node_ids.extend(health.nodes().iter().filter_map(|node| node.node_id));
+    node_ids.extend(health.nodes().iter().map(|node| node.node_id));
     node_ids.sort_unstable();
 
     let mut rows = Vec::new();
@@ -124,10 +125,10 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
     let replicas = node.map(replicas_of).unwrap_or_default();
     let replica = replicas.iter().find(|replica| replica.log == log);
 
-    let is_ready = replica.is_some_and(|replica| replica.status.is_ready());
+    let is_ready = replica.is_some_and(|replica| replica.status.is_ready);
     let state = match replica.and_then(|replica| replica.role()) {
-        Some(role) if is_ready => role.to_owned(),
-        Some(role) => format!("{role}, not ready"),
+        Some(role) if is_ready => role.name().to_owned(),
+        Some(role) => format!("{}, not ready", role.name()),
         None if node.is_some() => "not open".to_owned(),
         None => "unreachable".to_owned(),
     };
@@ -137,7 +138,7 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
     let progress = if is_closed { None } else { health.progress(node_id, log) };
     let durable_lsn_at_leader = progress.map(|progress| progress.durable_lsn);
     let own_durable_lsn = match replica {
-        Some(replica) if replica.is_open() => replica.status.durable_lsn,
+        Some(replica) if replica.is_open() => Some(replica.status.durable_lsn),
         _ => None,
     };
 
@@ -152,6 +153,6 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         "behind_bytes": progress.map(|progress| progress.behind_bytes),
         "behind_ms": progress.map(|progress| progress.behind_ms),
         "durable_lsn": own_durable_lsn.or(durable_lsn_at_leader),
-        "compaction": replica.map(|replica| &replica.status.json["compaction"]),
+        "compaction": replica.map(|replica| &replica.status.compaction),
     })
 }

@@ -77,18 +77,17 @@ export interface Log {
     append_p99_ms: number | null;
 }
 
-/** Older versions send only some of the fields. */
 export interface Backup {
-    url?: string;
-    state?: "restorable" | "unreachable" | "broken" | null;
-    state_because?: string | null;
-    restorable?: { first_lsn: number; first_ms: number | null; end_lsn: number; last_ms: number | null } | null;
-    gaps?: { first_lsn: number; end_lsn: number }[];
+    url: string;
+    state: "restorable" | "unreachable" | "broken" | null;
+    state_because: string | null;
+    restorable: { first_lsn: number; first_ms: number | null; end_lsn: number; last_ms: number | null } | null;
+    gaps: { first_lsn: number; end_lsn: number }[];
     age_ms: number | null;
-    error?: string | null;
-    damage?: string | null;
-    verified_ms?: number | null;
-    listed_ms?: number | null;
+    error: string | null;
+    damage: string | null;
+    verified_ms: number | null;
+    listed_ms: number | null;
 }
 
 export interface LogStreams {

@@ -28,9 +28,6 @@ struct StreamFacts {
     created_ms: u64,
     closed: bool,
     content_type: Option<String>,
-    /// A page that was loaded from an older node reads the figures here.
-    #[serde(flatten)]
-    sums: Sums,
 }
 
 /// The figures of a stream, or of the streams with a prefix.
@@ -58,7 +55,6 @@ impl Row {
             created_ms: info.created_ms,
             closed: info.is_closed,
             content_type: info.settings.content_type.clone(),
-            sums,
         };
         Row { name: info.name.clone(), stream: Some(stream), sums }
     }

@@ -53,7 +53,6 @@ pub(super) use self::keeping::uses_consumer_protocol;
 pub(super) use self::label::Committed;
 pub(super) use self::positions::{GroupStreams, is_listed, move_consumer, topic_partition};
 use super::broker::{Broker, Client, random_number};
-use super::cluster::logs_of;
 use super::coordinator::{Coordinator, GroupError, GroupResponse, PATTERNS_MAX, Settings, Ticket};
 use super::wire::ErrorCode;
 
@@ -223,7 +222,7 @@ impl Groups {
     fn id_prefixes(&self) -> Vec<String> {
         let mut prefixes = Vec::new();
         let mut digest = 0_u32;
-        for (number, _) in logs_of(&self.broker.cluster.status()) {
+        for (number, _) in self.broker.cluster.status().all_logs() {
             digest = digest.rotate_left(5) ^ self.broker.streams.lineage(number);
             prefixes.push(format!("{digest:08x}"));
         }

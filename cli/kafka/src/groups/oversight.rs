@@ -1,6 +1,5 @@
 //! What operators need from the coordinator, on a node that may have none.
 
-use cairnlog_replication::internals::ParsedStatus;
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::Groups;
@@ -25,7 +24,7 @@ impl Groups {
             return Ok(None);
         }
         let status = streams.leader_status().await?;
-        if status.is_some_and(|text| ParsedStatus::from_text(&text).advertised.kafka.is_empty()) {
+        if status.is_some_and(|status| status.kafka_addresses().is_empty()) {
             return Ok(None);
         }
         let text = "the members of Kafka groups are unknown, because the leader is changing or has \

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairnlog_replication::internals::ParsedStatus;
-use cairnlog_replication::{Ack, Appended, Client, ClientConfig, ClientError, ErrorKind, Outcome};
+use cairnlog_replication::{
+    Ack, Appended, Client, ClientConfig, ClientError, ErrorKind, Outcome, Status,
+};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::OnceCell;
@@ -201,11 +202,11 @@ impl Commits {
         };
         let end_lsn = last.as_ref().map(|last| last.lsns.end.get());
         let mut deadline = Instant::now() + time_limit;
-        let mut commit_lsn = None;
+        let mut commit_lsn = 0;
         loop {
             sleep(STATUS_INTERVAL).await;
             let status = match timeout_at(deadline, self.leader_status(last.as_ref())).await {
-                Ok(status) if Instant::now() < deadline => status.unwrap_or_default(),
+                Ok(status) if Instant::now() < deadline => status,
                 _ => {
                     let seconds = time_limit.as_secs();
                     return format!(
@@ -213,14 +214,16 @@ impl Commits {
                     );
                 }
             };
+            let Some(status) = status else { continue };
             // Slow followers can be minutes behind a bulk load.
-            let is_behind = status.commit_lsn < end_lsn && end_lsn <= status.end_lsn;
+            let is_behind =
+                end_lsn.is_some_and(|lsn| status.commit_lsn < lsn && lsn <= status.end_lsn);
             if is_behind && status.commit_lsn > commit_lsn {
                 commit_lsn = status.commit_lsn;
                 deadline = Instant::now() + time_limit;
             }
             // The leader has waited for a majority, as long as its operator allows.
-            if self.0.requested_ack >= Ack::Quorum && status.degraded == Some(true) {
+            if self.0.requested_ack >= Ack::Quorum && status.degraded {
                 return "the leader is degraded, and no majority of the nodes has them".to_owned();
             }
         }
@@ -228,13 +231,13 @@ impl Commits {
 
     /// The status of the leader of the log that has this append. Each log has its own leader and
     /// its own LSNs. Without an append, the log is that of `--log`.
-    async fn leader_status(&self, append: Option<&Appended>) -> Option<ParsedStatus> {
+    async fn leader_status(&self, append: Option<&Appended>) -> Option<Status> {
         let client = self.client().await.ok()?;
         let client = append.map_or_else(|| client.clone(), |append| client.of_append(append));
-        let mut status = ParsedStatus::from_text(&client.status().await.ok()?);
+        let mut status = Status::from_json(&client.status().await.ok()?).ok()?;
         if !status.is_leader() {
             let leader = status.leader_address?;
-            status = ParsedStatus::from_text(&client.status_of(&leader).await.ok()?);
+            status = Status::from_json(&client.status_of(&leader).await.ok()?).ok()?;
         }
         status.is_leader().then_some(status)
     }

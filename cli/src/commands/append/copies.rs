@@ -4,8 +4,7 @@
 
 use std::sync::Once;
 
-use cairnlog_replication::internals::ParsedStatus;
-use cairnlog_replication::{Ack, NodeId};
+use cairnlog_replication::{Ack, NodeId, Status};
 
 use crate::output::print_message;
 
@@ -24,12 +23,11 @@ pub(super) struct CopyCheck {
 
 impl CopyCheck {
     /// `status` may be that of any node.
-    pub(super) fn new(status: &ParsedStatus) -> CopyCheck {
+    pub(super) fn new(status: &Status) -> CopyCheck {
         if status.is_witness() {
             return CopyCheck { voters: REPLICAS_BESIDE_WITNESS };
         }
-        let members = status.members.as_ref().map_or(0, Vec::len);
-        CopyCheck { voters: members + status.awaited.len() }
+        CopyCheck { voters: status.members.len() + status.awaited.len() }
     }
 
     pub(super) fn warn_if_too_few(self, ack: Ack, replicas: &[NodeId]) {

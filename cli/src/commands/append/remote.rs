@@ -44,12 +44,12 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
         let client = runtime.block_on(connecting::connect_with(config))?;
         let status = connecting::parse_status(&runtime.block_on(client.status())?)?;
         if let Some(buffer) = &transfer.buffer {
-            buffer.check_log(status.log_id.value().map(String::as_str))?;
+            buffer.check_log(status.log_id.map(|id| format!("{id:032x}")).as_deref())?;
         }
 
         let mut line_bytes_max =
             transfer.buffer.as_ref().map_or(RECORD_BYTES_MAX, Buffer::line_bytes_max);
-        // Older servers do not report their limit, nor does a witness, which stores no records.
+        // A witness stores no records, and reports no limit.
         if let Some(reported) = status.record_bytes_max {
             line_bytes_max = line_bytes_max.min(reported);
         }

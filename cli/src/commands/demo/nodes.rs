@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Inspected, inspect};
-use cairnlog_replication::internals::ParsedStatus;
-use cairnlog_replication::{Client, ClientConfig, Role, make_development_certificates};
+use cairnlog_replication::{Client, ClientConfig, Role, Status, make_development_certificates};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -117,14 +116,13 @@ impl Nodes {
 
     /// Waits for a leader, and returns its number.
     pub(super) async fn leader(&self) -> Result<usize, Failure> {
-        self.wait_for_node("there is no leader", ParsedStatus::is_leader).await
+        self.wait_for_node("there is no leader", Status::is_leader).await
     }
 
     /// Waits until a node is a follower and ready.
     pub(super) async fn wait_for_follower(&self, node: usize) -> Result<(), Failure> {
-        let is_follower = |status: &ParsedStatus| {
-            status.node_id == Some(node as u64) && status.has_role(Role::Follower)
-        };
+        let is_follower =
+            |status: &Status| status.node_id == node as u64 && status.role == Role::Follower;
         self.wait_for_node("the restarted node has not rejoined as a follower", is_follower)
             .await
             .map(drop)
@@ -135,14 +133,14 @@ impl Nodes {
     async fn wait_for_node(
         &self,
         timeout_text: &str,
-        is_wanted: impl Fn(&ParsedStatus) -> bool,
+        is_wanted: impl Fn(&Status) -> bool,
     ) -> Result<usize, Failure> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
             for node in self.running.keys() {
                 // A node that does not respond counts as not ready.
                 let status = self.status(*node).await.unwrap_or_default();
-                if status.is_ready() && is_wanted(&status) {
+                if status.is_ready && is_wanted(&status) {
                     return Ok(*node);
                 }
             }
@@ -151,7 +149,7 @@ impl Nodes {
         Err(format!("{timeout_text} after {} s", STEP_TIMEOUT.as_secs()).into())
     }
 
-    async fn status(&self, node: usize) -> Result<ParsedStatus, Failure> {
+    async fn status(&self, node: usize) -> Result<Status, Failure> {
         let client = self.client(Some(node), STATUS_TIMEOUT).await?;
         let status = client.status_of(&self.addresses[node - 1].quic).await;
         client.close().await;

@@ -12,9 +12,8 @@ use cairnlog_engine::format::version::LEVEL_STREAMS;
 use cairnlog_engine::internals::RecordOrigin;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_health::replicas_of;
-use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError, log_source};
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::{Status, StreamInfo};
 
 use super::file::{DigestFile, Version};
 use crate::commands::partitions::Partition;
@@ -143,7 +142,7 @@ impl<'a> Subject<'a> {
             return Ok(open::log_reader(directory)?.has_streams());
         }
         let level = self.log_status()?.and_then(|status| status.format_level);
-        Ok(level >= Some(LEVEL_STREAMS.into()))
+        Ok(level >= Some(LEVEL_STREAMS))
     }
 
     /// Whether compaction may remove records from the log.
@@ -154,23 +153,15 @@ impl<'a> Subject<'a> {
             return Ok(reader.is_some_and(|reader| reader.is_compaction_on()));
         }
         let compaction = self.log_status()?.and_then(|status| status.compaction);
-        Ok(self.has_streams()? && compaction.is_some_and(|compaction| compaction.on == Some(true)))
+        Ok(self.has_streams()? && compaction.is_some_and(|compaction| compaction.is_on))
     }
 
     /// The status of the subject's log. `None` for a directory, or if the server lacks that log.
-    pub(super) fn log_status(&self) -> Result<Option<ParsedStatus>, Failure> {
+    pub(super) fn log_status(&self) -> Result<Option<Status>, Failure> {
         let Streams::Servers { runtime, client } = self.streams else { return Ok(None) };
-        let mut status = connecting::parse_status(&runtime.block_on(client.status())?)?;
-        // A witness has no log.
-        if status.is_witness()
-            && let Some(leader) = status.leader_address.as_deref()
-        {
-            status = connecting::parse_status(&runtime.block_on(client.status_of(leader))?)?;
-        }
-        let log_id = format!("{:032x}", self.log_id);
+        let status = runtime.block_on(connecting::status_of_replica(client))?;
         let replicas = replicas_of(&status);
-        let replica =
-            replicas.iter().find(|replica| replica.status.log_id.value() == Some(&log_id));
+        let replica = replicas.iter().find(|replica| replica.status.log_id == Some(self.log_id));
         Ok(replica.map(|replica| replica.status.clone()))
     }
 

@@ -1,4 +1,4 @@
-//! `member list`: shows the voters and learners, from the status that every release reports.
+//! `member list`: shows the voters and learners, from the statuses of the nodes.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ struct Member {
     node_id: u64,
     voter: bool,
     /// The role in log 1. `None` if the node does not respond.
-    role: Option<String>,
+    role: Option<&'static str>,
     server: Option<String>,
     zone: Option<String>,
 }
@@ -35,7 +35,7 @@ pub(super) fn run(servers: &Servers) -> Result<(), Failure> {
         rows.push([
             member.node_id.to_string(),
             if member.voter { "yes" } else { "no" }.to_owned(),
-            or_dash(member.role.as_deref()),
+            or_dash(member.role),
             or_dash(member.server.as_deref()),
             or_dash(member.zone.as_deref()),
         ]);
@@ -47,21 +47,21 @@ pub(super) fn run(servers: &Servers) -> Result<(), Failure> {
 fn members_of(nodes: &[Reached]) -> Option<Vec<Member>> {
     let health = ClusterHealth::of(nodes.iter().map(|node| &node.status));
     let best = health.best(1)?;
-    let voters = best.members.as_ref()?;
+    let voters = &best.members;
     let mut node_ids: BTreeSet<u64> = voters.iter().copied().collect();
     node_ids.extend(best.learners_behind_bytes.keys());
-    node_ids.extend(best.standbys.iter().filter_map(|standby| standby.node_id));
-    node_ids.extend(nodes.iter().filter_map(|node| node.status.node_id));
+    node_ids.extend(best.standbys.iter().map(|standby| standby.node_id));
+    node_ids.extend(nodes.iter().map(|node| node.status.node_id));
 
     let addresses = health.addresses();
     let member = |node_id: u64| {
-        let reached = nodes.iter().find(|node| node.status.node_id == Some(node_id));
+        let reached = nodes.iter().find(|node| node.status.node_id == node_id);
         let known = addresses.iter().find(|known| known.node_id == node_id);
         let server = reached.map(|node| node.server.as_str()).or(known.map(|known| known.address));
         Member {
             node_id,
             voter: voters.contains(&node_id),
-            role: reached.and_then(|node| node.status.role.clone()),
+            role: reached.map(|node| node.status.role.name()),
             server: server.map(str::to_owned),
             zone: reached.and_then(|node| node.status.zone.clone()),
         }
@@ -71,6 +71,8 @@ fn members_of(nodes: &[Reached]) -> Option<Vec<Member>> {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_health::samples;
+
     use super::*;
 
     #[test]
@@ -78,7 +80,8 @@ mod tests {
         let status = json!({
             "node_id": 2, "role": "leader", "members": [1, 2], "learners_behind_bytes": {"4": 0},
         });
-        let members = members_of(&[Reached { server: "a:1".to_owned(), status: status.into() }]);
+        let members =
+            members_of(&[Reached { server: "a:1".to_owned(), status: samples::status(status) }]);
         let expected = json!([
             {"node_id": 1, "voter": true, "role": null, "server": null, "zone": null},
             {"node_id": 2, "voter": true, "role": "leader", "server": "a:1", "zone": null},

@@ -7,8 +7,8 @@
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::utc;
 use cairnlog_replication::frontend::is_dated_ahead;
-use cairnlog_replication::internals::{DatesAhead, NotedDates, ParsedStatus};
-use serde::Deserialize;
+use cairnlog_replication::internals::{DatesAhead, NotedDates};
+use cairnlog_replication::{NotedPeriod, Status};
 
 use super::format::OutputRecord;
 use crate::args::{BY_ARRIVAL, Location, ReadArgs};
@@ -131,19 +131,22 @@ impl WrongDates {
                 let status = client.status().await;
                 client.close().await;
                 Ok(match status {
-                    Ok(status) => WrongDates::in_status(&ParsedStatus::from_text(&status)),
+                    Ok(status) => WrongDates::in_status(&connecting::parse_status(&status)?),
                     Err(_) => WrongDates { may_be_ahead: true, noted: Vec::new() },
                 })
             }),
         }
     }
 
-    fn in_status(status: &ParsedStatus) -> WrongDates {
+    fn in_status(status: &Status) -> WrongDates {
         let mut wrong_dates = WrongDates::default();
-        for log in status.logs.iter().chain([status]) {
-            wrong_dates.may_be_ahead |=
-                log.dates_ahead_ms.is_none_or(|ms| DatesAhead::of_clock(0).covers(ms));
-            wrong_dates.noted.extend(NotedDates::deserialize(&log.json["dates_noted"]).ok());
+        for (_, log) in status.all_logs() {
+            wrong_dates.may_be_ahead |= DatesAhead::of_clock(0).covers(log.dates_ahead_ms);
+            let mut periods = Vec::new();
+            for &NotedPeriod { first_seen_ms, last_seen_ms, dated_ms } in &log.dates_noted {
+                periods.push(DatesAhead { first_seen_ms, last_seen_ms, dated_ms });
+            }
+            wrong_dates.noted.push(NotedDates { periods });
         }
         wrong_dates
     }

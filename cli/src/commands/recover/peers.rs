@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_health::replicas_of;
-use cairnlog_replication::internals::ParsedStatus;
-use cairnlog_replication::{Client, ClientError};
+use cairnlog_replication::{Client, ClientError, Status};
 use futures_util::future::join_all;
 
 use super::plan::{Peer, PeerState};
@@ -47,21 +46,24 @@ async fn ask_one(serve: &ServeArgs, address: &str) -> PeerState {
     let status = client.status_of(address).await;
     client.close().await;
     match status {
-        Ok(text) => state_of(&ParsedStatus::from_text(&text)),
+        Ok(text) => match Status::from_json(&text) {
+            Ok(status) => state_of(&status),
+            Err(error) => PeerState::Unreadable(format!("its status is invalid: {error}")),
+        },
         Err(error) => PeerState::Unreadable(error.to_string()),
     }
 }
 
-fn state_of(status: &ParsedStatus) -> PeerState {
+fn state_of(status: &Status) -> PeerState {
     let replicas = replicas_of(status);
     let mut end_lsns = BTreeMap::new();
     for replica in &replicas {
-        let own = status.node_id.filter(|_| replica.status.is_leader());
-        if let Some(leader) = own.or(replica.status.leader.value().copied()) {
+        let own = replica.status.is_leader().then_some(status.node_id);
+        if let Some(leader) = own.or(replica.status.leader) {
             return PeerState::KnowsLeader { log: replica.log, leader };
         }
         if replica.is_open() {
-            end_lsns.insert(replica.log, replica.status.end_lsn.unwrap_or(0));
+            end_lsns.insert(replica.log, replica.status.end_lsn);
         }
     }
     let reason = status.not_ready_because.as_deref().unwrap_or_default();
@@ -74,13 +76,14 @@ fn state_of(status: &ParsedStatus) -> PeerState {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_health::samples;
     use serde_json::{Value, json};
 
     use super::*;
 
     #[test]
     fn only_a_node_that_waits_for_a_log_is_empty() {
-        let state = |status: Value| state_of(&status.into());
+        let state = |status: Value| state_of(&samples::status(status));
         let witness = json!({"node_id": 3, "role": "witness", "log_id": null, "leader": 2});
         assert_eq!(state(witness), PeerState::KnowsLeader { log: 1, leader: 2 });
         let follower = json!({"ready": false, "leader": null, "logs": [{"log": 2, "leader": 1}]});

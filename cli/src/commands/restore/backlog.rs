@@ -44,7 +44,7 @@ pub(super) fn wait(args: &RestoreArgs, cluster: &Cluster) -> Result<(), Failure>
     let start = Instant::now();
     for replica in replicas_of(&status) {
         // A follower stores a record before it learns of the commit.
-        let wanted_lsn = replica.status.durable_lsn.max(replica.status.commit_lsn).unwrap_or(0);
+        let wanted_lsn = replica.status.durable_lsn.max(replica.status.commit_lsn);
         let log_store = LogStore::new(&*store, replica.log);
         while start.elapsed() < WAIT_MAX && ends_before(&log_store, wanted_lsn)? {
             sleep(POLL_INTERVAL);

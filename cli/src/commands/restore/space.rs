@@ -11,10 +11,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairnlog_engine::Config;
 use cairnlog_health::{ClusterHealth, Replica, replicas_of};
-use cairnlog_replication::Role;
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::{Role, Status};
 use indicatif::BinaryBytes;
 
 /// Segments double from this length on, until they have their full length.
@@ -54,14 +52,12 @@ struct ReplicaSpace {
     segment_bytes: u64,
     packs: bool,
     has_segments_to_pack: bool,
-    /// An older node does not tell what it needs to free space, so it gets a second margin.
-    reports_headroom: bool,
     behind_bytes: u64,
     dead_bytes: u64,
 }
 
 /// The disks of the voters that report their free space.
-pub(super) fn disks_of<'a>(nodes: impl IntoIterator<Item = &'a ParsedStatus>) -> Vec<VoterDisk> {
+pub(super) fn disks_of<'a>(nodes: impl IntoIterator<Item = &'a Status>) -> Vec<VoterDisk> {
     let health = ClusterHealth::of(nodes);
     let mut disks: Vec<VoterDisk> = Vec::new();
     for node in health.nodes() {
@@ -77,36 +73,31 @@ pub(super) fn disks_of<'a>(nodes: impl IntoIterator<Item = &'a ParsedStatus>) ->
 }
 
 impl VoterDisk {
-    fn of(
-        node: &ParsedStatus,
-        replica: Replica<'_>,
-        health: &ClusterHealth<'_>,
-    ) -> Option<VoterDisk> {
+    fn of(node: &Status, replica: Replica<'_>, health: &ClusterHealth<'_>) -> Option<VoterDisk> {
         let Replica { log, status } = replica;
         // No append waits for a learner.
-        if status.has_role(Role::Learner) {
+        if status.role == Role::Learner {
             return None;
         }
-        let node_id = node.node_id?;
+        let node_id = node.node_id;
         let free_bytes = status.disk_free_bytes?;
-        let packs = status.jobs.iter().any(|job| job.name.as_deref() == Some("packing"));
-        let waiting_segments = status.archive.as_ref().and_then(|archive| archive.waiting);
+        let packs = status.jobs.iter().any(|job| job.name == "packing");
+        let waiting_segments = status.archive.as_ref().map(|archive| archive.waiting);
         let replica = ReplicaSpace {
             node_id,
             log,
-            log_bytes: status.log_bytes.unwrap_or(0),
-            segment_bytes: status.segment_bytes.unwrap_or(Config::default().segment_bytes).max(1),
+            log_bytes: status.log_bytes,
+            segment_bytes: status.segment_bytes?.max(1),
             packs,
             has_segments_to_pack: packs && waiting_segments > Some(0),
-            reports_headroom: status.headroom_bytes.is_some(),
             behind_bytes: health.progress(node_id, log).map_or(0, |progress| progress.behind_bytes),
-            dead_bytes: status.streams.as_ref().and_then(|streams| streams.dead_bytes).unwrap_or(0),
+            dead_bytes: status.streams.as_ref().map_or(0, |streams| streams.dead_bytes),
         };
         Some(VoterDisk {
             id: status.disk_id.clone(),
             total_bytes: status.disk_total_bytes,
             free_bytes,
-            usable_bytes: status.headroom_bytes.unwrap_or(free_bytes),
+            usable_bytes: status.headroom_bytes?,
             replicas: vec![replica],
         })
     }
@@ -135,14 +126,13 @@ impl VoterDisk {
     pub(super) fn bytes_for_pending(&self, pending_bytes: &BTreeMap<u32, u64>) -> u64 {
         sum(self.replicas.iter().filter_map(|replica| {
             let bytes = pending_bytes.get(&replica.log)?.saturating_add(replica.behind_bytes);
-            let Growth { file_bytes, .. } = replica.growth(bytes);
-            Some(file_bytes.saturating_add(replica.second_margin(replica.log_bytes)))
+            Some(replica.growth(bytes).file_bytes)
         }))
     }
 
     /// The free space that other files must leave to the voters.
     pub(super) fn reserved_bytes(&self) -> u64 {
-        let margins = self.replicas.iter().map(|replica| replica.margins(replica.log_bytes));
+        let margins = self.replicas.iter().map(|replica| replica.margin(replica.log_bytes));
         sum(margins).saturating_add(self.free_bytes.saturating_sub(self.usable_bytes))
     }
 
@@ -181,7 +171,7 @@ impl ReplicaSpace {
     fn bytes_for_copy(&self, size: CopySize) -> u64 {
         let Growth { file_bytes, log_bytes } = self.growth(size.plain_bytes);
         let stored_bytes = file_bytes.saturating_sub(self.saved_bytes(size));
-        sum([stored_bytes, stored_bytes / PARITY_DIVISOR, self.margins(log_bytes)])
+        sum([stored_bytes, stored_bytes / PARITY_DIVISOR, self.margin(log_bytes)])
     }
 
     /// What compression frees during the copy.
@@ -221,14 +211,6 @@ impl ReplicaSpace {
 
     fn margin(&self, log_bytes: u64) -> u64 {
         self.segment_after(log_bytes.saturating_add(self.segment_after(log_bytes)))
-    }
-
-    fn second_margin(&self, log_bytes: u64) -> u64 {
-        if self.reports_headroom { 0 } else { self.margin(log_bytes) }
-    }
-
-    fn margins(&self, log_bytes: u64) -> u64 {
-        self.margin(log_bytes).saturating_add(self.second_margin(log_bytes))
     }
 }
 

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::Client;
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::{Client, Status};
 use futures_util::future::join_all;
 use indicatif::BinaryBytes;
 use tokio::time::{sleep, timeout};
@@ -45,7 +44,7 @@ pub(super) struct SpaceWatch<'a> {
 struct WatchedNode {
     server: String,
     /// `None` if the node has not responded to the last request.
-    status: Option<ParsedStatus>,
+    status: Option<Status>,
     next_request: Instant,
 }
 
@@ -149,7 +148,8 @@ impl<'a> SpaceWatch<'a> {
 impl WatchedNode {
     async fn ask(&mut self, client: &Client) {
         let response = timeout(STATUS_TIMEOUT, client.status_of(&self.server)).await;
-        self.status = response.ok().and_then(Result::ok).map(|text| ParsedStatus::from_text(&text));
+        self.status =
+            response.ok().and_then(Result::ok).and_then(|text| Status::from_json(&text).ok());
         if self.status.is_none() {
             self.next_request = Instant::now() + SILENT_PAUSE;
         }

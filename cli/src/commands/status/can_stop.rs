@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairnlog_health::{ClusterHealth, Kind, format_estimate, format_log_numbers};
+use cairnlog_health::{ClusterHealth, Kind, format_estimate};
 use cairnlog_replication::frontend::IN_SYNC_MS;
-use cairnlog_replication::internals::{ParsedStatus, ParsedSurvival};
+use cairnlog_replication::{Status, Survival};
 
 use super::{Response, catch_up, print_failures, query_each, query_other_members, statuses};
 use crate::args::CanStopArgs;
@@ -77,9 +77,15 @@ fn decisive_responses(
     query()
 }
 
+/// The nodes that a log depends on, with its witness.
+fn voters_of(leader: &Status) -> BTreeSet<u64> {
+    let voters = leader.survival.iter().flat_map(|survival| survival.without.keys());
+    voters.copied().chain([leader.node_id]).collect()
+}
+
 /// Whether the log has two members.
-fn is_pair(leader: &ParsedStatus) -> bool {
-    leader.members.as_ref().is_some_and(|members| members.len() == 2)
+fn is_pair(leader: &Status) -> bool {
+    leader.members.len() == 2
 }
 
 /// Whether one node can be stopped, according to one round of responses.
@@ -109,26 +115,14 @@ impl<'a> Question<'a> {
         }
 
         let mut longest_pause_ms = 0;
-        let mut older_logs = Vec::new();
         for &(log, leader) in &leaders {
             let prefix = if leaders.len() > 1 { format!("in log {log}, ") } else { String::new() };
             let refuse = |reason: String| self.not_now(&format!("{prefix}{reason}"));
-            if let Some(survival) = &leader.survival {
-                let pause_ms = self.predicted_pause_ms(log, leader, survival).map_err(refuse)?;
-                longest_pause_ms = longest_pause_ms.max(pause_ms);
-            } else {
-                self.check_readiness(log, leader).map_err(refuse)?;
-                older_logs.push(log);
-            }
+            let pause_ms = self.predicted_pause_ms(log, leader).map_err(refuse)?;
+            longest_pause_ms = longest_pause_ms.max(pause_ms);
         }
 
-        let detail = if !older_logs.is_empty() {
-            format!(
-                "the other nodes are ready. Only readiness was checked, not their lag, because an \
-                 older version leads {}",
-                format_log_numbers(&older_logs)
-            )
-        } else if longest_pause_ms == 0 {
+        let detail = if longest_pause_ms == 0 {
             "appends would not pause".to_owned()
         } else {
             format!("appends would pause for about {}", format_estimate(longest_pause_ms))
@@ -142,7 +136,7 @@ impl<'a> Question<'a> {
     }
 
     /// Each log with the status of its leader.
-    fn leaders(&self) -> Result<Vec<(u32, &'a ParsedStatus)>, Failure> {
+    fn leaders(&self) -> Result<Vec<(u32, &'a Status)>, Failure> {
         if self.health.nodes().is_empty() {
             return Err(Failure { is_temporary: true, ..Failure::from("no server responds") });
         }
@@ -157,11 +151,11 @@ impl<'a> Question<'a> {
     }
 
     /// Fails for an unknown node, and for one that is the only voter of a log.
-    fn check_node(&self, leaders: &[(u32, &ParsedStatus)]) -> Result<(), Failure> {
+    fn check_node(&self, leaders: &[(u32, &Status)]) -> Result<(), Failure> {
         let node_id = self.node_id;
         let mut is_known = self.health.node(node_id).is_some();
         for (_, leader) in leaders {
-            let voters = self.voters(leader);
+            let voters = voters_of(leader);
             if voters == BTreeSet::from([node_id]) {
                 return Err(Failure::no(format!(
                     "node {node_id} cannot be stopped without stopping appends: it is the only \
@@ -170,7 +164,7 @@ impl<'a> Question<'a> {
             }
             is_known |= voters.contains(&node_id);
             is_known |= leader.learners_behind_bytes.contains_key(&node_id);
-            is_known |= leader.standbys.iter().any(|standby| standby.node_id == Some(node_id));
+            is_known |= leader.standbys.iter().any(|standby| standby.node_id == node_id);
         }
         if is_known {
             return Ok(());
@@ -182,24 +176,10 @@ impl<'a> Question<'a> {
         .into())
     }
 
-    /// The nodes that a log depends on, with its witness, which an older leader does not name.
-    fn voters(&self, leader: &ParsedStatus) -> BTreeSet<u64> {
-        if let Some(survival) = &leader.survival {
-            return survival.without.keys().copied().chain(leader.node_id).collect();
-        }
-        let members = leader.members.iter().flatten().copied();
-        let witnesses = self.health.nodes().iter().filter(|node| node.is_witness());
-        members.chain(leader.node_id).chain(witnesses.filter_map(|node| node.node_id)).collect()
-    }
-
     /// The pause of this log without the node, or the reason why the log needs the node.
-    fn predicted_pause_ms(
-        &self,
-        log: u32,
-        leader: &ParsedStatus,
-        survival: &ParsedSurvival,
-    ) -> Result<u64, String> {
-        let voters = self.voters(leader);
+    fn predicted_pause_ms(&self, log: u32, leader: &Status) -> Result<u64, String> {
+        let survival = leader.survival.as_ref().ok_or("the leader has made no prediction")?;
+        let voters = voters_of(leader);
         if !voters.contains(&self.node_id) {
             return Ok(0);
         }
@@ -223,7 +203,7 @@ impl<'a> Question<'a> {
         }
         Err(match &survival.warning {
             Some(warning) => format!("{effect}: {warning}"),
-            None if leader.node_id == Some(self.node_id) => format!(
+            None if leader.node_id == self.node_id => format!(
                 "{effect}: no other node would take over. With manual coordination, run \
                  `cairnlog handover` first"
             ),
@@ -232,44 +212,28 @@ impl<'a> Question<'a> {
     }
 
     /// Whether lag may be a part of the predicted pause.
-    fn has_lag(&self, leader: &ParsedStatus, survival: &ParsedSurvival) -> bool {
+    fn has_lag(&self, leader: &Status, survival: &Survival) -> bool {
         let is_another_behind = leader.followers.iter().any(|follower| {
-            follower.node_id != Some(self.node_id)
-                && follower.connected == Some(true)
-                && follower.catch_up_ms.value() != Some(&0)
+            follower.node_id != self.node_id
+                && follower.connected
+                && follower.catch_up_ms != Some(0)
         });
         // Just after a burst, a slow follower still counts as in sync. But only lag makes the pause
         // without a follower long, except in a pair, where the leader first waits for a timeout.
         let is_a_follower_needed = survival.without.iter().any(|(node_id, pause_ms)| {
-            Some(*node_id) != leader.node_id && *pause_ms > Some(LAGGING_PAUSE_MS_MAX)
+            *node_id != leader.node_id && *pause_ms > Some(LAGGING_PAUSE_MS_MAX)
         });
         is_another_behind || (is_a_follower_needed && !is_pair(leader))
     }
 
-    /// The check for a log whose leader predicts nothing: all other voters must be ready.
-    fn check_readiness(&self, log: u32, leader: &ParsedStatus) -> Result<(), String> {
-        if !self.voters(leader).contains(&self.node_id) {
-            return Ok(());
-        }
-        let unavailable = self.describe_unavailable(log, leader);
-        let reason = if !unavailable.is_empty() {
-            unavailable.join("; ")
-        } else if is_pair(leader) && leader.failover_ms.is_none() {
-            "neither of the two replicas would continue alone".to_owned()
-        } else {
-            return Ok(());
-        };
-        Err(format!("{reason} (judged by readiness, because the leader runs an older version)"))
-    }
-
     /// A sentence for each other voter that does not respond, or is not ready in this log.
-    fn describe_unavailable(&self, log: u32, leader: &ParsedStatus) -> Vec<String> {
+    fn describe_unavailable(&self, log: u32, leader: &Status) -> Vec<String> {
         let mut sentences = Vec::new();
-        for voter in self.voters(leader).into_iter().filter(|voter| *voter != self.node_id) {
+        for voter in voters_of(leader).into_iter().filter(|voter| *voter != self.node_id) {
             let Some(status) = self.health.node(voter) else {
                 // Nodes report only the addresses of members. If the user has not named the
                 // witness, the leader's view of it has to do.
-                let is_member = leader.members.iter().flatten().any(|member| *member == voter);
+                let is_member = leader.members.contains(&voter);
                 if is_member || !self.have_all_responded {
                     sentences.push(format!("node {voter} does not respond"));
                 }

@@ -3,8 +3,8 @@
 
 use std::fmt::Write;
 
-use cairnlog_health::{ClusterHealth, or_null, replicas_of};
-use cairnlog_replication::internals::ParsedCompaction;
+use cairnlog_health::{ClusterHealth, replicas_of};
+use cairnlog_replication::CompactionProgress;
 use indicatif::BinaryBytes;
 
 use crate::output::{escape_controls, table};
@@ -19,13 +19,13 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     let mut waits = String::new();
     let mut is_relevant = false;
     for node in health.nodes() {
-        let node_id = or_null(node.node_id);
+        let node_id = node.node_id;
         for replica in replicas_of(node) {
-            // Witnesses and older nodes report none, and only streams are compacted.
+            // Witnesses report none, and only streams are compacted.
             let Some(compaction) = &replica.status.compaction else { continue };
             let Some(streams) = &replica.status.streams else { continue };
-            is_relevant |= compaction.on == Some(true) || streams.held_back_because.is_some();
-            let horizon_lsn = compaction.horizon_lsn.unwrap_or(0);
+            is_relevant |= compaction.is_on || streams.held_back_because.is_some();
+            let horizon_lsn = compaction.horizon_lsn;
             rows.push([
                 node_id.to_string(),
                 replica.log.to_string(),
@@ -36,7 +36,7 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
                 size(compaction.written_bytes),
                 describe_progress(compaction),
             ]);
-            let seconds = streams.cleaning_wait_ms.unwrap_or(0) / 1000;
+            let seconds = streams.cleaning_wait_ms / 1000;
             if seconds > 0 {
                 is_relevant = true;
                 let wait = format!("streams have waited up to {seconds} s for compaction by key");
@@ -54,21 +54,21 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     if is_relevant { format!("\n{}{waits}", table(&rows)) } else { String::new() }
 }
 
-fn describe_progress(compaction: &ParsedCompaction) -> String {
-    if compaction.on != Some(true) {
+fn describe_progress(compaction: &CompactionProgress) -> String {
+    if !compaction.is_on {
         return "off".to_owned();
     }
     let state = if is_erasing(compaction) { "erasing" } else { "on" };
-    match compaction.segments_total.unwrap_or(0) {
+    match compaction.segments_total {
         0 => state.to_owned(),
-        total => format!("{state}, {} of {total} segments done", or_null(compaction.segments_done)),
+        total => format!("{state}, {} of {total} segments done", compaction.segments_done),
     }
 }
 
-fn is_erasing(compaction: &ParsedCompaction) -> bool {
-    compaction.erased_lsn.unwrap_or(0) < compaction.erase_lsn.unwrap_or(0)
+fn is_erasing(compaction: &CompactionProgress) -> bool {
+    compaction.erased_lsn < compaction.erase_lsn
 }
 
-fn size(bytes: Option<u64>) -> String {
-    BinaryBytes(bytes.unwrap_or(0)).to_string()
+fn size(bytes: u64) -> String {
+    BinaryBytes(bytes).to_string()
 }

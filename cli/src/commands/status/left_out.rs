@@ -2,8 +2,7 @@
 //! was not given. `server_logs` does the same for directories.
 
 use cairnlog_health::ClusterHealth;
-use cairnlog_replication::Client;
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::{Client, Status};
 use tokio::time::timeout;
 
 use super::{OTHERS_TIMEOUT, connecting};
@@ -11,9 +10,7 @@ use crate::args::Cluster;
 use crate::commands::server_logs::print_left_out;
 
 /// Prints the message if these node statuses mention any log other than log 1.
-pub(in crate::commands) fn report_from_statuses<'a>(
-    nodes: impl IntoIterator<Item = &'a ParsedStatus>,
-) {
+pub(in crate::commands) fn report_from_statuses<'a>(nodes: impl IntoIterator<Item = &'a Status>) {
     let mut logs = ClusterHealth::of(nodes).logs();
     logs.retain(|log| *log > 1);
     if let Some(first) = logs.first() {
@@ -26,8 +23,9 @@ pub(in crate::commands) fn report_from_statuses<'a>(
 pub(in crate::commands) async fn report_using_client(cluster: &Cluster, client: &Client) {
     if cluster.log.is_none()
         && let Ok(Ok(status)) = timeout(OTHERS_TIMEOUT, client.status()).await
+        && let Ok(status) = Status::from_json(&status)
     {
-        report_from_statuses([&ParsedStatus::from_text(&status)]);
+        report_from_statuses([&status]);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Formats the detailed table of `status`: one row for each log on each node, with its problems.
 
 use cairnlog_health::{ClusterHealth, replicas_of};
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::{Role, Status};
 use indicatif::BinaryBytes;
 
 use super::{Response, statuses};
@@ -18,7 +18,7 @@ pub(super) struct Row {
     pub(super) node_id: Option<u64>,
     /// `None` if the node did not respond, in which case one row stands for all of its logs.
     pub(super) log: Option<u32>,
-    pub(super) role: Option<String>,
+    pub(super) role: Option<Role>,
     pub(super) server: Option<String>,
     pub(super) version: Option<String>,
     epoch: Option<u64>,
@@ -33,7 +33,7 @@ impl Row {
         vec![
             or_dash(self.node_id),
             self.log.map_or_else(|| "all".to_owned(), |log| log.to_string()),
-            or_dash(self.role),
+            or_dash(self.role.map(Role::name)),
             or_dash(self.server),
             or_dash(self.version),
             or_dash(self.epoch),
@@ -88,7 +88,7 @@ pub(super) fn to_text(responses: &[Response]) -> String {
     table(&lines)
 }
 
-fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &ParsedStatus) -> Vec<Row> {
+fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Status) -> Vec<Row> {
     let node_id = node.node_id;
     let replicas = replicas_of(node);
     let problems = health.problems(node);
@@ -97,22 +97,22 @@ fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &ParsedStatus) -
         let log_problems = problems.iter().filter(|problem| problem.log == log);
         let texts: Vec<&str> = log_problems.map(|problem| problem.text.as_str()).collect();
         let mut row = Row {
-            node_id,
+            node_id: Some(node_id),
             log: Some(log),
             server: Some(server.to_owned()),
-            version: version_of(node),
+            version: Some(version_of(node)),
             problem: texts.join("; "),
             ..Row::default()
         };
         if let Some(replica) = replicas.iter().find(|replica| replica.log == log) {
-            row.role = replica.role().map(str::to_owned);
+            row.role = replica.role();
             if row.role.is_some() {
-                row.epoch = replica.status.epoch;
+                row.epoch = Some(replica.status.epoch);
             }
-            row.is_ready = replica.status.ready;
+            row.is_ready = Some(replica.status.is_ready);
             if replica.is_open() {
-                row.durable_lsn = replica.status.durable_lsn;
-                let progress = node_id.and_then(|node_id| health.progress(node_id, log));
+                row.durable_lsn = Some(replica.status.durable_lsn);
+                let progress = health.progress(node_id, log);
                 row.behind_bytes = progress.map(|progress| progress.behind_bytes);
             }
         }
@@ -142,10 +142,9 @@ fn row_of_unresponsive(health: &ClusterHealth<'_>, server: &str, reason: &str) -
 }
 
 /// The node's version, followed by `+COMMIT` if the build commit is known.
-fn version_of(node: &ParsedStatus) -> Option<String> {
-    let version = node.version.as_deref()?;
+fn version_of(node: &Status) -> String {
     match &node.build_commit {
-        None => Some(version.to_owned()),
-        Some(commit) => Some(format!("{version}+{}", commit.replace('\n', " "))),
+        None => node.version.clone(),
+        Some(commit) => format!("{}+{}", node.version, commit.replace('\n', " ")),
     }
 }

@@ -54,11 +54,11 @@ fn cells_of_node(health: &ClusterHealth<'_>, rows: &[Row]) -> Vec<String> {
 
 /// The logs that a node leads, or else its roles.
 fn describe_role(rows: &[Row]) -> String {
-    let leading = rows.iter().filter(|row| row.role.as_deref() == Some(Role::Leader.name()));
+    let leading = rows.iter().filter(|row| row.role == Some(Role::Leader));
     let led_logs: Vec<u32> = leading.filter_map(|row| row.log).collect();
     if rows.len() > 1 && !led_logs.is_empty() {
         return format!("leader of {}", format_log_numbers(&led_logs));
     }
-    let roles: BTreeSet<&str> = rows.iter().filter_map(|row| row.role.as_deref()).collect();
+    let roles: BTreeSet<&str> = rows.iter().filter_map(|row| row.role.map(Role::name)).collect();
     if roles.is_empty() { "-".to_owned() } else { Vec::from_iter(roles).join(", ") }
 }

@@ -5,10 +5,10 @@ use std::error::Error;
 use axum::body::{Body, to_bytes};
 use axum::http::header::HOST;
 use axum::http::{Request, StatusCode};
-use cairnlog_health::NodeHealth;
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_health::Kind;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
+use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -25,6 +25,19 @@ struct Response {
     text: String,
 }
 
+/// The part of `/status` that a node has even while it opens its log.
+#[derive(Deserialize)]
+struct ReportedHealth {
+    problems: Vec<ReportedProblem>,
+}
+
+#[derive(Deserialize)]
+struct ReportedProblem {
+    log: u32,
+    kind: String,
+    text: String,
+}
+
 pub(crate) fn run(args: &ReadyArgs) -> Result<(), Failure> {
     if args.all_logs { check_all_logs(&args.http) } else { check_readyz(&args.http) }
 }
@@ -37,19 +50,19 @@ fn check_readyz(http: &str) -> Result<(), Failure> {
     Err(Failure::no(format!("not ready: {}", response.text.trim_end())))
 }
 
-/// Computes readiness locally from `/status`, so that the check also works with older servers.
 fn check_all_logs(http: &str) -> Result<(), Failure> {
     let response = get(http, "/status")?;
-    let status = ParsedStatus::from_text(&response.text);
-    if status.ready.is_none() {
+    let Ok(health) = serde_json::from_str::<ReportedHealth>(&response.text) else {
         let text = "the response to /status has an unexpected format: check that --http is the \
                     address of a Cairnlog server";
         return Err(format!("http://{http}: {text}").into());
+    };
+    let mut reasons = Vec::new();
+    for ReportedProblem { log, kind, text } in health.problems {
+        if kind == Kind::NotReady.name() {
+            reasons.push(format!("log {log}: {text}"));
+        }
     }
-    let health = NodeHealth::of(&status);
-    let reasons =
-        health.not_ready().map(|problem| format!("log {}: {}", problem.log, problem.text));
-    let reasons: Vec<String> = reasons.collect();
     if reasons.is_empty() {
         return output::print("ready\n");
     }

@@ -1,5 +1,6 @@
 //! The table of `status`, for statuses that are made up.
 
+use cairnlog_health::samples;
 use serde_json::json;
 
 use super::nodes::to_text;
@@ -20,7 +21,8 @@ fn follower(node: u64, behind_bytes: u64) -> Value {
 fn responses_of<const N: usize>(responses: [(&str, Option<Value>); N]) -> Vec<Response> {
     let response = |(server, status): (&str, Option<Value>)| Response {
         server: server.to_owned(),
-        status: status.map(ParsedStatus::from).ok_or_else(|| "does not answer".to_owned()),
+        status: status.map(samples::status).ok_or_else(|| "does not answer".to_owned()),
+        json: Value::Null,
     };
     responses.map(response).into()
 }
@@ -29,11 +31,12 @@ fn responses_of<const N: usize>(responses: [(&str, Option<Value>); N]) -> Vec<Re
 fn a_node_has_one_line() {
     let leader = json!({"node_id": 2, "role": "leader", "version": "0.2.0", "durable_lsn": 101,
         "ready": true, "epoch": 3, "followers": [follower(1, 0)], "degraded_because": null});
-    let other = json!({"node_id": 1, "role": "follower", "durable_lsn": 101, "ready": true});
+    let other = json!({"node_id": 1, "role": "follower", "version": "0.1.9", "epoch": 3,
+        "durable_lsn": 101, "ready": true});
     let responses = responses_of([("a:7400", Some(leader)), ("other:7400", Some(other))]);
     let expected = "\
         node  role      server      version  epoch  durable  behind  ready\n\
-        1     follower  other:7400  -        -      101      0 B     yes\n\
+        1     follower  other:7400  0.1.9    3      101      0 B     yes\n\
         2     leader    a:7400      0.2.0    3      101      0 B     yes\n";
     assert_eq!(to_text(&responses), expected);
 }
@@ -44,13 +47,14 @@ fn a_terminal_gets_the_outlook_and_one_row_for_each_node() {
         json!({"spare_nodes": 1, "pause_ms": 390, "lost_with_leader": 0, "lost_with_cluster": 4});
     let leading = |node_id: u64, log: u32, follower: Value| {
         json!({"node_id": node_id, "log": log, "role": "leader", "ready": true, "durable_lsn": 90,
-            "folder": "f/", "survival": survival, "followers": [follower]})
+            "version": "0.2.0", "folder": "f/", "survival": survival, "followers": [follower]})
     };
     let following = |log: u32| json!({"node_id": 2, "log": log, "role": "follower", "ready": true});
     let mut first = leading(1, 1, follower(2, 1024));
     first["logs"] = json!([leading(1, 2, follower(2, 2048))]);
     first["compaction"] = json!({"on": true, "waits_because": "no checkpoint is old enough"});
     let mut second = following(1);
+    second["version"] = json!("0.2.0");
     second["logs"] = json!([following(2)]);
     let responses = responses_of([("a:1", Some(first.clone())), ("b:1", Some(second.clone()))]);
     let expected = "\
@@ -60,8 +64,8 @@ ok: Nothing needs an operator.
 with the leader, and 8 with the whole cluster.
 
 node  role                 server  version  behind    ready
-1     leader of logs 1, 2  a:1     -        0 B       yes
-2     follower             b:1     -        3.00 KiB  yes
+1     leader of logs 1, 2  a:1     0.2.0    0 B       yes
+2     follower             b:1     0.2.0    3.00 KiB  yes
 ";
     assert_eq!(overview::to_text(&responses), expected);
 
@@ -73,7 +77,7 @@ node  role                 server  version  behind    ready
     second["logs"][0]["not_ready_because"] = json!("the disk is full");
     let responses = responses_of([("a:1", Some(first)), ("b:1", Some(second)), ("c:1", None)]);
     let expected = "
-2     follower             b:1     west  -        3.00 KiB  no
+2     follower             b:1     west  0.2.0    3.00 KiB  no
 -     -                    c:1     -     -        -         no
 
 log 1: node 4 is 1.00 MiB behind, and is not gaining on the leader
@@ -167,16 +171,16 @@ fn every_log_of_every_node_has_a_line() {
         "epoch": 0, "durable_lsn": 0, "not_ready_because": "the disk is gone"});
     let node = |node_id: u64, log: Value| {
         Some(json!({"node_id": node_id, "role": "follower", "ready": true, "version": "0.1.9",
-            "build_commit": "0badc0de", "logs": [log]}))
+            "build_commit": "0badc0de", "epoch": 2, "durable_lsn": 7, "logs": [log]}))
     };
     // Log 1 has no leader, and the leader of log 5 knows the address of node 3.
     assert_eq!(unqueried_addresses(&responses_of([("a:1", node(1, leading.clone()))])), ["n3:1"]);
     let all = responses_of([("b:1", node(2, closed)), ("n3:1", None), ("a:1", node(1, leading))]);
     let expected = "\
 node  log  role      server  version         epoch  durable  behind  ready  problem
-1     1    follower  a:1     0.1.9+0badc0de  -      -        -       yes
+1     1    follower  a:1     0.1.9+0badc0de  2      7        -       yes
 1     5    leader    a:1     0.1.9+0badc0de  4      90       0 B     yes    the backup is failing: no bucket
-2     1    follower  b:1     0.1.9+0badc0de  -      -        -       yes
+2     1    follower  b:1     0.1.9+0badc0de  2      7        -       yes
 2     5    -         b:1     0.1.9+0badc0de  -      -        -       no     the disk is gone
 3     all  -         n3:1    -               -      -        -       -      does not answer
 ";

@@ -1,7 +1,7 @@
 //! The part of `status` about transactions: the oldest open one, and the holes of aborted ones.
 
 use cairnlog_health::ClusterHealth;
-use cairnlog_replication::internals::ParsedStreams;
+use cairnlog_replication::StreamsStatus;
 
 use crate::commands::transaction::format_age;
 use crate::output::escape_controls;
@@ -18,26 +18,28 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     [describe_oldest(streams), advise_retention(streams)].into_iter().flatten().collect()
 }
 
-fn describe_oldest(streams: &ParsedStreams) -> Option<String> {
+fn describe_oldest(streams: &StreamsStatus) -> Option<String> {
     let oldest = streams.oldest_transaction.as_ref()?;
-    let waiting =
-        if oldest.waiting.is_empty() { "none".to_owned() } else { oldest.waiting.join(", ") };
+    let groups = oldest.waiting.as_deref()?;
+    let waiting = if groups.is_empty() { "none".to_owned() } else { groups.join(", ") };
     Some(format!(
         "\nOpen transactions: {}. The oldest has the id {:?}, and began {} ago. Waiting groups: \
          {}. See `cairnlog transaction list`.\n",
-        streams.open_transactions?,
+        streams.open_transactions,
         oldest.id.as_deref()?,
-        format_age(oldest.age_ms?),
+        format_age(oldest.age_ms),
         escape_controls(&waiting)
     ))
 }
 
-fn advise_retention(streams: &ParsedStreams) -> Option<String> {
-    let bytes = streams.abort_hole_bytes.filter(|bytes| *bytes > LARGE_HOLE_BYTES)?;
+fn advise_retention(streams: &StreamsStatus) -> Option<String> {
+    if streams.abort_hole_bytes <= LARGE_HOLE_BYTES {
+        return None;
+    }
     Some(format!(
         "\nThe holes of aborted transactions take {} of memory on each node. To free it, set a \
          retention for their topics: `cairnlog topic set TOPIC --keep-for TIME`.\n",
-        size(bytes)
+        size(streams.abort_hole_bytes)
     ))
 }
 
@@ -48,7 +50,7 @@ mod tests {
     #[test]
     fn retention_is_advised_for_large_holes() {
         let advice = |bytes| {
-            advise_retention(&ParsedStreams { abort_hole_bytes: Some(bytes), ..Default::default() })
+            advise_retention(&StreamsStatus { abort_hole_bytes: bytes, ..Default::default() })
         };
         assert_eq!(advice(256 << 20), None);
         assert!(advice(257 << 20).unwrap().contains("257.00 MiB"));

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use cairnlog_health::{ClusterHealth, Growth, highest, or_null, sum};
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_health::{ClusterHealth, Growth, highest, sum};
 use chrono::Local;
 
 use super::{OTHERS_TIMEOUT, nodes, overview, query_each, query_other_members, statuses};
@@ -65,9 +64,7 @@ impl History {
         for log in health.logs() {
             let Some(leader) = health.leader(log) else { continue };
             leaders.push(leader);
-            if let Some(lsn) = leader.commit_lsn {
-                commit_lsns.insert(log, lsn);
-            }
+            commit_lsns.insert(log, leader.commit_lsn);
         }
         let records = self.committed.advance(commit_lsns);
         let rate = match self.last_at.replace(at) {
@@ -81,7 +78,7 @@ impl History {
         push(&mut self.p99_ms, p99_ms.unwrap_or(0.0));
 
         let ms = |value: Option<f64>| value.map_or("-".to_owned(), |ms| format!("{ms:.1}"));
-        let at_risk = sum(&leaders, records_at_risk);
+        let at_risk = sum(&leaders, |leader| Some(leader.survival.as_ref()?.lost_with_leader));
         format!(
             "{}\n\nrecords/s  {rate:<24.0}  {}\nappend ms  {:<24}  {}\nat risk    {} records\n",
             headline(health),
@@ -93,20 +90,11 @@ impl History {
     }
 }
 
-/// The records that would be lost with a leader. An older one reports only those that a majority of
-/// its present members lacks.
-fn records_at_risk(leader: &ParsedStatus) -> Option<u64> {
-    match &leader.survival {
-        Some(survival) => survival.lost_with_leader,
-        None => leader.at_risk_records,
-    }
-}
-
 /// Describes which node leads each log.
 fn headline(health: &ClusterHealth<'_>) -> String {
     let leader_of = |log: u32| match health.leader(log) {
         Some(leader) => {
-            format!("node {} leads, epoch {}", or_null(leader.node_id), or_null(leader.epoch))
+            format!("node {} leads, epoch {}", leader.node_id, leader.epoch)
         }
         None => "no leader responds".to_owned(),
     };
@@ -140,22 +128,24 @@ fn chart(values: &VecDeque<f64>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_health::samples;
     use serde_json::{Value, json};
 
     use super::*;
 
     fn leader(lsn: u64, p99_ms: f64) -> Value {
         json!({"role": "leader", "node_id": 2, "epoch": 3, "commit_lsn": lsn,
-            "append_p50_ms": 0.25, "append_p99_ms": p99_ms, "at_risk_records": 7})
+            "append_p50_ms": 0.25, "append_p99_ms": p99_ms, "survival": {"lost_with_leader": 7}})
     }
 
     #[test]
     fn rates_follow_the_leader() {
         let mut history = History::default();
         let round_start = Instant::now();
-        history.advance(&ClusterHealth::of([&leader(100, 1.5).into()]), round_start);
+        history.advance(&ClusterHealth::of([&samples::status(leader(100, 1.5))]), round_start);
         let later = round_start + Duration::from_secs(2);
-        let text = history.advance(&ClusterHealth::of([&leader(1100, 1.5).into()]), later);
+        let text =
+            history.advance(&ClusterHealth::of([&samples::status(leader(1100, 1.5))]), later);
         assert!(text.starts_with("node 2 leads, epoch 3\n"), "{text}");
         assert!(text.contains("records/s  500 ") && text.contains("▁█"), "{text}");
         assert!(text.contains("p50 0.2, p99 1.5"), "{text}");
@@ -176,9 +166,11 @@ mod tests {
         };
         let mut history = History::default();
         let round_start = Instant::now();
-        history.advance(&ClusterHealth::of([&node(10).into()]), round_start);
-        let text = history
-            .advance(&ClusterHealth::of([&node(30).into()]), round_start + Duration::from_secs(1));
+        history.advance(&ClusterHealth::of([&samples::status(node(10))]), round_start);
+        let text = history.advance(
+            &ClusterHealth::of([&samples::status(node(30))]),
+            round_start + Duration::from_secs(1),
+        );
         assert!(text.contains("log 2: node 2 leads, epoch 3; log 3: no leader responds"), "{text}");
         assert!(text.contains("records/s  220 ") && text.contains("p99 9.0"), "{text}");
         assert!(text.contains("at risk    37 records"), "{text}");

@@ -15,7 +15,7 @@ use cairnlog_replication::{Client, StreamAppend, StreamInfo};
 use tokio::runtime::Runtime;
 
 use crate::args::{Format, Location, Target};
-use crate::commands::location::{LogLocation, of_all_logs, status_of_log};
+use crate::commands::location::{LogLocation, of_all_logs, status_of_log, stored_lsns};
 use crate::commands::removal::{Losses, Removal, Report, Stored, first_appended_since};
 use crate::commands::serve::new_limits::Limits;
 use crate::commands::streams::{Access, PAGE_STREAMS, Streams, for_each_page};
@@ -247,8 +247,9 @@ impl<'a> PausedLog<'a> {
             Source::Directory { path, reader } => return AgeLimit::in_directory(path, reader),
             Source::Servers { runtime, client } => (runtime, client),
         };
-        let node = connecting::parse_status(&runtime.block_on(client.status())?)?;
+        let node = runtime.block_on(connecting::status_of_replica(client))?;
         let status = status_of_log(&node, self.number);
+        let lsns = stored_lsns(status)?;
         let seconds = if self.number == 1 {
             status.streams.as_ref().and_then(|streams| streams.log_retain_seconds)
         } else {
@@ -256,8 +257,7 @@ impl<'a> PausedLog<'a> {
             let entry = list.logs.iter().find(|entry| entry.number == self.number);
             entry.and_then(|entry| entry.retain_seconds)
         };
-        let segments = status.archive.as_ref().and_then(|archive| archive.segments);
-        let lsns = status.first_lsn.unwrap_or(0)..status.end_lsn.unwrap_or(0);
+        let segments = status.archive.as_ref().map(|archive| archive.segments);
         Ok(seconds.filter(|_| segments != Some(1)).map(|seconds| AgeLimit { seconds, lsns }))
     }
 

@@ -176,7 +176,7 @@ impl Client {
     }
 
     /// The status of the first server that responds, as JSON: see
-    /// [`Status::to_json`](crate::Status::to_json).
+    /// [`Status::from_json`](crate::Status::from_json).
     ///
     /// # Errors
     /// No server responded before the deadline, or one refused.

@@ -51,7 +51,7 @@ mod retry;
 pub mod seen_epochs;
 pub mod slow_connect;
 mod standby;
-mod status;
+pub mod status;
 mod stream_reader;
 pub mod streams;
 mod suspension;

@@ -1,18 +1,13 @@
-//! The fields of a node's status that the client itself needs.
+//! Reads the response to a status request.
 
-use serde::Deserialize;
+use super::error::ClientError;
+use crate::status::report::Status;
 
-/// A part of the status of a log. A node that has no open log reports none of these fields.
-#[derive(Debug, Default, Deserialize)]
-pub(super) struct StatusFields {
-    pub(super) first_lsn: Option<u64>,
-    pub(super) commit_lsn: Option<u64>,
-    pub(super) record_bytes_max: Option<usize>,
-}
-
-impl StatusFields {
-    /// Malformed JSON has none of the fields.
-    pub(super) fn from_text(json: &str) -> StatusFields {
-        serde_json::from_str(json).unwrap_or_default()
-    }
+/// Parses the JSON that a server has sent.
+///
+/// # Errors
+/// It is not a status.
+pub fn parse_status(text: &str) -> Result<Status, ClientError> {
+    Status::from_json(text)
+        .map_err(|error| ClientError::retryable(format!("the server's status is invalid: {error}")))
 }

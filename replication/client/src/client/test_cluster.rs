@@ -13,6 +13,7 @@ use super::net::{Cause, ConnectError, Dial, Lane, Link, ResponseSender};
 use crate::boxed::BoxFuture;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
+use crate::status::report::Status;
 use crate::wire::envelopes::RecordForm;
 use crate::wire::frame::LENGTH_BYTES;
 use crate::wire::json::JsonRequest;
@@ -227,9 +228,14 @@ impl Node {
             }
             Request::WatchLeader => return self.tell_leaders(responses).await,
             Request::Status => {
-                let commit_lsn = self.fake.read(|world| world.log.len() + 1);
-                let at = &self.address;
-                Response::Json(format!("{{\"at\":\"{at}\",\"commit_lsn\":{commit_lsn}}}"))
+                let first = self.fake.read(|world| world.first.get(&self.address).copied());
+                let status = Status {
+                    zone: Some(self.address.clone()),
+                    first_lsn: first.unwrap_or(Lsn::FIRST).get(),
+                    commit_lsn: self.fake.read(|world| world.log.len() as u64 + 1),
+                    ..Status::default()
+                };
+                Response::Json(status.to_json().to_string())
             }
             Request::Lineages(theirs) => self.fake.read(|world| {
                 let mine = world.lineages.entry(self.address.clone()).or_default();

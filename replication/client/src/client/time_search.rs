@@ -20,7 +20,8 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::error::ClientError;
 use super::retry::{Idempotence, Route};
-use super::status::StatusFields;
+use super::status::parse_status;
+use crate::status::report::Status;
 use crate::wire::messages::{LogRead, Request, Response};
 use crate::wire::request::{Outcome, Reason, Visibility};
 use crate::{Lsn, LsnRange};
@@ -76,7 +77,7 @@ impl Search<'_> {
             return Ok(skipped.end);
         }
         // TIME-SEARCH-3. The server reports a gap as if the log began behind it.
-        let first_lsn = self.status().await?.first_lsn.map_or(skipped.end, Lsn::new);
+        let first_lsn = Lsn::new(self.status().await?.first_lsn);
         let start = skipped.start.max(first_lsn);
         if start >= skipped.end {
             return Ok(skipped.end);
@@ -192,21 +193,18 @@ impl Search<'_> {
         }
     }
 
-    async fn status(&mut self) -> Result<StatusFields, ClientError> {
+    async fn status(&mut self) -> Result<Status, ClientError> {
         let Response::Json(status) = self.request(&Request::Status).await? else {
             return Err(ClientError::retryable(
                 "the server sent an unexpected response to a status request",
             ));
         };
-        Ok(StatusFields::from_text(&status))
+        parse_status(&status)
     }
 
     /// Records below this LSN are committed, as far as the server knows.
     async fn commit_lsn(&mut self) -> Result<Lsn, ClientError> {
-        let commit_lsn = self.status().await?.commit_lsn.map(Lsn::new);
-        commit_lsn.ok_or_else(|| {
-            ClientError::retryable("the server's status lacks the field `commit_lsn`")
-        })
+        Ok(Lsn::new(self.status().await?.commit_lsn))
     }
 
     /// Sends a request to the current server. Each response restarts the time limit.

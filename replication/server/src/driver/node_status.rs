@@ -1,49 +1,23 @@
-//! The status of the node and its followers, as the event loop publishes it. `status_source`
-//! computes it.
+//! The state of the protocol on this node, as the event loop publishes it. `status_source` computes
+//! it. The node decides by it, and copies a part into the status that operators see.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use serde::Serialize;
 
 use super::voters::{SecondCopy, Voters};
 use crate::protocol::anti_entropy::Mismatch;
 use crate::protocol::lineages::Conflict;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::view::RoleKind;
+use crate::status::report::FollowerStatus;
 
 /// After this many missed heartbeats, the leader counts as lost.
 pub(crate) const MISSED_HEARTBEATS: u32 = 25;
 /// A replica is *in sync* if it has all records that the leader had less than this long ago.
 pub const IN_SYNC_MS: u64 = 1000;
-
-/// A follower, as its leader sees it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct FollowerStatus {
-    /// The number of its node.
-    pub node_id: u64,
-    /// Its address for clients; empty if the leader does not know it.
-    pub address: String,
-    /// All records below this LSN are on the follower's disk.
-    pub durable_lsn: u64,
-    /// Bytes of the log that it does not have on disk yet.
-    pub behind_bytes: u64,
-    /// The follower has all records that the leader had this many milliseconds ago.
-    pub behind_ms: u64,
-    /// The estimated milliseconds until it has caught up, while appends continue. 0 if it is less
-    /// than a second behind. `None` if it does not gain on the leader.
-    pub catch_up_ms: Option<u64>,
-    /// Whether [`Ack::All`](crate::Ack::All) waits for it.
-    pub in_service: bool,
-    /// Whether the leader is connected to it.
-    pub connected: bool,
-    /// Whether the leader still has the next records that this follower needs. If not, retention no
-    /// longer waits for it, and it needs a snapshot.
-    pub retained: bool,
-}
 
 /// The state of the register, according to the last requests to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

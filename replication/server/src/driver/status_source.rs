@@ -17,11 +17,12 @@ use self::voting::Shared;
 use super::ack_progress::AckProgress;
 use super::degradation::Degradation;
 use super::lag::Lag;
-use super::node_status::{FollowerStatus, NodeStatus};
+use super::node_status::NodeStatus;
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::segment_offset::SegmentOffset;
 use crate::protocol::view::{PeerView, RoleKind};
+use crate::status::report::FollowerStatus;
 
 /// The loop updates the status at least every 600 ms, even in an idle log. After a longer gap than
 /// this, the process was suspended.

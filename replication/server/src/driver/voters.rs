@@ -1,5 +1,5 @@
 //! What a leader knows about the voters that its log should have. `status_source` collects it, and
-//! `crate::status::survival` derives from it which failures the log survives.
+//! `crate::survival` derives from it which failures the log survives.
 
 use std::collections::BTreeMap;
 

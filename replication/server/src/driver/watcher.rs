@@ -21,7 +21,7 @@ use cairnlog_engine::replica::LogPosition;
 
 use self::flap::{Flap, FlapReport};
 use super::leaderless::explain_failed_campaign;
-use super::node_status::{FollowerStatus, MISSED_HEARTBEATS, NodeStatus};
+use super::node_status::{MISSED_HEARTBEATS, NodeStatus};
 use super::storage::Discarded;
 use crate::events::{Event, EventKind, utc};
 use crate::protocol::action::{Notice, Reason};
@@ -30,6 +30,7 @@ use crate::protocol::node::Settings;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::segment_offset::SegmentOffset;
 use crate::protocol::view::RoleKind;
+use crate::status::report::FollowerStatus;
 
 /// A handover request within this time of the previous request is a retry, and is not reported.
 const HANDOVER_REPORT_GAP_MS: u64 = 600_000;

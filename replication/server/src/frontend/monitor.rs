@@ -6,18 +6,18 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::UsageQuery;
-use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use super::{AccessPolicy, Permission, Permissions};
 use crate::client::error::ClientError;
 use crate::events::{Event, EventKind};
 use crate::protocol::node_id::NodeId;
-use crate::server::Process;
 use crate::server::handle::Server;
+use crate::server::{LoadedTokens, Process};
 use crate::status::kafka_groups::KafkaGroups;
-use crate::status::report::{LoadedTokens, Status};
+use crate::status::report::Status;
 use crate::status::settings::SharedSettings;
+use crate::status::streams::StreamsStatus;
 use crate::traffic::{Traffic, shorten};
 use crate::wire::usage::DiskUsage;
 
@@ -39,7 +39,7 @@ const REDACTED_JOB_ERROR: &str = "the error is shown only to clients that may re
 /// Reports the state of a node and of its cluster, for health checks and metrics.
 /// [`Server::monitor`] returns it.
 ///
-/// A status contains the names of streams. Pass its JSON to [`Permissions::redact_status`] before a
+/// A status contains the names of streams. Pass it to [`Permissions::redact_status`] before a
 /// client sees it.
 ///
 /// Clones are cheap. They do not keep the server running.
@@ -71,14 +71,14 @@ impl NodeMonitor {
         Some(Arc::clone(&self.process.upgrade()?.traffic))
     }
 
-    /// The status of each other node, in the format of [`Status::to_json`], or the reason why it
-    /// could not be fetched within `time_limit`. Empty if the server no longer exists.
+    /// The status of each other node, or the reason why it could not be fetched within
+    /// `time_limit`. Empty if the server no longer exists.
     ///
     /// This sends one request to each connected node.
     pub async fn peer_statuses(
         &self,
         time_limit: Duration,
-    ) -> BTreeMap<NodeId, Result<Value, String>> {
+    ) -> BTreeMap<NodeId, Result<Status, String>> {
         match self.process.upgrade() {
             Some(process) => process.peer_statuses(time_limit).await,
             None => BTreeMap::new(),
@@ -203,67 +203,55 @@ impl NodeMonitor {
 
 impl Permissions {
     /// Removes the names of streams and the values of differing settings from a node's status,
-    /// unless the client may read all streams. `status` has the format of [`Status::to_json`].
-    pub fn redact_status(&self, status: &mut Value) {
+    /// unless the client may read all streams.
+    pub fn redact_status(&self, status: &mut Status) {
         // The empty prefix stands for all streams.
         if !self.allows(Permission::Read, "") {
             hide_stream_names(status);
             hide_values_of_settings(status);
             // Its fingerprint derives from prefixes of names, and from secrets.
-            if let Some(fields) = status.as_object_mut() {
-                fields.remove("token_file");
-            }
+            status.token_file = None;
         }
     }
 }
 
-fn hide_values_of_settings(status: &mut Value) {
-    let Some(Value::Array(differences)) = status.get_mut("setting_differences") else { return };
-    let hide = |entry: &mut Value| {
-        if let Some(value) = entry.get_mut("value") {
-            *value = Value::Null;
-        }
-    };
-    for difference in differences {
-        hide(difference);
-        if let Some(Value::Array(others)) = difference.get_mut("others") {
-            others.iter_mut().for_each(hide);
+fn hide_values_of_settings(status: &mut Status) {
+    for difference in &mut status.setting_differences {
+        difference.value = None;
+        for other in &mut difference.others {
+            other.value = None;
         }
     }
 }
 
-fn hide_stream_names(status: &mut Value) {
-    if let Some(Value::Array(logs)) = status.get_mut("logs") {
-        for log in logs {
-            hide_stream_names(log);
-        }
+fn hide_stream_names(status: &mut Status) {
+    for log in &mut status.logs {
+        hide_stream_names(log);
     }
-
-    if let Some(compaction) = status.get_mut("compaction")
-        && compaction["waits_for"] == "consumer"
+    if let Some(compaction) = &mut status.compaction
+        && compaction.waits_for.as_deref() == Some("consumer")
     {
-        compaction["waits_because"] = REDACTED_CONSUMER.into();
+        compaction.waits_because = Some(REDACTED_CONSUMER.to_owned());
     }
-
-    if let Some(Value::Array(jobs)) = status.get_mut("jobs") {
-        for job in jobs {
-            if let Some(Value::String(error)) = job.get_mut("last_error") {
-                REDACTED_JOB_ERROR.clone_into(error);
-            }
+    for job in &mut status.jobs {
+        if let Some(error) = &mut job.last_error {
+            REDACTED_JOB_ERROR.clone_into(error);
         }
     }
+    if let Some(streams) = &mut status.streams {
+        hide_names_in_totals(streams);
+    }
+}
 
-    let Some(Value::Object(streams)) = status.get_mut("streams") else { return };
-    streams.insert("oldest".to_owned(), Value::Null);
-    streams.insert("slowest_consumers".to_owned(), Value::Array(Vec::new()));
-    if let Some(Value::Object(transaction)) = streams.get_mut("oldest_transaction") {
-        transaction.remove("id");
-        transaction.remove("waiting");
+fn hide_names_in_totals(streams: &mut StreamsStatus) {
+    streams.oldest = None;
+    streams.slowest_consumers.clear();
+    if let Some(transaction) = &mut streams.oldest_transaction {
+        transaction.id = None;
+        transaction.waiting = None;
     }
-    if let Some(Value::Array(overruled)) = streams.get_mut("overruled") {
-        overruled.fill(REDACTED_OVERRULED.into());
-    }
-    if let Some(Value::String(reason)) = streams.get_mut("held_back_because") {
+    streams.overruled.fill(REDACTED_OVERRULED.to_owned());
+    if let Some(reason) = &mut streams.held_back_because {
         REDACTED_HELD_BACK.clone_into(reason);
     }
 }

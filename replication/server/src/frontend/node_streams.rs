@@ -26,10 +26,12 @@ use super::route::{Need, Route, local_log, route, with_time_limit};
 use super::tokens::cache::TokenCache;
 use crate::client::error::ClientError;
 use crate::client::logs::{LogSearch, log_numbers_for_prefix};
+use crate::client::status::parse_status;
 use crate::node::LocalNode;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
+use crate::status::report::Status;
 use crate::traffic::Requester;
 use crate::traffic::changes::{Change, PendingChanges};
 use crate::wire::prefix::Scan;
@@ -170,11 +172,11 @@ impl NodeStreams {
         self.process().map_or(1, |process| process.logs.list().log_of(stream))
     }
 
-    /// Fetches the status of the leader, as JSON. `None` if this node leads, or knows no leader.
+    /// Fetches the status of the leader. `None` if this node leads, or knows no leader.
     ///
     /// # Errors
     /// The leader does not respond.
-    pub async fn leader_status(&self) -> Result<Option<String>, ClientError> {
+    pub async fn leader_status(&self) -> Result<Option<Status>, ClientError> {
         status_of_leader(&self.first_log().node()?).await
     }
 
@@ -271,8 +273,8 @@ pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> LogSearch
 }
 
 /// The status that the log of `node` has at its leader. `None` if `node` leads, or knows no leader.
-async fn status_of_leader(node: &Arc<LocalNode>) -> Result<Option<String>, ClientError> {
+async fn status_of_leader(node: &Arc<LocalNode>) -> Result<Option<Status>, ClientError> {
     let Route::Remote(client) = route(node, Need::Leadership) else { return Ok(None) };
     let Some(address) = node.status().leader_address else { return Ok(None) };
-    client.status_of(&address).await.map(Some)
+    parse_status(&client.status_of(&address).await?).map(Some)
 }

@@ -9,7 +9,7 @@ use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::StreamError;
 
 use super::LocalNode;
-use crate::status::parsed::ParsedStatus;
+use crate::status::report::Status;
 use crate::wire::claims::ClaimsPage;
 use crate::wire::json::JsonRequest;
 use crate::wire::request::Outcome;
@@ -72,22 +72,23 @@ impl LocalNode {
     /// not know the size.
     ///
     /// # Errors
-    /// The node does not respond.
+    /// The node does not respond with a status.
     pub(crate) async fn copied_bytes(
         self: &Arc<Self>,
         address: &str,
     ) -> Result<Option<u64>, RemoteError> {
         let status = self.other_nodes().status_of(self, address).await?;
-        // Invalid JSON is treated as a node without a replica.
-        let status = ParsedStatus::from_text(&status);
+        let status = Status::from_json(&status).map_err(|error| RemoteError::Failed {
+            outcome: Outcome::Retryable,
+            text: format!("the node's status is invalid: {error}"),
+        })?;
         // On a short disk, the copy waits for packing, which is a job of the scrub.
         let engine = &self.context.config.engine;
         let packs = (engine.pack || engine.packs_by_default) && engine.scrub_bytes_per_second > 0;
         let bytes = if packs { status.file_bytes() } else { status.unpacked_file_bytes() };
-        let Some(bytes) = bytes else { return Ok(None) };
 
         // A log that is not open reports no id, but does report the size of its files.
-        let has_replica = bytes > 0 || status.log_id.value().is_some();
+        let has_replica = bytes > 0 || status.log_id.is_some();
         Ok(has_replica.then_some(bytes))
     }
 }

@@ -42,7 +42,7 @@ use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};
 use crate::protocol::priorities::Priorities;
-use crate::status::report::{LogStatus, Role};
+use crate::status::report::{ListedLog, Role, Status};
 use crate::ticks;
 
 /// Interval between two checks of the logs, if there are several.
@@ -129,9 +129,14 @@ impl Logs {
 
 impl Process {
     /// The status of each log besides log 1.
-    pub(super) fn log_statuses(&self) -> Vec<LogStatus> {
-        let logs = self.logs.list().logs.clone().into_iter();
-        logs.map(|entry| LogStatus { status: self.node_of(entry.number).status(), entry }).collect()
+    pub(super) fn log_statuses(&self) -> Vec<Status> {
+        let entries = self.logs.list().logs.clone();
+        let mut statuses = Vec::new();
+        for LogEntry { number, folder, retain_seconds, retain_bytes, .. } in entries {
+            let listed = ListedLog { number, folder, retain_seconds, retain_bytes };
+            statuses.push(Status { listed: Some(listed), ..self.node_of(number).status() });
+        }
+        statuses
     }
 
     /// A view of this process whose `node` is the node of `log`.

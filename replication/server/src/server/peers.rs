@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Process;
 use crate::node::LocalNode;
 use crate::protocol::node_id::NodeId;
+use crate::status::report::Status;
 
 impl Process {
     /// The status of each other node as JSON, or the reason why it could not be fetched within
@@ -20,7 +20,7 @@ impl Process {
     pub(crate) async fn peer_statuses(
         &self,
         time_limit: Duration,
-    ) -> BTreeMap<NodeId, Result<Value, String>> {
+    ) -> BTreeMap<NodeId, Result<Status, String>> {
         let mut requests = JoinSet::new();
         for peer in self.node.known_peers() {
             let node = Arc::clone(&self.node);
@@ -53,7 +53,7 @@ async fn status_of(
     node: &Arc<LocalNode>,
     peer: NodeId,
     time_limit: Duration,
-) -> Result<Value, String> {
+) -> Result<Status, String> {
     // Fail fast if the peer is not connected: a request to a dead node would only time out.
     let address = match node.context.address_of(peer) {
         Some(address) if node.context.is_connected(peer) => address,
@@ -65,6 +65,5 @@ async fn status_of(
         format!("no response to the status request within {} ms", time_limit.as_millis())
     })?;
     let text = response.map_err(|error| error.to_string())?;
-    serde_json::from_str(&text)
-        .map_err(|error| format!("the node's status is not valid JSON: {error}"))
+    Status::from_json(&text).map_err(|error| format!("the node's status is invalid: {error}"))
 }

@@ -19,10 +19,11 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::answers::Epoch;
 
-use crate::driver::node_status::{FollowerStatus, IN_SYNC_MS, NodeStatus};
+use crate::driver::node_status::{IN_SYNC_MS, NodeStatus};
 use crate::node::LocalNode;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::priorities::Priorities;
+use crate::status::report::FollowerStatus;
 
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// A successor fails *early* if it does so within this many of the shortest waits.
@@ -306,7 +307,7 @@ mod tests {
     async fn until_each_leads_one(servers: &[Server]) {
         let leaders = |server: &Server| {
             let status = server.status();
-            let others = status.logs.iter().map(|log| log.status.leader);
+            let others = status.logs.iter().map(|log| log.leader);
             std::iter::once(status.leader).chain(others).collect::<Vec<_>>()
         };
         let start = Instant::now();
@@ -338,7 +339,7 @@ mod tests {
         client.close().await;
         until_each_leads_one(&servers).await;
         servers.remove(1).shutdown().await.unwrap();
-        while servers[0].status().logs[0].status.leader == Some(2) {
+        while servers[0].status().logs[0].leader == Some(2) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         servers.push(restart(&configs[1]).await);

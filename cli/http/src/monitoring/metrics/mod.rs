@@ -1,4 +1,4 @@
-//! Renders `/metrics` for Prometheus. Most metrics are read from the JSON status of the node, and
+//! Renders `/metrics` for Prometheus. Most metrics are read from the status of the node, and
 //! are listed in `fields`. A node can host several logs, which the label `log` distinguishes.
 //!
 //! Bounds: the number of samples grows only with the logs, nodes and certificates. Each log
@@ -11,20 +11,17 @@ mod traffic;
 
 use std::fmt::Display;
 
-use cairnlog_replication::Role;
+use cairnlog_health::{ClusterHealth, Kind, NodeHealth, Verdict};
 use cairnlog_replication::events::{EventKind, Level};
 use cairnlog_replication::frontend::NodeMonitor;
+use cairnlog_replication::{PeerLink, Role, Status, TransactionStatus};
 
 use self::fields::{
     CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,
-    STANDBY_METRICS, TRANSACTION_METRICS,
+    PROBE_METRICS, STANDBY_METRICS, TRANSACTION_METRICS,
 };
 use super::exposition::{Exposition, Label};
-use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
-use cairnlog_health::{
-    ClusterHealth, Kind, NodeHealth, Nullable, ParsedStatus, ParsedTransaction, PeerLink, Verdict,
-    or_null, replicas_of,
-};
+use super::observed::NodeSnapshot;
 
 const ROLES: [Role; 5] =
     [Role::Leader, Role::Follower, Role::Learner, Role::Candidate, Role::Witness];
@@ -37,32 +34,34 @@ pub(super) fn to_text(observed: &NodeSnapshot) -> String {
     let version = Label::new("version", env!("CARGO_PKG_VERSION"));
     exposition.add("build_info", "Version of the server, as a label.", &[version], 1);
 
-    let node = observed.parse_status();
-    let health = NodeHealth::of(&node);
-    let verdict = Verdict::of(&ClusterHealth::of([&node]));
-    for replica in replicas_of(&node) {
-        let mut writer = SampleWriter::of_log(&mut exposition, replica.log);
-        writer.add_status(replica.status);
+    let node = &observed.status;
+    let health = NodeHealth::of(node);
+    let verdict = Verdict::of(&ClusterHealth::of([node]));
+    for (log, status) in node.all_logs() {
+        let mut writer = SampleWriter::of_log(&mut exposition, log);
+        writer.add_fields(PROBE_METRICS, status, &[]);
+        if observed.is_open {
+            writer.add_status(status);
+        }
         for kind in Kind::of_nodes() {
             let help = "Whether the log has a problem of this kind on this node.";
-            let has_problem = health.has(replica.log, kind);
+            let has_problem = health.has(log, kind);
             writer.add("problem", help, &[Label::new("kind", kind.name())], u8::from(has_problem));
         }
         // A witness judges only log 1.
-        if replica.log == 1 || !node.is_witness() {
-            writer.add_health(verdict.level_of(replica.log));
+        if log == 1 || !node.is_witness() {
+            writer.add_health(verdict.level_of(log));
         }
     }
 
     let mut writer = SampleWriter::of_node(&mut exposition);
-    for certificate in node.certificates.iter().flatten() {
-        let label =
-            Label::new("certificate", certificate.certificate.as_deref().unwrap_or_default());
+    for certificate in &node.certificates {
+        let label = Label::new("certificate", &certificate.certificate);
         writer.add_fields(CERTIFICATE_METRICS, certificate, &[label]);
     }
 
-    for counts in &observed.counts {
-        SampleWriter::of_log(&mut exposition, counts.log).add_counts(counts);
+    for (log, status) in node.all_logs() {
+        SampleWriter::of_log(&mut exposition, log).add_counts(status);
     }
     if let Some(counted) = observed.node.as_ref().and_then(NodeMonitor::traffic) {
         traffic::add(&mut exposition, &counted);
@@ -114,18 +113,15 @@ impl<'a> SampleWriter<'a> {
     }
 
     /// Adds the metrics in the status of a log.
-    fn add_status(&mut self, status: &ParsedStatus) {
+    fn add_status(&mut self, status: &Status) {
         self.add_fields(LOG_METRICS, status, &[]);
 
-        // The field is missing while the log is not open, and `null` while no leader is known.
-        if status.leader != Nullable::Missing {
-            let help = "Node ID of the leader; 0 if unknown.";
-            self.add("leader_node_id", help, &[], status.leader.value().unwrap_or(&0));
-            for role in ROLES {
-                let help = "1 for the current role of this node.";
-                let is_current = status.has_role(role);
-                self.add("role", help, &[Label::new("role", role.name())], u8::from(is_current));
-            }
+        let help = "Node ID of the leader; 0 if unknown.";
+        self.add("leader_node_id", help, &[], status.leader.unwrap_or(0));
+        for role in ROLES {
+            let help = "1 for the current role of this node.";
+            let is_current = status.role == role;
+            self.add("role", help, &[Label::new("role", role.name())], u8::from(is_current));
         }
 
         if let Some(compaction) = &status.compaction {
@@ -140,23 +136,23 @@ impl<'a> SampleWriter<'a> {
 
         for job in &status.jobs {
             // Prometheus itself sets the label `job`.
-            let label = Label::new("name", job.name.as_deref().unwrap_or_default());
+            let label = Label::new("name", &job.name);
             self.add_fields(JOB_METRICS, job, &[label]);
         }
 
         for follower in &status.followers {
-            let node_id = or_null(follower.node_id).to_string();
+            let node_id = follower.node_id.to_string();
             self.add_fields(FOLLOWER_METRICS, follower, &[Label::new("node", &node_id)]);
         }
 
         for standby in &status.standbys {
-            let node_id = or_null(standby.node_id).to_string();
+            let node_id = standby.node_id.to_string();
             self.add_fields(STANDBY_METRICS, standby, &[Label::new("node", &node_id)]);
         }
 
         for consumer in status.streams.iter().flat_map(|streams| &streams.slowest_consumers) {
             let stream = consumer.stream.as_deref().unwrap_or_default();
-            let name = consumer.consumer.as_deref().unwrap_or_default();
+            let name = consumer.consumer.as_str();
             // Both names may contain colons, so the joined name alone can be ambiguous. Each name
             // therefore gets its own label too.
             let joined = format!("{stream}:{name}");
@@ -169,10 +165,10 @@ impl<'a> SampleWriter<'a> {
         }
     }
 
-    fn add_oldest_transaction(&mut self, oldest: &ParsedTransaction) {
-        let (id, waiting) = match &oldest.id {
-            Some(id) if oldest.age_ms >= Some(LABELED_TRANSACTION_AGE_MS) => {
-                (id.as_str(), oldest.waiting.join(","))
+    fn add_oldest_transaction(&mut self, oldest: &TransactionStatus) {
+        let (id, waiting) = match (&oldest.id, &oldest.waiting) {
+            (Some(id), Some(waiting)) if oldest.age_ms >= LABELED_TRANSACTION_AGE_MS => {
+                (id.as_str(), waiting.join(","))
             }
             _ => ("", String::new()),
         };
@@ -193,14 +189,15 @@ impl<'a> SampleWriter<'a> {
         self.add("peer_congestion_window_bytes", help, &labels, link.congestion_window_bytes);
     }
 
-    fn add_counts(&mut self, counts: &LogCounts) {
-        for link in &counts.links {
+    /// Adds the metrics that are not in the JSON of the status.
+    fn add_counts(&mut self, status: &Status) {
+        for link in &status.links {
             self.add_link(link);
         }
-        for Counter { name, help, value } in &counts.counters {
+        for (name, help, value) in &status.counters {
             self.add(name, help, &[], value);
         }
-        for EventCount { kind, count } in &counts.events {
+        for (kind, count) in &status.events {
             let labels = [Label::new("event", kind)];
             self.add("events_total", "Number of events of each kind.", &labels, count);
             if is_error_event(kind) {

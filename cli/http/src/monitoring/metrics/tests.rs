@@ -2,40 +2,45 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::{FollowerStatus, Role, Status};
+use cairnlog_replication::{
+    FollowerStatus, Role, SlowConsumer, Status, StreamsStatus, TransactionStatus,
+};
 
 use super::to_text;
 
 pub(crate) fn leader() -> Status {
-    let follower = |node_id, connected| {
-        let mut follower = FollowerStatus::default();
-        follower.node_id = node_id;
-        follower.durable_lsn = 90;
-        follower.behind_bytes = 4096;
-        follower.behind_ms = 1500;
-        follower.in_service = true;
-        follower.connected = connected;
-        follower.retained = connected;
-        follower
+    let follower = |node_id, connected| FollowerStatus {
+        node_id,
+        durable_lsn: 90,
+        behind_bytes: 4096,
+        behind_ms: 1500,
+        in_service: true,
+        connected,
+        retained: connected,
+        ..FollowerStatus::default()
     };
-    let mut status = Status::default();
-    status.node_id = 1;
-    status.role = Role::Leader;
-    status.leader = Some(1);
-    status.epoch = 7;
-    status.members = vec![1, 2, 3];
-    status.failover_ms = Some(250);
-    status.first_lsn = 1;
-    status.commit_lsn = 91;
-    status.durable_lsn = 101;
-    status.end_lsn = 102;
-    status.is_live = true;
-    status.is_ready = true;
-    status.log_bytes = 1 << 20;
-    status.followers = vec![follower(2, true), follower(3, false)];
-    status.counters = vec![("appends_total", "Appends that were acknowledged.", 12.0)];
-    status.events = vec![("leads", 3), ("leader_lost", 0)];
-    status
+    Status {
+        node_id: 1,
+        role: Role::Leader,
+        leader: Some(1),
+        epoch: 7,
+        members: vec![1, 2, 3],
+        failover_ms: Some(250),
+        first_lsn: 1,
+        commit_lsn: 91,
+        durable_lsn: 101,
+        end_lsn: 102,
+        at_risk_records: Some(11),
+        at_risk_bytes: Some(4096),
+        at_risk_ms: Some(1500),
+        is_live: true,
+        is_ready: true,
+        log_bytes: 1 << 20,
+        followers: vec![follower(2, true), follower(3, false)],
+        counters: vec![("appends_total", "Appends that were acknowledged.", 12.0)],
+        events: vec![("leads", 3), ("leader_lost", 0)],
+        ..Status::default()
+    }
 }
 
 #[test]
@@ -68,9 +73,13 @@ fn a_leader_has_numbers() {
 
 #[test]
 fn consumers_with_colons_have_series_of_their_own() {
-    let slow = |stream: &str, consumer: &str| (Some(stream.to_owned()), consumer.to_owned(), 5);
-    let mut streams = cairnlog_replication::StreamsSummary::default();
-    streams.slowest = vec![slow("urn:x", "mail"), slow("urn", "x:mail")];
+    let slow = |stream: &str, consumer: &str| SlowConsumer {
+        stream: Some(stream.to_owned()),
+        consumer: consumer.to_owned(),
+        lag: 5,
+    };
+    let slowest_consumers = vec![slow("urn:x", "mail"), slow("urn", "x:mail")];
+    let streams = StreamsStatus { slowest_consumers, ..StreamsStatus::default() };
     let mut status = leader();
     status.streams = Some(streams);
     let text = to_text(&status.into());
@@ -87,10 +96,11 @@ fn only_an_old_transaction_has_a_series_of_its_own() {
     {
         let mut status = leader();
         let streams = status.streams.get_or_insert_default();
-        let oldest = streams.oldest_transaction.get_or_insert_default();
-        oldest.id = "pay".to_owned();
-        oldest.age_ms = age_ms;
-        oldest.waiting = vec!["a".to_owned(), "b".to_owned()];
+        streams.oldest_transaction = Some(TransactionStatus {
+            id: Some("pay".to_owned()),
+            age_ms,
+            waiting: Some(vec!["a".to_owned(), "b".to_owned()]),
+        });
         let text = to_text(&status.into());
         assert!(text.contains(&format!("oldest_transaction_age_seconds{sample}\n")), "{text}");
     }

@@ -5,8 +5,7 @@
 //! The times and lengths of removed records are unknown. So a removal is explained if retention
 //! could have made it, by the time of the previous line, and by the size that the stream has kept.
 
-use cairnlog_replication::StreamInfo;
-use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::{Status, StreamInfo};
 
 /// Where records of a line are missing.
 #[derive(Clone, Copy)]
@@ -28,16 +27,17 @@ pub(super) struct LogRetention {
 impl LogRetention {
     /// `created_lsn` is where the stream begins. `is_overruled` is whether the server warns that
     /// the log removes records which the stream would keep.
-    pub(super) fn of(status: &ParsedStatus, created_lsn: u64, is_overruled: bool) -> LogRetention {
-        if status.first_lsn.is_none_or(|first_lsn| first_lsn <= created_lsn) {
+    pub(super) fn of(status: &Status, created_lsn: u64, is_overruled: bool) -> LogRetention {
+        if status.first_lsn <= created_lsn {
             return LogRetention::default();
         }
         let configured = status.streams.as_ref().and_then(|streams| streams.log_retain_seconds);
-        let seconds = status.retain_seconds.into_iter().chain(configured).min();
+        let listed = status.listed.clone().unwrap_or_default();
+        let seconds = listed.retain_seconds.into_iter().chain(configured).min();
         let next_bytes = status.segment_bytes.unwrap_or(0);
-        let bytes = status.log_bytes.unwrap_or(0).saturating_add(next_bytes);
+        let bytes = status.log_bytes.saturating_add(next_bytes);
         // The status lacks the size limits of log 1. Without an age limit, the warning means them.
-        let is_full = status.retain_bytes.is_some_and(|limit| bytes >= limit)
+        let is_full = listed.retain_bytes.is_some_and(|limit| bytes >= limit)
             || (is_overruled && configured.is_none());
         LogRetention { seconds, is_full }
     }
@@ -75,6 +75,7 @@ fn is_about_full(info: &StreamInfo, limit_bytes: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_health::samples;
     use serde_json::{Value, json};
 
     use super::*;
@@ -83,14 +84,13 @@ mod tests {
     fn a_log_explains_a_removal_only_by_a_limit_that_has_acted() {
         let of = |mut status: Value, created_lsn, is_overruled| {
             status["first_lsn"] = 100.into();
-            LogRetention::of(&ParsedStatus::from(status), created_lsn, is_overruled)
+            LogRetention::of(&samples::status(status), created_lsn, is_overruled)
         };
         let aged = json!({"streams": {"log_retain_seconds": 60}});
         assert_eq!(of(aged.clone(), 5, true), LogRetention { seconds: Some(60), is_full: false });
         assert_eq!(of(aged, 100, true), LogRetention::default());
 
-        let sized =
-            |bytes: u64| json!({"retain_bytes": 50, "segment_bytes": 8, "log_bytes": bytes});
+        let sized = |log_bytes: u64| json!({"log": 2, "retain_bytes": 50, "segment_bytes": 8, "log_bytes": log_bytes});
         assert!(of(sized(48), 5, false).is_full);
         assert!(!of(sized(16), 5, false).is_full);
         assert!(of(json!({}), 5, true).is_full);

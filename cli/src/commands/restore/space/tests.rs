@@ -1,5 +1,6 @@
 //! Tables for the decisions of `space`.
 
+use cairnlog_health::samples;
 use serde_json::{Value, json};
 
 use super::*;
@@ -18,7 +19,7 @@ fn voter(fields: Value) -> Value {
 }
 
 fn disks(nodes: impl IntoIterator<Item = Value>) -> Vec<VoterDisk> {
-    disks_of(&nodes.into_iter().map(ParsedStatus::from).collect::<Vec<_>>())
+    disks_of(&nodes.into_iter().map(samples::status).collect::<Vec<_>>())
 }
 
 /// A copy that compresses to a tenth.
@@ -29,7 +30,6 @@ fn copy_of(plain_mib: u64) -> CopySize {
 #[test]
 fn a_copy_needs_its_segments_and_a_margin() {
     let packing = json!({"jobs": [{"name": "packing"}]});
-    let older = json!({"headroom_bytes": null, "segment_bytes": null});
     for (fields, plain_mib, usable_mib, needed_mib) in [
         (json!({}), 1, 400, 31 + 30),
         (json!({}), 300, 400, 310 + 30),
@@ -37,7 +37,6 @@ fn a_copy_needs_its_segments_and_a_margin() {
         (packing, 660, 400, 124 + 30),
         // The log begins the segments of 2 and 4 MiB, and creates those of 4 and 8 MiB.
         (json!({"log_bytes": MIB}), 5, 400, 12 + 16),
-        (older, 1, 500, 66 + 2 * 64),
     ] {
         let disk = disks([voter(fields.clone())]).remove(0);
         let needed_bytes = disk.bytes_for_copy(&[(1, copy_of(plain_mib))].into());

@@ -1,5 +1,6 @@
 //! The answers of `can-stop`, for statuses that are made up.
 
+use cairnlog_health::samples;
 use serde_json::{Value, json};
 
 use super::*;
@@ -25,8 +26,9 @@ fn responses(statuses: &[Value]) -> Vec<Response> {
         server: "a:1".to_owned(),
         status: match status {
             Value::Null => Err("does not answer".to_owned()),
-            status => Ok(status.clone().into()),
+            status => Ok(samples::status(status.clone())),
         },
+        json: status.clone(),
     };
     statuses.iter().map(response).collect()
 }
@@ -145,14 +147,4 @@ fn a_standby_is_not_needed_and_a_stranger_is_an_error() {
     assert!(unknown.exit == Exit::Failed && !unknown.is_temporary, "{unknown:?}");
     let silent = ask(&[Value::Null], 1).unwrap_err();
     assert!(silent.exit == Exit::Failed && silent.is_temporary, "{silent:?}");
-}
-
-#[test]
-fn an_older_leader_is_judged_by_readiness() {
-    let older = |members: &[u64]| json!({"node_id": 1, "role": "leader", "ready": true, "members": members});
-    let nodes = [older(&[1, 2, 3]), ready(2, "follower"), ready(3, "follower")];
-    assert!(ask(&nodes, 1).unwrap().contains("Only readiness was checked"));
-    assert_not_now(&nodes[..2], 2, "node 3 does not respond (judged by readiness");
-    assert_not_now(&[older(&[1, 2]), ready(2, "follower")], 2, "would continue alone");
-    assert_eq!(ask(&[older(&[1])], 1).unwrap_err().exit, Exit::No);
 }

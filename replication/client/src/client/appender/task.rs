@@ -22,9 +22,9 @@ use crate::client::net::Lane;
 use crate::client::options::Ack;
 use crate::client::producers::{AppenderProducer, Producers};
 use crate::client::retry::{Idempotence, Route};
-use crate::client::status::StatusFields;
 use crate::client::streams::decode_appended_to_stream;
 use crate::client::window::{AppendResult, Window};
+use crate::status::report::Status;
 use crate::transport::await_optional;
 use crate::wire::messages::Request;
 use crate::wire::request::{Outcome, Reason, Sequence};
@@ -452,12 +452,12 @@ impl AppenderTask {
     }
 }
 
-/// Requests the status of `server` until it responds. `None` if its version reports no limit.
+/// Requests the status of `server` until it responds. `None` if it reports no limit, as a witness.
 async fn fetch_record_limit(cluster: Arc<Cluster>, server: String) -> Option<usize> {
     loop {
         let response = cluster.request_from_server(&server, &Request::Status).await;
         if let Ok(status) = response.and_then(decode_json_text) {
-            return StatusFields::from_text(&status).record_bytes_max;
+            return Status::from_json(&status).ok()?.record_bytes_max;
         }
         sleep(LIMIT_RETRY_PAUSE).await;
     }

@@ -677,14 +677,14 @@ async fn many_calls_make_one_connection() {
 async fn nodes_are_asked_by_name() {
     let fake = Fake::new();
     let client = client(&fake).await;
-    assert!(client.status().await.expect("it is up").starts_with("{\"at\":\"a\""));
-    assert!(client.status_of("c").await.expect("it is up").starts_with("{\"at\":\"c\""));
+    assert!(client.status().await.expect("it is up").contains("\"zone\":\"a\""));
+    assert!(client.status_of("c").await.expect("it is up").contains("\"zone\":\"c\""));
     assert_eq!(client.promote("c", false).await.as_deref(), Ok("{}"));
     assert!(client.append(&records(&["x"]), AppendOptions::default()).await.is_ok());
     assert_eq!(client.status_of("unknown").await.map_err(|e| e.outcome()), Err(Outcome::Retryable));
     fake.with(|world| world.up.remove("a"));
     let other = client.status().await.expect("others are up");
-    assert!(!other.starts_with("{\"at\":\"a\""), "{other}");
+    assert!(!other.contains("\"zone\":\"a\""), "{other}");
 }
 
 /// The machine sleeps when appends have waited for nearly 30 s, and their lanes break after it

@@ -5,8 +5,8 @@ use cairnlog_engine::replica::LeaderId;
 use cairnlog_engine::{Lsn, LsnRange};
 
 use super::*;
-use crate::driver::node_status::FollowerStatus;
 use crate::protocol::members::Members;
+use crate::status::report::FollowerStatus;
 
 const MISSED_MS: u64 = 2500;
 

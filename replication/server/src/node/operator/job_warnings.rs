@@ -24,7 +24,7 @@ async fn run(log: Weak<Log>) {
         tokio::time::sleep_until(ticks::next(CHECK_INTERVAL)).await;
         let Some(log) = log.upgrade().filter(|log| !log.context.is_shutting_down()) else { return };
         for job in log.jobs().take_warnings() {
-            let has_own_event = WITH_OWN_EVENT.map(Job::name).contains(&job.name);
+            let has_own_event = WITH_OWN_EVENT.map(Job::name).contains(&job.name.as_str());
             if let Some(reason) = job.problem()
                 && (job.is_overdue || !has_own_event)
             {

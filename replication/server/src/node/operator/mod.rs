@@ -2,6 +2,7 @@
 //! erasure.
 
 mod asking;
+mod at_risk;
 pub(super) mod backup;
 mod compaction;
 mod due;

@@ -6,11 +6,17 @@ use std::time::Duration;
 use cairnlog_engine::streams::ReplicaStreams;
 use cairnlog_engine::{Lsn, Stats};
 
+use super::at_risk::AtRisk;
 use super::readiness::{Readiness, RegisteredLeader};
+use crate::dates_ahead::{DatesAhead, NotedDates};
 use crate::driver::node_status::NodeStatus;
 use crate::node::{LocalNode, Log, NodeContext};
 use crate::protocol::node_id::NodeId;
-use crate::status::report::{FollowerStatus, MismatchStatus, Role, StandbyStatus, Status, VERSION};
+use crate::status::report::{
+    CertificateReport, FollowerStatus, MismatchStatus, NotedPeriod, Role, StandbyStatus, Status,
+    VERSION,
+};
+use crate::status::streams::{CompactionProgress, StreamsStatus};
 use crate::transport::CertificateStatus;
 
 /// The event loop runs at least ten times a second. After this time without a run, it is stuck.
@@ -48,26 +54,35 @@ impl LocalNode {
     fn status_without_log(&self) -> Status {
         let certificates = self.context.certificates();
         Status {
-            node_id: self.context.config.node.get(),
-            version: VERSION,
-            build_commit: self.context.config.build_commit.clone(),
-            zone: self.context.config.zone.clone(),
-            leader_priority: self.context.config.leader_priority,
             role: Role::Learner,
             is_forming: true,
             is_live: true,
             not_ready_because: Some(self.why_not_open(&certificates)),
-            record_bytes_max: self.context.record_bytes_max(),
             log_bytes: self.closed_bytes(),
-            certificates,
-            links: self.context.peers.links(),
-            events: self.context.event_sink.counts(),
-            ..Status::default()
+            ..self.context.status(&certificates)
         }
     }
 }
 
 impl NodeContext {
+    /// A status with the fields that do not depend on the state of the log.
+    fn status(&self, certificates: &[CertificateStatus]) -> Status {
+        let links = self.peers.links();
+        Status {
+            node_id: self.config.node.get(),
+            version: VERSION.to_owned(),
+            build_commit: self.config.build_commit.clone(),
+            zone: self.config.zone.clone(),
+            leader_priority: self.config.leader_priority,
+            record_bytes_max: self.record_bytes_max(),
+            certificates: certificates.iter().map(CertificateReport::from).collect(),
+            connected: links.iter().map(|link| link.node_id).collect(),
+            links,
+            events: self.event_sink.counts(),
+            ..Status::default()
+        }
+    }
+
     /// The certificates of this node, and those of the connected nodes.
     pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
         let mut certificates = self.endpoint.security().certificates();
@@ -102,6 +117,11 @@ impl Log {
             .falls_behind_because()
             .or_else(|| self.backup.falls_behind_because().map(str::to_owned));
         status.headroom_bytes = self.replica().headroom_bytes();
+        if let Some(at_risk) = AtRisk::of(&status, protocol.second_copy) {
+            status.at_risk_records = Some(at_risk.records);
+            status.at_risk_bytes = Some(at_risk.bytes);
+            status.at_risk_ms = Some(at_risk.ms);
+        }
         status.survival = self.survival(&protocol, &status);
         if let Some(survival) = &status.survival {
             status.failover_ms = survival.without.get(&status.node_id).copied().flatten();
@@ -125,11 +145,6 @@ impl Log {
         };
 
         Status {
-            node_id: self.context.config.node.get(),
-            version: VERSION,
-            build_commit: self.context.config.build_commit.clone(),
-            zone: self.context.config.zone.clone(),
-            leader_priority: self.context.config.leader_priority,
             role: protocol.role,
             leader: protocol.leader.map(NodeId::get),
             leader_address: protocol.leader.and_then(|leader| self.context.address_of(leader)),
@@ -137,7 +152,6 @@ impl Log {
             members: protocol.joined_members().map(NodeId::get).collect(),
             awaited: self.membership.awaited_voters(protocol),
             leader_heard_ms: protocol.heard_ms.into_iter().chain(protocol.led_ms).min(),
-            second_copy: protocol.second_copy,
             log_id: Some(self.storage.identity().log_id),
             first_lsn: stats.first_lsn.get(),
             durable_lsn: stats.durable_lsn.get(),
@@ -153,12 +167,11 @@ impl Log {
             clock_ahead_ms: self.context.peers.clocks.ahead_ms(),
             dates_ahead_ms: self.context.peers.clocks.dates_ahead_ms(self.engine()),
             dates_ahead_because: self.context.peers.clocks.dates_ahead_because(self.engine()),
-            dates_noted: self.context.peers.clocks.noted_dates(),
+            dates_noted: noted_periods(self.context.peers.clocks.noted_dates()),
             log_bytes: stats.segment_bytes,
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),
             format_level: Some(ReplicaStreams::format_level(self.replica())),
-            record_bytes_max: self.context.record_bytes_max(),
             append_p50_ms: latency.map(|latency| latency.p50_ms),
             append_p99_ms: latency.map(|latency| latency.p99_ms),
             damaged_segments: self.replica().damaged_segments(),
@@ -168,18 +181,18 @@ impl Log {
             learners_behind_bytes: protocol.learners_behind_bytes.clone(),
             learners_catch_up_ms: protocol.learners_catch_up_ms.clone(),
             standbys: self.standby_statuses(protocol),
-            certificates,
             archive: Some(self.engine().archive()),
             backup: self.backup.status(),
-            streams: self.streams.get().map(ReplicaStreams::summary),
-            compaction: self.compaction_switch.reported_status(self.streams.get()),
+            streams: self.streams.get().map(ReplicaStreams::summary).map(StreamsStatus::from),
+            compaction: self
+                .compaction_switch
+                .reported_status(self.streams.get())
+                .map(CompactionProgress::from),
             compaction_refused_because: self.compaction_switch.refusal(),
             jobs: self.engine().jobs(),
             counters: counters(&stats, protocol),
-            links: self.context.peers.links(),
-            events: self.context.event_sink.counts(),
             // The server adds what concerns the whole process.
-            ..Status::default()
+            ..self.context.status(&certificates)
         }
     }
 
@@ -212,6 +225,14 @@ fn why_it_refuses(protocol: &NodeStatus) -> Option<String> {
         Some(conflict) => Some(conflict.to_string()),
         None => protocol.refused.clone().or_else(|| protocol.quorum_refusal()),
     }
+}
+
+fn noted_periods(noted: NotedDates) -> Vec<NotedPeriod> {
+    let mut periods = Vec::new();
+    for DatesAhead { first_seen_ms, last_seen_ms, dated_ms } in noted.periods {
+        periods.push(NotedPeriod { first_seen_ms, last_seen_ms, dated_ms });
+    }
+    periods
 }
 
 fn mismatch_statuses(protocol: &NodeStatus) -> Vec<MismatchStatus> {

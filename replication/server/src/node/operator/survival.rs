@@ -1,10 +1,10 @@
-//! Collects what `crate::status::survival` needs besides the state of the event loop: the epoch
+//! Collects what `crate::survival` needs besides the state of the event loop: the epoch
 //! store, the witness, the connections of the peers, the acknowledgements and the backup.
 
 use crate::driver::node_status::NodeStatus;
 use crate::node::{Log, NodeContext};
-use crate::status::report::Status;
-use crate::status::survival::{Cluster, EpochStore, Records, Survival, Witness};
+use crate::status::report::{Status, Survival};
+use crate::survival::{Cluster, EpochStore, Records, Witness};
 
 impl Log {
     /// `None` unless this node leads. `status` has all fields that do not derive from the result.
@@ -17,7 +17,7 @@ impl Log {
         let records = Records {
             first_lsn: status.first_lsn,
             acknowledged_lsn: acknowledged_lsn.min(status.end_lsn),
-            safe_lsn: status.end_lsn.saturating_sub(status.at_risk()?.records),
+            safe_lsn: status.end_lsn.saturating_sub(status.at_risk_records?),
             backup_lsn: status
                 .backup
                 .as_ref()

@@ -8,7 +8,7 @@ use super::facts::{CONNECTED, Facts, node_ids_of};
 use super::{Peers, PeersState};
 use crate::protocol::members::MEMBERS_MAX;
 use crate::protocol::node_id::NodeId;
-use crate::status::survival::Cut;
+use crate::survival::Cut;
 
 /// A node that has started connects to all others within this time.
 const CONNECTING_MAX: Duration = Duration::from_secs(5);

@@ -182,8 +182,7 @@ pub(super) async fn effects_of_limits(entry: &LogEntry, node: &LocalNode) -> Vec
     if let Some(age) = entry.retain_seconds {
         removed.push(format!("records older than {age} s"));
     }
-    let freed_bytes = status.archive.as_ref().map_or(0, |archive| archive.compacted_saved_bytes);
-    let log_bytes = status.log_bytes.saturating_sub(freed_bytes);
+    let log_bytes = status.unpacked_file_bytes();
     if let Some(limit) = entry.retain_bytes
         && let Some(excess) = log_bytes.checked_sub(limit)
     {

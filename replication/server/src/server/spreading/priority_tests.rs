@@ -148,7 +148,7 @@ fn no_two_nodes_prefer_each_other() {
 async fn until_led_by(servers: &[Server], wanted: &[u64]) {
     let leaders = |server: &Server| {
         let status = server.status();
-        let others = status.logs.iter().map(|log| log.status.leader);
+        let others = status.logs.iter().map(|log| log.leader);
         std::iter::once(status.leader).chain(others).flatten().collect::<Vec<u64>>()
     };
     let start = Instant::now();

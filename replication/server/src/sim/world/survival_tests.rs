@@ -10,7 +10,8 @@ use crate::protocol::node_id::NodeId;
 use crate::sim::check::DiskState;
 use crate::sim::network::{Network, Weather};
 use crate::sim::random::Random;
-use crate::status::survival::{Cluster, EpochStore, Records, Survival};
+use crate::status::report::Survival;
+use crate::survival::{Cluster, EpochStore, Records};
 
 /// The first leader has settled by this time.
 const SETTLED_MS: u64 = 2000;

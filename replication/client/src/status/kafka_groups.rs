@@ -2,14 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The status field `kafka_groups`. A node that serves Kafka's clients has it if its version has
-/// the new group protocol.
+/// The status field `kafka_groups`. A node has it if it serves Kafka's clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct KafkaGroups {
     /// Whether a group has had the new protocol.
     pub in_use: bool,
-    /// The other nodes that serve Kafka's clients without that protocol.
+    /// Always empty: every supported version has that protocol.
     pub older_nodes: Vec<u64>,
     /// On the leader of log 1: the subscribed partitions that a limit keeps from their groups.
     pub unassigned_partitions: u64,

@@ -14,12 +14,10 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-
-use super::parsed::ParsedSurvival;
 use crate::driver::voters::{Voter, VoterState, Voters};
 use crate::protocol::members::commit_quorum;
 use crate::protocol::node_id::NodeId;
+use crate::status::report::Survival;
 
 /// The round trips from an election timeout to the first commit: PreVote, vote, the start of the
 /// flow, and its first batch.
@@ -29,26 +27,8 @@ const STORE_MS_MAX: u64 = 500;
 const STORE_ROUND_TRIPS: u64 = 4;
 /// A follower that is late causes a warning only after this time.
 const LASTING_MS: u64 = 5000;
-
-/// The field `survival` of the status.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Survival {
-    /// How many replicas should vote.
-    pub(crate) voters: usize,
-    /// How many nodes may fail, whichever they are.
-    pub(crate) spare_nodes: usize,
-    /// The longest pause of appends if that many fail. `None` if none may fail.
-    pub(crate) pause_ms: Option<u64>,
-    pub(crate) lost_with_leader: u64,
-    /// `None` if the end of the backup is unknown.
-    pub(crate) lost_with_cluster: Option<u64>,
-    /// The pause if one node fails, by its ID. `None` if appends would not resume.
-    pub(crate) without: BTreeMap<u64, Option<u64>>,
-    /// See [`Cluster::critical_zones`].
-    pub(crate) critical_zones: Vec<String>,
-    /// Why the log survives less than it was set up for.
-    pub(crate) warning: Option<String>,
-}
+/// A follower for which appends would wait longer than this is too far behind.
+const CATCH_UP_MS_MAX: u64 = 5000;
 
 /// The store that grants epochs.
 #[derive(Clone, Debug)]
@@ -93,7 +73,7 @@ pub(crate) struct Records {
     pub(crate) first_lsn: u64,
     /// The end of the records that were acknowledged at any level.
     pub(crate) acknowledged_lsn: u64,
-    /// The end of the records that are not at risk; see `Status::at_risk`.
+    /// The end of the records that are not at risk; see `Status::at_risk_records`.
     pub(crate) safe_lsn: u64,
     /// The end of what the backup can restore; 0 without one. `None` if that is unknown.
     pub(crate) backup_lsn: Option<u64>,
@@ -321,7 +301,7 @@ fn lasting_defect(voter: &Voter) -> Option<String> {
         _ if voter.late_ms < LASTING_MS => return None,
         VoterState::Silent => "does not respond to heartbeats",
         VoterState::Unmeasured => "stores no records. Check its network and its disk",
-        VoterState::Counts { drain_ms } if drain_ms > ParsedSurvival::CATCH_UP_MS_MAX => {
+        VoterState::Counts { drain_ms } if drain_ms > CATCH_UP_MS_MAX => {
             let seconds = drain_ms / 1000;
             return Some(format!(
                 "would first need {seconds} s to catch up. Check its network and its disk, or \

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::parsed::ParsedStatus;
+use super::report::Status;
 
 /// Token files may differ for this long after a change, while the nodes reload them.
 const TOKEN_ROLLOUT_MS: u64 = 10_000;
@@ -29,7 +29,6 @@ pub struct SharedSettings {
 
 /// A shared setting in which other nodes differ from this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct SettingDifference {
     /// The name of the setting.
     pub setting: String,
@@ -43,7 +42,6 @@ pub struct SettingDifference {
 
 /// The value of a shared setting on another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct OtherValue {
     /// The other node.
     pub node_id: u64,
@@ -56,12 +54,13 @@ impl SharedSettings {
     pub const KAFKA: &str = "kafka";
     /// The name of the content of the token file.
     pub const TOKENS: &str = "tokens";
-    /// The name of the digest of `names.toml`. A node that reports none, as an older one does,
-    /// accepts every certificate, and forwards its requests.
+    /// The name of the digest of `names.toml`. A node that reports none accepts every certificate,
+    /// and forwards its requests.
     pub const NAMES: &str = "names";
 
     /// `values` are those that the node reports.
-    pub(crate) fn new(
+    #[must_use]
+    pub fn new(
         node_id: u64,
         mut values: BTreeMap<String, String>,
         tokens_age_ms: u64,
@@ -77,17 +76,17 @@ impl SharedSettings {
     }
 
     /// The value of [`SharedSettings::TOKENS`]. Only the number of tokens is ever shown.
-    pub(crate) fn tokens(count: u64, fingerprint: &str) -> String {
+    #[must_use]
+    pub fn tokens(count: u64, fingerprint: &str) -> String {
         format!("{count} {fingerprint}")
     }
 
-    /// The settings that a status reveals. Older versions report them in no other way.
+    /// The settings that a status reveals, also about nodes that are not connected to each other.
     #[must_use]
-    pub fn of_status(status: &ParsedStatus) -> SharedSettings {
-        let node_id = status.node_id.unwrap_or_default();
-        let mut settings = SharedSettings { node_id, ..SharedSettings::default() };
+    pub fn of_status(status: &Status) -> SharedSettings {
+        let mut settings = SharedSettings { node_id: status.node_id, ..SharedSettings::default() };
         if !status.is_witness() {
-            let value = Self::switch(!status.advertised.kafka.is_empty());
+            let value = Self::switch(!status.kafka_addresses().is_empty());
             settings.values.insert(Self::KAFKA.to_owned(), value);
         }
         if let Some(file) = &status.token_file {
@@ -95,19 +94,15 @@ impl SharedSettings {
             settings.values.insert(Self::TOKENS.to_owned(), value);
             settings.tokens_age_ms = file.age_ms;
         }
-        // A node that is still opening its log reports neither field.
-        if status.certificates.is_some() {
-            let digest = status.names_digest.as_deref().unwrap_or(NO_NAMES);
-            settings.values.insert(Self::NAMES.to_owned(), digest.to_owned());
-        }
-        let members = status.members.as_deref().unwrap_or_default();
-        settings.exempt_unless_voter(members, &status.awaited);
+        let digest = status.names_digest.as_deref().unwrap_or(NO_NAMES);
+        settings.values.insert(Self::NAMES.to_owned(), digest.to_owned());
+        settings.exempt_unless_voter(&status.members, &status.awaited);
         settings
     }
 
     /// A standby or a removed node cannot lead, so this drops all its settings but those for
     /// access. While no members are known, any node may become one.
-    pub(crate) fn exempt_unless_voter(&mut self, members: &[u64], awaited: &[u64]) {
+    pub fn exempt_unless_voter(&mut self, members: &[u64], awaited: &[u64]) {
         let is_voter = members.contains(&self.node_id) || awaited.contains(&self.node_id);
         if !is_voter && !members.is_empty() {
             self.values.retain(|name, _| name == Self::TOKENS || name == Self::NAMES);
@@ -176,8 +171,6 @@ fn shown(setting: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     /// Nodes 1, 2 and so on with these values of one setting. With "", a node does not report it.
@@ -232,10 +225,11 @@ mod tests {
     fn the_kafka_listener_of_a_standby_does_not_matter() {
         let minority_with = |listening: u64| {
             let nodes = [1_u64, 2, 7].map(|node_id| {
-                let kafka = if node_id == listening { vec!["a:9092"] } else { Vec::new() };
-                let status =
-                    json!({"node_id": node_id, "members": [1, 2], "advertised": {"kafka": kafka}});
-                SharedSettings::of_status(&ParsedStatus::from(status))
+                let mut status = Status { node_id, members: vec![1, 2], ..Status::default() };
+                if node_id == listening {
+                    status.advertised.insert("kafka".to_owned(), vec!["a:9092".to_owned()]);
+                }
+                SharedSettings::of_status(&status)
             });
             minority_of(&nodes)
         };
