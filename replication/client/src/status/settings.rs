@@ -21,10 +21,11 @@ const NO_NAMES: &str = "none";
 /// The shared settings of one node.
 #[derive(Clone, Debug, Default)]
 pub struct SharedSettings {
-    pub(crate) node_id: u64,
-    pub(crate) values: BTreeMap<String, String>,
+    /// The node that has these settings.
+    pub node_id: u64,
+    values: BTreeMap<String, String>,
     /// For how long the node has had its value of [`SharedSettings::TOKENS`].
-    pub(crate) tokens_age_ms: u64,
+    tokens_age_ms: u64,
 }
 
 /// A shared setting in which other nodes differ from this one.
