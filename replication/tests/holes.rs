@@ -51,13 +51,13 @@ impl Nodes {
             let key = if KEPT.contains(&offset) { body.as_str() } else { "1202" };
             part = part.whole(NewRecord::new(body.as_str()).key(key));
         }
-        nodes.append_when_supported(part).await;
+        nodes.append(part).await.unwrap();
         nodes
     }
 
     async fn start_cleaned(count: u64) -> Nodes {
         let nodes = Nodes::start(count).await;
-        nodes.append_when_supported(keep_last_per_key()).await;
+        nodes.append(keep_last_per_key()).await.unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
         while nodes.client.stream_info("a").await.unwrap().kept_records() > KEPT.len() as u64 {
             assert!(Instant::now() < deadline, "no pass has run");
@@ -69,16 +69,6 @@ impl Nodes {
 
     async fn append(&self, part: StreamAppend<'_>) -> Result<(), ClientError> {
         self.client.append_to_streams(&[part], AppendOptions::default()).await.map(drop)
-    }
-
-    /// Appends once the leader knows the versions of all nodes.
-    async fn append_when_supported(&self, part: StreamAppend<'_>) {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while let Err(error) = self.append(part.clone()).await {
-            let may_pass = error.to_string().contains("not connected");
-            assert!(may_pass && Instant::now() < deadline, "{error}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
     }
 
     async fn offsets(&self, options: StreamReadOptions) -> Vec<u64> {
