@@ -30,6 +30,8 @@ pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings}
 pub use crate::storage_error::StorageError;
 #[doc(inline)]
 pub use crate::text_file::{decode_stream, decode_text, decode_utf8, describe_lookalike};
+#[doc(inline)]
+pub use crate::transport::Limits;
 #[doc(hidden)]
 pub use crate::transport::bare_endpoint;
 #[doc(inline)]
