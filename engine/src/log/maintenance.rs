@@ -28,7 +28,6 @@ use crate::directory::consumer_files;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::format::superblock::CELL_BYTES_MAX;
-use crate::format::version::LEVEL_CURRENT;
 use crate::jobs::Job;
 use crate::{ChangeError, IoFailure};
 
@@ -162,11 +161,6 @@ impl LogShared {
     pub(crate) fn seal_now(&self) -> Result<(), ChangeError> {
         let mut maintenance = self.maintenance.lock_for_change()?;
         self.seal_finished_segments(&mut maintenance).map_err(ChangeError::NotTaken)
-    }
-
-    /// Durably makes this a log with streams.
-    pub(crate) fn enable_streams(&self) -> Result<(), ChangeError> {
-        self.raise_level(LEVEL_CURRENT)
     }
 
     /// Raises the format level (the version of the on-disk format). New batches use the level only

@@ -129,7 +129,7 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         what: "envelopes: a snapshot leaves the level of the superblock",
         edits: &[(
             "streams/checkpoint/copied.rs",
-            "Ok(true) => shared.enable_streams()?,",
+            "Ok(true) => ReplicaStreams::switch_on(replica)?,",
             "Ok(true) => {}",
         )],
         test: "all::streams::levels::a_snapshot_raises_the_level_before_it_is_installed",

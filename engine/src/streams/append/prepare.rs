@@ -7,6 +7,7 @@ use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::ReadError;
 use crate::format::envelope::StreamTime;
+use crate::format::version::LEVEL_CURRENT;
 use crate::log::shared::LogShared;
 use crate::streams::error::{Prerequisite, StreamError};
 use crate::streams::replica_streams::ReplicaStreams;
@@ -98,7 +99,7 @@ impl ReplicaStreams {
     /// The superblock cannot be written, or the record cannot be read.
     pub fn fulfill(&self, prerequisite: Prerequisite) -> Result<(), StreamError> {
         match prerequisite {
-            Prerequisite::Streams => Ok(self.log.shared().enable_streams()?),
+            Prerequisite::Streams => Ok(self.log.shared().raise_level(LEVEL_CURRENT)?),
             Prerequisite::LastRecord(lsn) => self.load_last_time(lsn),
         }
     }

@@ -31,7 +31,7 @@ impl ReplicaStreams {
         let has_table = open_transfer(&*shared.disk, state_lsn, shared.log_id)
             .and_then(|mut transfer| StreamTable::is_saved_in(&mut transfer));
         match has_table {
-            Ok(true) => shared.enable_streams()?,
+            Ok(true) => ReplicaStreams::switch_on(replica)?,
             Ok(false) => {}
             // The snapshot has no checkpoint, or the installation refuses it for lack of one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -56,7 +56,7 @@ impl ReplicaStreams {
         open_transfer(&*shared.disk, lsn, shared.log_id)
             .and_then(|mut transfer| StreamTable::is_saved_in(&mut transfer))
             .map_err(|error| ChangeError::NotTaken(failed(error)))?;
-        shared.enable_streams()?;
+        ReplicaStreams::switch_on(replica)?;
         shared.horizon.install_checkpoint(shared, lsn)
     }
 

@@ -41,6 +41,7 @@ use super::shared::{LiveTable, Streams, TableGuard, leads, timeline_of};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, PendingEnds, StreamInfo, StreamPage};
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
+use crate::format::version::LEVEL_CURRENT;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::Replica;
@@ -132,7 +133,7 @@ impl ReplicaStreams {
     /// # Errors
     /// The superblock cannot be written.
     pub fn switch_on(replica: &Replica) -> Result<(), ChangeError> {
-        replica.log().shared().enable_streams()
+        replica.log().shared().raise_level(LEVEL_CURRENT)
     }
 
     /// Applies the committed records to the table.
