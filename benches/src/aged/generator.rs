@@ -88,7 +88,8 @@ struct Generator<'a> {
 
 impl<'a> Generator<'a> {
     fn run(&self) -> Result<()> {
-        create_topics(&self.start("topics", &[QUIET, SHORT_SEGMENTS, "--pack off"])?)?;
+        // The creation of 900 partitions is one batch, which no short segment holds.
+        create_topics(&self.start("topics", &[QUIET, "--segment-bytes 512KiB --pack off"])?)?;
         if self.size != Size::New {
             self.write_dropped()?;
             self.write_compacted()?;

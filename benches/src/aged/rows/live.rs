@@ -73,7 +73,7 @@ fn claim(server: &Server<'_>) -> Result<Cost> {
     let skip_history = StreamAppend::to(ORDERS).committing("worker", end_offset(server)?);
     server.writer()?.append(&[skip_history])?;
     let mut http = server.http()?;
-    let request = json!({"consumer": "worker", "stream": ORDERS, "wait": 30});
+    let request = json!({"consumer": "worker", "stream": format!("{ORDERS}~0"), "wait": 30});
     deliver(server, |record| {
         let claim = http.post("/v1/log/claim", &request)?;
         if claim["records"][0]["body"] != record {
