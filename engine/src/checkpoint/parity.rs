@@ -3,7 +3,7 @@
 //!
 //! Invariant CHECKPOINT-PARITY-1. Parity can reproduce the names of streams, so it has no file of
 //! its own: any version that erases a checkpoint erases its parity. Test:
-//! `an_erasure_by_a_release_without_parity_leaves_no_parity`.
+//! `an_erasure_by_the_last_release_leaves_no_parity`.
 //!
 //! Bounds: as for the parity of a segment. A checkpoint above [`DATA_BYTES_MAX`] has no parity.
 

@@ -45,12 +45,12 @@ pub(super) const GAPS: &[Mutation] = &[
         test: "all::a_line_of_an_older_file_is_partly_kept",
     },
     Mutation {
-        what: "gaps: a released client is told to retry at a gap",
+        what: "gaps: a search by time is told to retry at a gap",
         edits: &[(
             "../../replication/server/src/node/read/cursor.rs",
             "out_of_range(range.start, range.end..self.committed_lsn().max(range.end), &cause)",
             "failure(Outcome::Retryable, Reason::Storage, cause)",
         )],
-        test: "all::old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps",
+        test: "all::a_search_by_time_does_not_skip_a_gap",
     },
 ];

@@ -4,9 +4,9 @@
 //! client only by a request that is no longer served.
 //!
 //! Invariants
-//!  VERSION-1. A node or a request from before [`VERSION_MIN`] gets a refusal that names the upgrade
-//!      step. Tests: `transport/greeting/tests.rs`, and `an_old_client_is_told_the_upgrade_step` in
-//!      `tests/envelopes.rs`.
+//!  VERSION-1. A node or a request from before [`VERSION_MIN`] gets a refusal that names the
+//!      upgrade step. Tests: `transport/greeting/tests.rs`, and
+//!      `an_old_client_is_told_the_upgrade_step` in `tests/envelopes.rs`.
 
 use super::request::{Failure, Outcome, Reason};
 
