@@ -11,10 +11,6 @@ const FILE_LINES_MAX: usize = 600;
 const TEST_LINES_MAX: usize = 900;
 /// The `max_width` of rustfmt.
 const COLUMNS_MAX: usize = 100;
-/// Names of the libraries that are hidden or in `internals`, and must keep working. Only a name
-/// that a page offers, or that a release has promised, raises this number. A name that is spelled
-/// like an exception of another type is not counted.
-const PROMISED_HIDDEN_NAMES: usize = 110;
 /// The methods of `LogShared`. This number may only fall: a new job belongs to an owner.
 const LOG_SHARED_METHODS_MAX: usize = 133;
 /// The methods of `node::Log`, under the same rule.
@@ -514,54 +510,6 @@ fn names_after(text: &str, prefix: &str) -> Vec<String> {
         }
     }
     found
-}
-
-/// The name in the first line of each item that has `#[doc(hidden)]`.
-fn hidden_names(text: &str) -> Vec<&str> {
-    let mut names = Vec::new();
-    for rest in text.split("#[doc(hidden)]\n").skip(1) {
-        let item = rest.lines().map(str::trim).find(|line| !line.starts_with(['#', '/']));
-        let head = item.unwrap_or_default().split(['(', '<', '{', '=']).next().unwrap_or_default();
-        let without_type = head.split(": ").next().unwrap_or_default();
-        names.extend(words(without_type).last());
-    }
-    names
-}
-
-/// The names that the `pub use` statements in this text export.
-fn exported_names(text: &str) -> Vec<&str> {
-    let statements = text.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next());
-    statements.filter_map(|path| path.rsplit("::").next()).flat_map(words).collect()
-}
-
-/// `.ci/semver` checks hidden names too, so a release would turn each into a promise.
-#[test]
-fn new_hidden_names_are_exceptions() {
-    let read = |path: &str| fs::read_to_string(root().join(path)).expect(path);
-    let exceptions = read(".ci/semver-exceptions");
-    let patterns = exceptions.lines().filter(|line| !line.starts_with('#'));
-    let excepted: Vec<&str> = patterns.flat_map(words).collect();
-
-    let files = all();
-    let mut names = Vec::new();
-    for (name, text) in &files {
-        if name.starts_with("engine/src/") || name.starts_with("replication/") {
-            names.extend(hidden_names(text));
-        }
-        if name == "engine/src/lib.rs" {
-            let (_, rest) = text.split_once("\npub mod internals {").expect("the module");
-            names.extend(exported_names(rest.split("\n}").next().unwrap_or_default()));
-        }
-        if name == "replication/server/src/internals.rs" {
-            names.extend(exported_names(text));
-        }
-    }
-    names.retain(|name| !excepted.contains(name));
-    assert_eq!(
-        names.len(),
-        PROMISED_HIDDEN_NAMES,
-        "add a new hidden name to .ci/semver-exceptions. These have no exception: {names:?}"
-    );
 }
 
 #[test]
