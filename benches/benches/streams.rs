@@ -8,8 +8,8 @@ use std::hint::black_box;
 
 use cairnlog_benches::load::record_of;
 use cairnlog_benches::scratch::ScratchDir;
-use cairnlog_engine::streams::{StreamAppend, StreamSettings};
-use cairnlog_engine::{Config, StreamLog};
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 
 const STREAMS: usize = 1000;

@@ -10,8 +10,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use cairnlog_engine::Verdict;
-use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
-use cairnlog_engine::format::version::Fault;
+use cairnlog_engine::errors::{AppendError, ChangeError, Fault, OpenError, ReadError};
 use cairnlog_replication::backup::has_unfinished_restore;
 use cairnlog_replication::{ClientError, ErrorKind, Outcome, ServerError, StreamError};
 

@@ -3,9 +3,9 @@
 
 use std::io::{self, ErrorKind};
 
+use crate::ConsumerError;
 use crate::errors::{
-    AppendError, ChangeError, ConfigError, ConsumerError, IoFailure, OpenError, ReadError,
-    StateError,
+    AppendError, ChangeError, ConfigError, IoFailure, OpenError, ReadError, StateError,
 };
 use crate::offline::{ForkError, RepairError};
 use crate::streams::StreamError;
@@ -52,7 +52,7 @@ pub enum EngineError {
     /// A call of a [`Consumer`](crate::Consumer) failed.
     #[error(transparent)]
     Consumer(#[from] ConsumerError),
-    /// A call of a [`StreamLog`](crate::StreamLog) failed.
+    /// A call of a [`StreamLog`](crate::streams::StreamLog) failed.
     #[error(transparent)]
     Stream(#[from] StreamError),
     /// A call of a [`StateLog`](crate::StateLog) failed.

@@ -24,15 +24,16 @@
 //!   when the record is durable, and [`Log::append_async`] does the same in async code.
 //! - [`Records`] iterates over records, and [`Tail`] waits for new ones. [`LogReader`] reads a log
 //!   that another process writes, and a [`Consumer`] remembers how far it has read.
-//! - [`StreamLog`] keeps any number of named streams of records in one log.
+//! - `streams::StreamLog` keeps any number of named streams of records in one log.
 //! - [`StateLog`] keeps a [`StateMachine`], such as a map, with its log, and restores it from
 //!   checkpoints. It is the way to keep a state: it applies the records of all writers in order,
 //!   and drops those that its checkpoints cover.
 //!
-//! [`EngineError`] holds any error of these types. The single errors are in [`errors`], tools for
-//! logs that are not open in [`offline`], and the types that only a log with several replicas needs
-//! in [`replica`]. The other crates of Cairnlog also use [`internals`], which is not meant for new
-//! programs.
+//! [`EngineError`] holds any error of these types. The single errors are in [`errors`], and tools
+//! for logs that are not open in [`offline`].
+//!
+//! [`replica`] and `streams::server` have what a server needs for a log with several replicas.
+//! They follow the needs of `cairnlog-replication`, and may change in any release.
 //!
 //! # Example
 //!
@@ -73,17 +74,6 @@
 //! - `tracing`: events about the open, failures, damage and dropped records, for the crate
 //!   `tracing`.
 //!
-//! # Frozen parts
-//!
-//! These parts keep working and get bug fixes, but no new features. Prefer the alternative in new
-//! programs.
-//!
-//! | frozen | alternative |
-//! | --- | --- |
-//! | `raft_log` for the pre-release of openraft 0.10 | `raft_log` for openraft 0.9 |
-//! | [`disk::Mapping`], which copies and no longer maps | [`disk::DiskFile::read_at`] |
-//! | hidden and deprecated names | the names on these pages |
-//!
 //! # Format
 //!
 //! [`mod@format`] describes the bytes on disk.
@@ -123,21 +113,18 @@ mod sync;
 mod wal;
 
 pub use config::{Config, RECORD_BYTES_MAX};
-pub use consumer::Consumer;
+pub use consumer::{Consumer, ConsumerError};
 pub use engine_error::EngineError;
 pub use error::{RecoveryReport, Verdict};
 pub use log::{Log, OrderedAppender, Ticket};
 pub use lsn::{Lsn, LsnRange};
 pub use read::{LogReader, Records, ReverseRecords, Tail};
 pub use record::{Record, RecordRef};
-pub use state_log::{CheckpointPolicy, StateLog, StateLogOptions, StateMachine};
-#[doc(inline)]
-pub use streams::StreamLog;
+pub use state_log::{StateLog, StateLogOptions, StateMachine};
 
 /// The errors of the engine. The documentation of each variant explains what to do next.
 pub mod errors {
     pub use crate::config::ConfigError;
-    pub use crate::consumer::ConsumerError;
     pub use crate::error::{
         AppendError, ChangeError, Corruption, IoFailure, OpenError, ReadError, is_of_the_medium,
     };
@@ -157,91 +144,11 @@ pub mod answers {
     pub use crate::stats::{Archive, Stats};
 }
 
-/// What the crates of Cairnlog share with each other.
-///
-/// **This module carries no promise for new programs.** It is public because the replication crate
-/// and the `cairnlog` command are built on it. What was released keeps working, but anything that
-/// is added here may change in any version. To embed streams, use [`StreamLog`].
-///
-/// | item | used for |
-/// | --- | --- |
-/// | [`ReplicaStreams`](internals::ReplicaStreams) and its types | the streams of a replica |
-/// | [`CheckpointSchedule`] | when a checkpoint is due |
-/// | [`Jobs`](internals::Jobs) | the reports of periodic jobs |
-/// | `JobControl`, with the feature `sim` | tests that pause and await these jobs |
-/// | [`SegmentLengths`](internals::SegmentLengths) | the distance between two positions |
-/// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
-/// | [`StreamHistory`](internals::StreamHistory) and its types | single streams in a backup |
-/// | [`leaves_directory_empty`] | files that a log ignores |
-/// | [`sync_directory`](internals::sync_directory) and others | calls that differ by system |
-///
-/// The same holds for what this documentation hides: some methods of public types, the macros
-/// `layout!` and `setters!`, and the submodules of [`mod@format`].
-pub mod internals {
-    pub use crate::checkpoint::CheckpointSchedule;
-    pub use crate::directory::file_names::{SECRET_FILE_NAME, leaves_directory_empty};
-    pub use crate::disk::heap::{keep_heap_for_append, limit_arenas, trim_heap};
-    pub use crate::disk::os::{disk_space, free_bytes, sync_directory};
-    pub use crate::disk::priority::set_thread_nice;
-    pub use crate::format::compaction_mark::{has_compaction_mark, with_compaction_mark};
-    pub use crate::format::stream_runs::RecordOrigin;
-    pub use crate::jobs::{Job, Jobs};
-    #[cfg(feature = "sim")]
-    pub use crate::log::job_control::JobControl;
-    pub use crate::replica::raw_reader::PackedPart;
-    pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
-    pub use crate::stats::{Backlogs, JobBacklog};
-    pub use crate::streams::server::{
-        AbsentRecords, AllDue, ChangeMark, Cleaner, CleaningLimits, CleaningStep, ClientConnection,
-        ConsumerFilter, DueOperation, Extraction, Fate, FolderRecord, Generation, Hold,
-        InTransaction, KAFKA_LABEL, KeyFinder, KeyRemoval, KeySearch, KeyStep, LackingSearch,
-        LackingStream, Largest, LivingCheck, LivingStreams, LogUsage, MergeStep, MissingRecords,
-        OldestTransaction, OpenTransaction, Prerequisite, ProducerEpoch, ReplayedTable,
-        ReplicaStreams, SavedStreams, StreamChange, StreamHistory, StreamPage, StreamSubmission,
-        StreamTime, StreamUse, TOPIC_NOTE, TransactionFault, TransactionInfo, TransactionOutcome,
-        TransactionQuery, TransactionRequest, Unseen, UnseenCause, UsageEntry, UsageKind,
-        UsageQuery, format_ms, format_seconds, has_deletion, is_server_stream, list_deletions,
-        read_merged, read_merged_batches, skip_streams,
-    };
-}
-
-// These paths at the root are released, and keep working. The modules above document the items.
-#[doc(hidden)]
-pub use answers::{
-    Archive, Buffered, CheckpointReader, ConsumerPosition, DropReason, Dropped, Epoch, EpochEntry,
-    StateReport, StateTicket, Stats, Truncated,
-};
-#[doc(hidden)]
-pub use errors::{
-    AppendError, ChangeError, ConfigError, ConsumerError, Corruption, Fault, IoFailure, OpenError,
-    ReadError, StateError, is_of_the_medium,
-};
-#[doc(hidden)]
-pub use internals::{CheckpointSchedule, leaves_directory_empty};
-#[doc(hidden)]
-pub use offline::{
-    DamagedFile, ForkError, ForkReader, Inspected, RepairError, RepairReport, RepairStep, Salvage,
-    Salvaged, VerifyReport, inspect, inspect_on, repair, repair_copy, repair_copy_on, repair_on,
-    verify, verify_on,
-};
-#[doc(hidden)]
-pub use replica::{
-    BufferRead, BufferedPiece, DirectoryReader, EpochBoundary, Identity, LeaderId, LogEvent,
-    LogStart, Missing, NewLineage, Promise, PromiseError, Raw, RawError, RawReader,
-    RepairedSegment, Replica, SealedDigest, SegmentRepair, SegmentRepairError, TransferWriter,
-    Wanted,
-};
-#[doc(hidden)]
-pub use wal::scan::LogPosition;
-
-// Names of version 0.1.0. They keep working.
-#[doc(hidden)]
-pub use crate::{
-    answers::EpochEntry as StartedEpoch, log::OrderedAppender as InOrder,
-    replica::BufferRead as Fed, replica::BufferedPiece as FedPiece,
-    replica::EpochBoundary as BegunEpoch, replica::LogEvent as News, replica::LogPosition as Place,
-    replica::LogStart as Beginning, replica::RepairedSegment as Spliced,
-    replica::SegmentRepair as Splice, replica::SegmentRepairError as SpliceError,
+// Short paths for the modules of this crate.
+use answers::{Archive, CheckpointReader, ConsumerPosition, Epoch, EpochEntry, Stats};
+use errors::{
+    AppendError, ChangeError, ConfigError, Corruption, Fault, IoFailure, OpenError, ReadError,
+    is_of_the_medium,
 };
 
 // Compiles the examples of README.md.

@@ -469,7 +469,7 @@ impl Log {
 
     /// The first damaged position of each sealed segment that this node cannot repair itself. Get
     /// these records from another replica (see
-    /// [`Replica::repair_segment`](crate::Replica::repair_segment)), restore them, or close the log
+    /// [`Replica::repair_segment`](crate::replica::Replica::repair_segment)), restore them, or close the log
     /// and repair the directory.
     #[must_use]
     pub fn damage(&self) -> Vec<Corruption> {

@@ -312,9 +312,9 @@ impl fmt::Debug for BatchBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Config;
     use crate::disk::sim::SimDisk;
-    use crate::streams::StreamSettings;
-    use crate::{Config, StreamLog};
+    use crate::streams::{StreamLog, StreamSettings};
 
     /// The memory that a record keeps alive.
     fn kept_bytes(record: &Record) -> usize {

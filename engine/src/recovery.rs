@@ -45,8 +45,8 @@ pub(crate) use renew::{OldFile, renew, renew_tail};
 use crate::epoch_history::EpochHistory;
 use crate::format::Superblock;
 use crate::segment::Segment;
-use crate::wal::scan::Chain;
-use crate::{Corruption, Fault, LogPosition, Lsn, Verdict};
+use crate::wal::scan::{Chain, LogPosition};
+use crate::{Corruption, Fault, Lsn, Verdict};
 
 /// The address of a block in the log. Addresses sort in the order of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,6 +6,8 @@
 //! only within one history of the log, which a [`NewLineage`] ends. [The format](crate::format)
 //! describes the files, such as the superblock and forks.
 //!
+//! This module follows the needs of `cairnlog-replication`, and may change in any release.
+//!
 //! Invariants
 //!  REPLICA-1. A promise is in both copies of the superblock before it is acknowledged, and
 //!     promised epochs only increase.
@@ -44,20 +46,21 @@ pub use appending::RawError;
 pub use checkpoint_repair::{CheckpointRepair, WantedCheckpoint};
 pub use directory_reader::DirectoryReader;
 pub use lineage::NewLineage;
-pub use raw_reader::{Raw, RawReader};
+pub use raw_reader::{PackedPart, Raw, RawReader};
 pub use snapshot::{LogStart, TransferWriter};
 
+pub use crate::checkpoint::CheckpointSchedule;
 pub use crate::format::superblock::{LeaderId, Missing};
+pub use crate::jobs::{Job, Jobs};
 pub use crate::log::CompactionHolds;
 pub use crate::replica::segment_repair::{
     RepairedSegment, SegmentRepair, SegmentRepairError, Wanted,
 };
+pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
+pub use crate::stats::{Backlogs, JobBacklog};
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};
 pub use crate::wal::scan::LogPosition;
-#[doc(hidden)]
-pub use crate::wal::writer::LeaderPlan;
-#[doc(hidden)]
-pub use crate::wal::writer::NextSegment;
+pub use crate::wal::writer::{LeaderPlan, NextSegment};
 
 /// A log that is one of several replicas. Use its [`Log`](Replica::log) to read, checkpoint and
 /// trim, and to append while this replica is the leader.
@@ -536,35 +539,4 @@ fn epoch_boundary(shared: &LogShared, entry: &EpochEntry) -> EpochBoundary {
         (segment, offset)
     };
     EpochBoundary { epoch, start, after }
-}
-
-/// Names of version 0.1.0. They keep working.
-#[doc(hidden)]
-#[allow(missing_docs, clippy::missing_errors_doc)]
-impl Replica {
-    #[deprecated = "use `install_snapshot`"]
-    pub fn begin_anew(
-        &self,
-        beginning: &LogStart,
-        kept_lsn: Lsn,
-        state_lsn: Lsn,
-    ) -> Result<Truncated, ChangeError> {
-        self.install_snapshot(beginning, kept_lsn, state_lsn)
-    }
-
-    #[deprecated = "use `clear_data_loss`"]
-    pub fn refilled(&self) -> Result<(), ChangeError> {
-        self.clear_data_loss()
-    }
-
-    #[deprecated = "use `read_buffer`"]
-    #[must_use]
-    pub fn read_feed(&self, from: (u64, u64), bytes_max: usize) -> BufferRead {
-        self.read_buffer(from, bytes_max)
-    }
-
-    #[deprecated = "use `repair_segment`"]
-    pub fn splice(&self, segment: u64) -> Result<SegmentRepair, SegmentRepairError> {
-        self.repair_segment(segment)
-    }
 }

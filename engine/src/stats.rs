@@ -60,7 +60,7 @@ pub struct Stats {
     /// counts again.
     pub damage_found: u64,
     /// Segments repaired with data of other replicas; see
-    /// [`Replica::repair_segment`](crate::Replica::repair_segment).
+    /// [`Replica::repair_segment`](crate::replica::Replica::repair_segment).
     pub segments_spliced: u64,
     /// Bytes that other replicas supplied for these repairs.
     pub spliced_bytes: u64,

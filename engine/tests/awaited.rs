@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::{AppendError, ChangeError};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn, Record, RecordRef, StateLogOptions, StateMachine};
 use futures_core::Stream;
 

@@ -11,11 +11,11 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::{ChangeError, Corruption, OpenError};
 use cairnlog_engine::format::checkpoint::{Kind, file_name};
 use cairnlog_engine::format::segment;
 use cairnlog_engine::format::superblock::{COPY_BYTES, Superblock};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn, RecoveryReport, Verdict};
 
 fn config() -> Config {

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use cairnlog_engine::answers::DropReason;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::JobControl;
+use cairnlog_engine::sim::{JobControl, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn};
 
 const HOUR_MS: u64 = 3600 * 1000;

@@ -21,7 +21,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::BackendChoice;
-use cairnlog_engine::internals::JobControl;
+use cairnlog_engine::sim::JobControl;
 use cairnlog_engine::{Config, Log};
 
 const LOAD: Duration = Duration::from_millis(1000);

@@ -7,11 +7,10 @@ use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::errors::ConsumerError;
 use cairnlog_engine::offline::{Inspected, inspect_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{
-    Config, Log, LogReader, Lsn, RecordRef, StateLog, StateLogOptions, StateMachine,
+    Config, ConsumerError, Log, LogReader, Lsn, RecordRef, StateLog, StateLogOptions, StateMachine,
 };
 
 const RECORD: [u8; 1000] = [7; 1000];

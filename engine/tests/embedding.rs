@@ -13,8 +13,9 @@ use std::io;
 use std::process::Command;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
-use cairnlog_engine::{AppendError, Config, Log, Lsn};
+use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::sim::{OperationKind, SimDisk};
+use cairnlog_engine::{Config, Log, Lsn};
 use serde_json::Value;
 
 /// The manifest of the engine, with what it inherits from the workspace.

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn};
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};

@@ -2,8 +2,12 @@
 
 use std::ops::ControlFlow;
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::*;
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::offline::{
+    ForkError, ForkReader, Inspected, Salvage, Salvaged, inspect_on, verify_on,
+};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::{Log, LogReader, Lsn};
 
 use crate::common::{config as small, sim, within};
 

@@ -1,8 +1,8 @@
 //! Reading the discarded records of a truncation from its fork.
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::offline::{ForkError, ForkReader};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Log, Lsn, Record};
 
 use crate::common::{Model, config};

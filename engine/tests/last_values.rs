@@ -6,11 +6,10 @@ mod oracle;
 mod twin;
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::parse_file_name;
-use cairnlog_engine::internals::CleaningLimits;
-use cairnlog_engine::sim::read_segment;
+use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::StreamLog;
+use cairnlog_engine::streams::server::CleaningLimits;
 
 use self::oracle::{Content, Oracle, key_text, submit};
 

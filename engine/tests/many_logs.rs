@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::{AppendError, ChangeError};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

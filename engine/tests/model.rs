@@ -11,8 +11,8 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{AppendError, ChangeError, ReadError};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange, RecoveryReport, Verdict};
 use proptest::prelude::*;
 

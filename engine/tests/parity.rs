@@ -7,14 +7,13 @@
 
 use std::sync::{Arc, Barrier};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 
-use cairnlog_engine::errors::{Corruption, OpenError, ReadError};
+use cairnlog_engine::errors::{Corruption, Fault, OpenError, ReadError};
 use cairnlog_engine::format::parity::{HEADER_BYTES, Layout, UNIT_BYTES, file_name as parity_name};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::internals::JobControl;
 use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::sim::JobControl;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Records, RecoveryReport, Verdict};
 
 const SEGMENT_BYTES: u64 = 64 << 10;

@@ -7,7 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use cairnlog_engine::Config;
-use cairnlog_engine::internals::{CleaningLimits, trim_heap};
+use cairnlog_engine::disk::trim_heap;
+use cairnlog_engine::streams::server::CleaningLimits;
 use cairnlog_engine::streams::{
     KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamSettings,
 };

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn, Verdict};
 
 use crate::common::{Model, config};
@@ -216,7 +216,8 @@ fn a_power_cut_while_the_tail_is_rewritten() {
             disk.set_free_bytes(cut.is_multiple_of(2).then_some(0));
             disk.cut_at(disk.operations() + second);
             let opened = Log::open_on(Arc::new(disk.clone()), config.clone());
-            let was_cut = !matches!(opened, Ok(_) | Err(cairnlog_engine::OpenError::Full(_)));
+            let was_cut =
+                !matches!(opened, Ok(_) | Err(cairnlog_engine::errors::OpenError::Full(_)));
             drop(opened);
             disk.restart(cut + second);
             disk.set_free_bytes(None);

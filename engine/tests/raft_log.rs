@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::raft_log::RaftLogError;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log};
 
 mod power_cut;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Log, LogReader, Lsn};
 
 use crate::common::{config, sim};

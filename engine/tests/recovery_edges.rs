@@ -1,8 +1,9 @@
 //! Regression tests for rare cases of sealing, trimming and opening.
 
-use cairnlog_engine::disk::sim::{OperationKind, PowerCut, SimDisk};
 use cairnlog_engine::disk::{Access, Aligned, Disk};
-use cairnlog_engine::*;
+use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::sim::{OperationKind, PowerCut, SimDisk};
+use cairnlog_engine::{Log, LogReader, Lsn};
 
 use crate::common::{config as small, sim};
 

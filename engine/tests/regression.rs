@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
-use cairnlog_engine::disk::{Access, Aligned, DiskFile};
-use cairnlog_engine::*;
+use cairnlog_engine::disk::{Access, Aligned, BackendChoice, DiskFile, DurableWrite, OsDisk};
+use cairnlog_engine::errors::{AppendError, OpenError, ReadError};
+use cairnlog_engine::offline::{verify, verify_on};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, Verdict};
 
 use crate::common::hooked::{Call, HookedDisk, Hooks};
 use crate::common::{config as small, sim, within};
@@ -517,7 +519,7 @@ fn producer_runs_count_for_the_batch_length() {
 fn two_threads_can_use_a_log_without_threads() {
     within(60, || {
         let path = scratch("inline");
-        let disk = disk::OsDisk::open(&path, true, disk::BackendChoice::Blocking).unwrap();
+        let disk = OsDisk::open(&path, true, BackendChoice::Blocking).unwrap();
         let (log, _) = Log::open_on(Arc::new(disk), small()).unwrap();
         let log = Arc::new(log);
         let threads: Vec<_> = (0..2)
@@ -549,7 +551,7 @@ fn a_tail_gets_the_last_record() {
         within(60, move || {
             let path = scratch(&format!("tail-{round}"));
             let mut config = Config::with_segment_bytes(64 << 10);
-            config.durable_write = Some(disk::DurableWrite::Dsync);
+            config.durable_write = Some(DurableWrite::Dsync);
             config.watermark_interval_ms = 1;
             let (log, _) = Log::open(&path, config).unwrap();
             let mut tail = log.tail(Lsn::FIRST).unwrap();

@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use crate::common::Parity;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
@@ -24,6 +23,7 @@ use cairnlog_engine::offline::{
     verify_on,
 };
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Verdict};
 
 const SEGMENT_BYTES: u64 = 64 << 10;

@@ -1,7 +1,7 @@
 //! `Records::next_runs` returns the producers of each batch.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Log, Lsn, LsnRange};
 
 use crate::common::{config, sim};

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
 };

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::disk::{Access, Aligned, Disk};
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::format::batch::BatchHeader;
@@ -12,6 +11,7 @@ use cairnlog_engine::format::fork::{ForkHeader, HEADER_BYTES};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::superblock::{COPY_BYTES, Superblock};
 use cairnlog_engine::offline::{Inspected, inspect_on, verify_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Verdict};
 
 mod beside;

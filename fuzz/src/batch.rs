@@ -18,7 +18,7 @@ use cairnlog_engine::format::batch::{
 use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest};
 use cairnlog_engine::format::stream_runs::stream_runs;
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES};
-use cairnlog_engine::internals::LivingStreams;
+use cairnlog_engine::streams::server::LivingStreams;
 
 use crate::forge;
 

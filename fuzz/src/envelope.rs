@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     Envelope, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings,
 };

@@ -23,10 +23,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arbitrary::{Arbitrary, Unstructured};
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::superblock::COPY_BYTES;
 use cairnlog_engine::offline::{inspect_on, repair_on, verify_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Log, LogReader, Lsn, LsnRange, RecoveryReport, Verdict};
 
 use self::build::{Image, image};

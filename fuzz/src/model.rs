@@ -4,8 +4,8 @@
 //! Owns [`Model`], the configuration of the tested logs, and the comparison of a log with its
 //! model.
 
-use cairnlog_engine::disk::sim::OperationKind;
 use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::sim::OperationKind;
 use cairnlog_engine::{Config, Log, Lsn, Record};
 
 /// Small segments and blocks, so that a few records fill several.

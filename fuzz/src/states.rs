@@ -21,9 +21,9 @@ use std::sync::Arc;
 use arbitrary::{Arbitrary, Unstructured};
 use cairnlog_engine::Config;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::{POWER_CUT, SimDisk};
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::sim::{POWER_CUT, SimDisk};
 
 use crate::model::{OPERATION_KINDS, config};
 

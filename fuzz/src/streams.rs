@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::Log;
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::{
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{
     ClientConnection, InTransaction, ProducerEpoch, TransactionRequest,
 };
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};

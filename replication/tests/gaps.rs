@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Lsn};
 use cairnlog_replication::frontend::ReadCursor;
 use cairnlog_replication::frontend::StreamUse;

@@ -1,6 +1,6 @@
 //! Derives the problems of one node, in all of its logs, from the node's status.
 
-use cairnlog_engine::internals::Job;
+use cairnlog_engine::replica::Job;
 use cairnlog_replication::{Restorability, Status};
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::LackingStream;
+use cairnlog_engine::streams::server::LackingStream;
 use cairnlog_replication::backup::log_source;
 use cairnlog_replication::backup::recovery::Folders;
 use cairnlog_replication::backup::{

@@ -12,10 +12,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::{
-    Backend, BackendChoice, Disk, DurableWrite, OsDisk, check_locks, has_copies,
+    Backend, BackendChoice, Disk, DurableWrite, OsDisk, check_locks, free_bytes, has_copies,
 };
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::internals::{free_bytes, leaves_directory_empty};
+use cairnlog_engine::offline::leaves_directory_empty;
 use cairnlog_engine::{Config, LogReader, Verdict};
 use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};

@@ -8,10 +8,10 @@ use std::ops::ControlFlow;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::ConsumerPosition;
+use cairnlog_engine::errors::Fault;
 use cairnlog_engine::format::batch::{BatchHeader, Kind};
 use cairnlog_engine::format::segment::Trailer;
 use cairnlog_engine::format::superblock::Superblock;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::format::watermark::Watermark;
 use cairnlog_engine::offline::Inspected;
 use cairnlog_engine::replica::Missing;

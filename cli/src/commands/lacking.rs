@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::internals::LackingStream;
+use cairnlog_engine::streams::server::LackingStream;
 use cairnlog_replication::backup::{
     BackupError, LogStore, Outline, Store, lacking_records, read_outline,
 };

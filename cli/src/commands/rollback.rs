@@ -9,10 +9,11 @@ use std::fs::metadata;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use cairnlog_engine::disk::free_bytes;
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::internals::{LackingSearch, LackingStream, free_bytes};
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::{LackingSearch, LackingStream};
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 use cairnlog_replication::lineage::{
     self, LineageError, RollbackTarget, RolledBack, StoppedLog, TargetError,

@@ -34,7 +34,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::{limit_arenas, trim_heap};
+use cairnlog_engine::disk::{limit_arenas, trim_heap};
 use cairnlog_http::{HttpServer, HttpServerConfig, NodeSnapshot, raise_open_files, token_warnings};
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{AccessPolicy, NodeMonitor, Resources, Tokens};

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use cairnlog_engine::format::checkpoint::parse_file_name;
-use cairnlog_engine::internals::KeySearch;
+use cairnlog_engine::streams::server::KeySearch;
 use cairnlog_replication::{Client, ClientConfig};
 use serde_json::json;
 

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use cairnlog_engine::Config;
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::ReplicaStreams;
 use serde_json::{Value, json};
 
 use crate::common::replicas::{Cluster, Loopback};

@@ -1,8 +1,8 @@
 //! The settings with which a topic refuses batches, invalid settings, and requests that contradict
 //! themselves.
 
-use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamSettings};
-use cairnlog_engine::{Config, StreamLog};
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
 use cairnlog_replication::frontend::now_ms;
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;

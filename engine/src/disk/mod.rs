@@ -17,7 +17,7 @@ pub(crate) mod priority;
 mod process;
 mod running;
 #[cfg(feature = "sim")]
-pub mod sim;
+pub(crate) mod sim;
 mod thread_context;
 mod traits;
 #[cfg(all(target_os = "linux", feature = "uring"))]
@@ -29,10 +29,15 @@ pub(crate) use buffer::release_maps_unused_for;
 pub use buffer::{ALIGNMENT, Aligned, Appendable, Pool, Shared};
 pub(crate) use error_codes::{device_error, is_lack_of_inodes, is_medium_error, is_process_error};
 pub use filesystem::{check_locks, direct_block_bytes, has_copies};
-pub use os::{CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe};
+pub use heap::{keep_heap_for_append, limit_arenas, trim_heap};
+pub use os::{
+    CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe, disk_space, free_bytes,
+    sync_directory,
+};
+pub use priority::set_thread_nice;
 pub(crate) use process::Process;
 pub(crate) use thread_context::ThreadContext;
 pub use traits::{
-    Access, Completion, Disk, DiskFile, DiskSpace, Entry, EntryKind, Mapping, Sharing, Waker,
-    Write, WriteQueue,
+    Access, Completion, Disk, DiskFile, DiskSpace, Entry, EntryKind, Sharing, Waker, Write,
+    WriteQueue,
 };

@@ -14,7 +14,6 @@
 use std::any::Any;
 use std::fmt;
 use std::io;
-use std::ops::{Deref, Range};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -339,18 +338,6 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// default does nothing.
     fn prefetch(&self, _offset: u64, _bytes: u64) {}
 
-    /// Reads the whole file into memory.
-    ///
-    /// # Errors
-    /// The read failed.
-    fn map(&self) -> io::Result<Mapping> {
-        let length = usize::try_from(self.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let mut bytes = vec![0; length];
-        let filled = self.read_at(&mut bytes, 0)?;
-        bytes.truncate(filled);
-        Ok(Mapping(bytes))
-    }
-
     /// Takes a shared lock, which keeps the file from being recycled as a new segment. The lock is
     /// held until the file is closed or unlocked.
     ///
@@ -446,43 +433,4 @@ pub struct Completion {
     pub id: u64,
     /// `Ok` if every byte is durable. After an error the bytes on the medium are unknown.
     pub result: io::Result<()>,
-}
-
-/// The bytes of a whole file in memory, for programs that read the files of a disk themselves.
-pub struct Mapping(Vec<u8>);
-
-impl Mapping {
-    /// Only checks the bounds of `range`, because the whole file is already in memory.
-    ///
-    /// # Errors
-    /// The range ends after the file.
-    pub fn populate(&self, range: Range<usize>) -> io::Result<()> {
-        self.0.get(range).map(drop).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
-    }
-
-    /// Copies a range.
-    ///
-    /// # Errors
-    /// The range ends after the file.
-    pub fn read(&self, bytes: &mut [u8], offset: usize) -> io::Result<()> {
-        let range = offset..offset.saturating_add(bytes.len());
-        bytes.copy_from_slice(self.0.get(range).ok_or(io::ErrorKind::UnexpectedEof)?);
-        Ok(())
-    }
-
-    /// Does nothing: the file is in memory.
-    pub fn prefetch(&self, _range: Range<usize>) {}
-}
-
-impl Deref for Mapping {
-    type Target = [u8];
-    fn deref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Mapping {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Mapping({} bytes)", self.len())
-    }
 }

@@ -156,9 +156,6 @@ layout! {
     }
 }
 
-#[doc(hidden)]
-pub use StoredLogStart as Beginning;
-
 layout! {
     /// The position before the oldest segment kept. A log without any batch left continues from
     /// here. All zeros if nothing was trimmed, or if the version that trimmed did not record it.

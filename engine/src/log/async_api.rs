@@ -14,7 +14,8 @@ impl Log {
     /// that, the record may or may not be stored.
     ///
     /// ```
-    /// # use cairnlog_engine::{AppendError, Log, Lsn};
+    /// # use cairnlog_engine::errors::AppendError;
+    /// # use cairnlog_engine::{Log, Lsn};
     /// async fn deposit(log: &Log, amount: u64) -> Result<Lsn, AppendError> {
     ///     log.append_async(format!("deposit {amount}")).await
     /// }
@@ -94,7 +95,8 @@ impl Log {
     /// Makes all appended records durable; see [`Log::sync`].
     ///
     /// ```
-    /// # use cairnlog_engine::{AppendError, Log};
+    /// # use cairnlog_engine::errors::AppendError;
+    /// # use cairnlog_engine::Log;
     /// async fn count_views(log: &Log) -> Result<(), AppendError> {
     ///     for _ in 0..1000 {
     ///         log.append_buffered_async(b"one more view").await?;

@@ -33,7 +33,8 @@ impl Log {
     /// transaction, not only its last call:
     ///
     /// ```
-    /// # use cairnlog_engine::{AppendError, Log, Lsn};
+    /// # use cairnlog_engine::errors::AppendError;
+    /// # use cairnlog_engine::{Log, Lsn};
     /// fn transfer(log: &Log, id: u64) -> Result<Lsn, AppendError> {
     ///     log.append_buffered(format!("{id}: withdraw 30 from A").as_bytes())?;
     ///     log.append_buffered(format!("{id}: deposit 30 to B").as_bytes())?;

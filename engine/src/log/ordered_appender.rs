@@ -103,7 +103,8 @@ impl OrderedAppender {
     /// a ticket that can be awaited. To keep the order, await this call before the next one.
     ///
     /// ```
-    /// # use cairnlog_engine::{AppendError, Log};
+    /// # use cairnlog_engine::errors::AppendError;
+    /// # use cairnlog_engine::Log;
     /// async fn import(log: &Log, lines: &[String]) -> Result<(), AppendError> {
     ///     let appender = log.in_order();
     ///     let mut tickets = Vec::new();

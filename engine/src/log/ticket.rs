@@ -13,7 +13,7 @@ use crate::{AppendError, Lsn, LsnRange};
 ///
 /// Wait with [`Ticket::wait`], or `.await` it in any runtime. The records are written even if the
 /// ticket is dropped, except while the application defers writes (see
-/// [`Replica::defer_writes`](crate::Replica::defer_writes)).
+/// [`Replica::defer_writes`](crate::replica::Replica::defer_writes)).
 #[derive(Debug)]
 #[must_use = "the records are durable only when the ticket says so"]
 pub struct Ticket {

@@ -5,13 +5,13 @@ mod inspect;
 mod repair;
 mod verify;
 
+pub use crate::directory::file_names::{SECRET_FILE_NAME, leaves_directory_empty};
 pub use crate::directory::lost_blocks::UnreadableRange;
 pub use crate::segment::fork::{ForkError, ForkReader};
 pub use inspect::{Inspected, inspect, inspect_on};
-#[doc(hidden)]
-pub use repair::{DirectoryKind, SalvagedFromStream, StreamSalvage, repair_if};
 pub use repair::{
-    RepairError, RepairReport, RepairStep, Salvage, Salvaged, repair, repair_copy, repair_copy_on,
-    repair_on,
+    DirectoryKind, RepairError, RepairReport, RepairStep, Salvage, Salvaged, repair, repair_copy,
+    repair_copy_on, repair_if, repair_on,
 };
+pub use repair::{SalvagedFromStream, StreamSalvage};
 pub use verify::{DamagedFile, VerifyReport, verify, verify_on};

@@ -262,7 +262,7 @@ pub fn repair_on(disk: &dyn Disk, confirmed: bool) -> Result<RepairReport, Repai
 ///
 /// Set `has_others` if the copied log is one of several replicas. The repaired copy may lack
 /// records that the original acknowledged, so it is marked as a replica that has lost records; see
-/// [`Replica::missing`](crate::Replica::missing).
+/// [`Replica::missing`](crate::replica::Replica::missing).
 ///
 /// # Errors
 /// As for [`repair`]. [`RepairError::Impossible`] also if the first record of the log is missing.

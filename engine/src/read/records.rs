@@ -148,19 +148,6 @@ impl Records {
         Ok(Some(batch.borrow(lsn, place)))
     }
 
-    /// Like [`Records::next_record`], with the id of the stream that has the record; `None` if no
-    /// stream does.
-    ///
-    /// # Errors
-    /// As for [`Records::next_record`].
-    #[doc(hidden)]
-    pub fn next_of_any(&mut self) -> Result<Option<(RecordRef<'_>, Option<Lsn>)>, ReadError> {
-        Ok(self.next_with_origin()?.map(|(record, origin)| match origin {
-            RecordOrigin::Stream(id) => (record, Some(id)),
-            RecordOrigin::Plain | RecordOrigin::Operation => (record, None),
-        }))
-    }
-
     /// Like [`Records::next_record`], and reports what the record is.
     ///
     /// # Errors
@@ -171,15 +158,6 @@ impl Records {
         let batch = self.batch.as_ref().expect("advanced into a batch");
         let origin = self.batch_streams.origin_of(batch, lsn);
         Ok(Some((batch.borrow(lsn, place), origin)))
-    }
-
-    /// The released name of [`Records::next_record`].
-    ///
-    /// # Errors
-    /// As for [`Records::next_record`].
-    #[doc(hidden)]
-    pub fn next_ref(&mut self) -> Result<Option<RecordRef<'_>>, ReadError> {
-        self.next_record()
     }
 
     /// Moves past the next record. Returns its LSN, and its place in the current batch.

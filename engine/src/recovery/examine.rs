@@ -41,8 +41,8 @@ use crate::segment::batches::{ScanEnd, Window};
 use crate::segment::open_segment;
 use crate::segment::packed::PackedFile;
 use crate::segment::{Extent, Index, Segment};
-use crate::wal::scan::Chain;
-use crate::{Corruption, Fault, IoFailure, LogPosition, Lsn, OpenError};
+use crate::wal::scan::{Chain, LogPosition};
+use crate::{Corruption, Fault, IoFailure, Lsn, OpenError};
 
 /// The state of one examination.
 struct Examiner<'a> {

@@ -342,12 +342,6 @@ impl SegmentRepair {
         self.shared.scrubber.record_digest_mismatch(&self.segment);
     }
 
-    #[doc(hidden)]
-    #[deprecated = "use `ignore_local_copy`"]
-    pub fn distrust(self) {
-        self.ignore_local_copy();
-    }
-
     /// Replaces the damaged file by the new one.
     ///
     /// # Errors

@@ -56,16 +56,29 @@ mod scenario;
 #[cfg(test)]
 mod tests;
 
+use std::io;
+
+use crate::disk::Access;
+use crate::format::to_usize;
+use crate::segment::open_segment;
+
 pub use explorer::Explorer;
 pub use report::{Failure, REPLAY_VARIABLE, Report, SeedReport};
 pub use scenario::Scenario;
 
 pub use crate::disk::sim::{OperationKind, POWER_CUT, PowerCut, SECTOR_BYTES, SimDisk};
+pub use crate::log::job_control::JobControl;
 
 /// The uncompressed bytes of a segment, for comparing replicas. Empty if it cannot be read.
-#[doc(hidden)]
 #[must_use]
 pub fn read_segment(disk: &SimDisk, segment: u64) -> Vec<u8> {
-    let file = crate::segment::open_segment(disk, segment, crate::disk::Access::Read);
-    file.and_then(|file| file.map()).map(|bytes| bytes.to_vec()).unwrap_or_default()
+    try_read_segment(disk, segment).unwrap_or_default()
+}
+
+fn try_read_segment(disk: &SimDisk, segment: u64) -> io::Result<Vec<u8>> {
+    let file = open_segment(disk, segment, Access::Read)?;
+    let mut bytes = vec![0; to_usize(file.len()?)];
+    let filled = file.read_at(&mut bytes, 0)?;
+    bytes.truncate(filled);
+    Ok(bytes)
 }

@@ -34,19 +34,18 @@ mod options;
 mod ticket;
 
 use std::io::{self, Read, Write};
-use std::path::Path;
 use std::sync::Arc;
 
 use applied::Shared;
 use checkpointer::Checkpointer;
 use checkpoints::lacks_only_space;
+use options::CheckpointPolicy;
 
-use crate::disk::Disk;
 use crate::log::Manager;
-use crate::{AppendError, Config, Log, Lsn, LsnRange, RecordRef, RecoveryReport};
+use crate::{AppendError, Log, Lsn, LsnRange, RecordRef, RecoveryReport};
 
 pub use error::StateError;
-pub use options::{CheckpointPolicy, StateLogOptions};
+pub use options::StateLogOptions;
 pub use ticket::StateTicket;
 
 /// The state that the records of a log produce, in memory.
@@ -115,7 +114,7 @@ pub struct StateReport {
 ///
 /// On a full disk, the log takes a checkpoint and drops all segments but the newest one. The disk
 /// must have space for two segments and three checkpoints. If the new checkpoint exceeds the free
-/// space and the [reserve](Config::fork_reserve_bytes), appends fail until you free space.
+/// space and the [reserve](crate::Config::fork_reserve_bytes), appends fail until you free space.
 ///
 /// ```
 /// use std::io::{self, Read, Write};
@@ -169,52 +168,11 @@ pub struct StateLog<S> {
 }
 
 impl<S: StateMachine + 'static> StateLog<S> {
-    /// Like [`StateLogOptions::open`], with the settings as arguments. Nothing is trimmed before
-    /// there are two checkpoints: [`Config::trim_needs_checkpoint`] is always on.
-    ///
-    /// # Errors
-    /// See [`StateError`].
-    pub fn open(
-        directory: impl AsRef<Path>,
-        config: Config,
-        policy: CheckpointPolicy,
-        state: S,
-    ) -> Result<(StateLog<S>, StateReport), StateError> {
-        StateLogOptions::from(policy).config(config).open(directory, state)
-    }
-
-    /// Opens the log on any disk, with the same threads as [`StateLog::open`].
-    ///
-    /// # Errors
-    /// See [`StateError`].
-    pub fn open_with_threads_on(
-        disk: Arc<dyn Disk>,
-        config: Config,
-        policy: CheckpointPolicy,
-        state: S,
-    ) -> Result<(StateLog<S>, StateReport), StateError> {
-        StateLogOptions::from(policy).config(config).open_with_threads_on(disk, state)
-    }
-
     fn start(shared: Shared<S>) -> StateLog<S> {
         let shared = Arc::new(shared);
         let checkpointer = Arc::new(Checkpointer::start(&shared));
         let log = shared.log.managed_by(Manager::StateLog);
         StateLog { shared, checkpointer, log }
-    }
-
-    /// Opens the log on any disk, without threads: the append that makes a checkpoint due also
-    /// takes it.
-    ///
-    /// # Errors
-    /// See [`StateError`].
-    pub fn open_on(
-        disk: Arc<dyn Disk>,
-        config: Config,
-        policy: CheckpointPolicy,
-        state: S,
-    ) -> Result<(StateLog<S>, StateReport), StateError> {
-        StateLogOptions::from(policy).config(config).open_on(disk, state)
     }
 
     /// Appends a record. It is durable and applied when this returns. If the disk is full, the call
@@ -385,7 +343,7 @@ impl<S: StateMachine + 'static> StateLog<S> {
     }
 
     /// Takes the checkpoint that is due, if any, and closes the log, for every clone. If saving
-    /// takes longer than a quarter of [`Config::stall_deadline_ms`], the checkpoint is abandoned.
+    /// takes longer than a quarter of [`stall_deadline_ms`](crate::Config::stall_deadline_ms), the checkpoint is abandoned.
     /// The directory stays locked until [`StateMachine::save`] returns.
     ///
     /// # Errors

@@ -10,22 +10,12 @@ use crate::{Config, Log, OpenError, RecoveryReport};
 
 const EVERY_BYTES_DEFAULT: u64 = 256 << 20;
 
-/// When to take checkpoints. New settings are added to [`StateLogOptions`](crate::StateLogOptions)
-/// only.
+/// When to take checkpoints. The setters of [`StateLogOptions`] describe the fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointPolicy {
-    /// Take a checkpoint when this many bytes of batches were appended since the last checkpoint,
-    /// by this process or earlier ones; [sooner](StateLogOptions::checkpoint_every_bytes) on a
-    /// small disk. `None`: never for this reason. Default: 256 MiB, and with that value sooner for
-    /// a small state.
-    pub every_bytes: Option<u64>,
-    /// Take a checkpoint when the last one is this many seconds old and records were appended
-    /// since. Default: `None`.
-    pub every_seconds: Option<u64>,
-    /// Drop the segments before the oldest checkpoint kept. Set this to false if other processes
-    /// read the log without a [`Consumer`](crate::Consumer): they may not have read the dropped
-    /// records yet. Default: true.
-    pub trims: bool,
+pub(super) struct CheckpointPolicy {
+    pub(super) every_bytes: Option<u64>,
+    pub(super) every_seconds: Option<u64>,
+    pub(super) trims: bool,
 }
 
 impl Default for CheckpointPolicy {
@@ -165,13 +155,5 @@ impl StateLogOptions {
         let (log, recovery) = open(Config { trim_needs_checkpoint: true, ..self.config })?;
         let (shared, report) = Shared::restore(log, recovery, self.policy, self.interval, state)?;
         Ok((StateLog::start(shared), report))
-    }
-}
-
-impl From<CheckpointPolicy> for StateLogOptions {
-    fn from(policy: CheckpointPolicy) -> StateLogOptions {
-        let is_default = policy.every_bytes == Some(EVERY_BYTES_DEFAULT);
-        let interval = if is_default { Interval::FollowsState } else { Interval::Chosen };
-        StateLogOptions { config: Config::default(), policy, interval }
     }
 }

@@ -100,8 +100,13 @@ pub use table::{BranchInfo, ConsumerInfo, StreamInfo};
 
 pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Headers};
 
-/// What a server needs to run streams on a replica. [`crate::internals`] documents these items.
-pub(crate) mod server {
+/// What a server needs to run streams on a [replica](crate::replica). Start at
+/// [`ReplicaStreams`](server::ReplicaStreams).
+///
+/// This module follows the needs of `cairnlog-replication`, and may change in any release. So may
+/// the methods that other types list under the heading "For servers". To embed streams, use
+/// [`StreamLog`].
+pub mod server {
     pub use super::append::{
         ClientConnection, InTransaction, StreamSubmission, TransactionRequest,
     };
@@ -132,10 +137,3 @@ pub(crate) mod server {
     pub use super::table::{ChangeMark, ConsumerFilter, KAFKA_LABEL, StreamPage, TOPIC_NOTE};
     pub use crate::format::envelope::StreamTime;
 }
-
-// These paths are released, and keep working.
-#[doc(hidden)]
-pub use server::{
-    DueOperation, FolderRecord, ReplicaStreams, SavedStreams, StreamChange, StreamSubmission,
-    StreamUse, has_deletion, skip_streams,
-};

@@ -46,7 +46,7 @@ pub enum BufferRead {
 
 /// An event for code that sends the log to other nodes; see [`Replica::notify`].
 ///
-/// [`Replica::notify`]: crate::Replica::notify
+/// [`Replica::notify`]: crate::replica::Replica::notify
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogEvent {
     /// New writes are in the buffer.

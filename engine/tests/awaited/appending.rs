@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Log, Lsn, StateLogOptions};
 
 use super::watched::yields;

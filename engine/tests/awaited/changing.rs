@@ -4,10 +4,10 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::errors::{AppendError, ConsumerError};
+use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
-use cairnlog_engine::{Log, LogReader, Lsn};
+use cairnlog_engine::{ConsumerError, Log, LogReader, Lsn};
 
 use super::watched::WatchedDisk;
 use super::{RECORD_BYTES, block_on, config, open};

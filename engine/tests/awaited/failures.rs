@@ -4,10 +4,10 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::{AppendError, ReadError};
-use cairnlog_engine::streams::{StreamError, StreamSettings};
-use cairnlog_engine::{Log, Lsn, StreamLog};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
+use cairnlog_engine::streams::{StreamError, StreamLog, StreamSettings};
+use cairnlog_engine::{Log, Lsn};
 
 use super::{block_on, config, next, open};
 

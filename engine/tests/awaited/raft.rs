@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::raft_log::RaftLog;
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftLogReader, Vote};
 

@@ -2,8 +2,8 @@
 
 use std::io::{self, Read, Write};
 
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Log, Lsn};
 
 use super::{newest_text, open, save_text};

@@ -12,10 +12,10 @@ use std::thread::{ScopedJoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::answers::StateReport;
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::{ChangeError, ReadError, StateError};
 use cairnlog_engine::format::checkpoint::{Kind, file_name};
-use cairnlog_engine::{CheckpointPolicy, Lsn, RecordRef, StateLog, StateMachine};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
+use cairnlog_engine::{Lsn, RecordRef, StateLog, StateLogOptions, StateMachine};
 
 use super::{config, open};
 
@@ -80,12 +80,12 @@ fn key_of(lsn: u64) -> u8 {
     u8::try_from(lsn * 31 % 7).expect("below 7")
 }
 
-fn policy() -> CheckpointPolicy {
-    CheckpointPolicy { every_bytes: Some(20_000), ..CheckpointPolicy::default() }
+fn options() -> StateLogOptions {
+    StateLogOptions::new().config(config()).checkpoint_every_bytes(20_000)
 }
 
 fn open_state(disk: &SimDisk) -> Result<(StateLog<Sums>, StateReport), StateError> {
-    StateLog::open_on(Arc::new(disk.clone()), config(), policy(), Sums::default())
+    options().open_on(Arc::new(disk.clone()), Sums::default())
 }
 
 /// Appends `count` records. `acknowledged` becomes the LSN of the last acknowledged one.
@@ -140,17 +140,17 @@ fn a_state_matches_its_lsn() {
 /// often would never take one.
 #[test]
 fn checkpoints_are_taken_despite_many_restarts() {
-    let hourly = CheckpointPolicy { every_bytes: None, every_seconds: Some(3600), trims: true };
-    for (policy, has_threads) in [(policy(), false), (policy(), true), (hourly, false)] {
+    let hourly = options().checkpoint_every_bytes(None).checkpoint_every_seconds(3600);
+    for (options, has_threads) in [(options(), false), (options(), true), (hourly, false)] {
         let disk = SimDisk::new(1);
         for _ in 0..40 {
             disk.pass_ms(600_000);
             let disk = Arc::new(disk.clone());
-            let policy = policy.clone();
+            let options = options.clone();
             let opened = if has_threads {
-                StateLog::open_with_threads_on(disk, config(), policy, Sums::default())
+                options.open_with_threads_on(disk, Sums::default())
             } else {
-                StateLog::open_on(disk, config(), policy, Sums::default())
+                options.open_on(disk, Sums::default())
             };
             let (store, report) = opened.expect("the log is intact");
             assert!(report.records_replayed < 30, "{has_threads}, {report:?}");
@@ -189,7 +189,7 @@ fn only_appends_wait_for_a_state_to_be_saved() {
         may_go_on.lock().expect("no thread panicked").recv().map_err(io::Error::other)
     });
     let disk = SimDisk::new(1);
-    let opened = StateLog::open_on(Arc::new(disk.clone()), config(), policy(), state);
+    let opened = options().open_on(Arc::new(disk.clone()), state);
     let (store, _) = opened.expect("an empty disk opens");
     store.append(b"one").expect("nothing fails");
     std::thread::scope(|scope| {
@@ -239,8 +239,8 @@ fn close_does_not_wait_for_a_large_state() {
         Ok(())
     });
     let disk = SimDisk::new(1);
-    let always = CheckpointPolicy { every_bytes: Some(1), ..CheckpointPolicy::default() };
-    let opened = StateLog::open_with_threads_on(Arc::new(disk.clone()), config(), always, state);
+    let always = options().checkpoint_every_bytes(1);
+    let opened = always.open_with_threads_on(Arc::new(disk.clone()), state);
     let (store, _) = opened.expect("an empty disk opens");
     store.append(b"one").expect("nothing fails");
     has_begun.recv().expect("a checkpoint is due");
@@ -272,8 +272,8 @@ fn a_slow_state_machine_does_not_poison_the_log() {
         out.write_all(b"late")
     });
     let disk = SimDisk::new(1);
-    let always = CheckpointPolicy { every_bytes: Some(1), ..CheckpointPolicy::default() };
-    let opened = StateLog::open_with_threads_on(Arc::new(disk.clone()), config(), always, state);
+    let always = options().checkpoint_every_bytes(1);
+    let opened = always.open_with_threads_on(Arc::new(disk.clone()), state);
     let (store, _) = opened.expect("an empty disk opens");
     store.append(b"one").expect("nothing fails");
     has_begun.recv().expect("a checkpoint is due");
@@ -303,8 +303,8 @@ fn checkpoints_continue_after_a_panic_in_save() {
         out.write_all(b"state")
     });
     let disk = SimDisk::new(1);
-    let always = CheckpointPolicy { every_bytes: Some(1), ..CheckpointPolicy::default() };
-    let opened = StateLog::open_with_threads_on(Arc::new(disk.clone()), config(), always, state);
+    let always = options().checkpoint_every_bytes(1);
+    let opened = always.open_with_threads_on(Arc::new(disk.clone()), state);
     let (store, _) = opened.expect("an empty disk opens");
     store.append(b"one").expect("nothing fails");
     let wait_until = |what: &str, condition: &dyn Fn() -> bool| {
@@ -334,8 +334,8 @@ fn failed_checkpoints_are_retried_with_backoff() {
         Err(io::ErrorKind::StorageFull.into())
     });
     let disk = SimDisk::new(1);
-    let always = CheckpointPolicy { every_bytes: Some(1), ..CheckpointPolicy::default() };
-    let opened = StateLog::open_on(Arc::new(disk.clone()), config(), always, state);
+    let always = options().checkpoint_every_bytes(1);
+    let opened = always.open_on(Arc::new(disk.clone()), state);
     let (store, _) = opened.expect("an empty disk opens");
     let mut tried = Vec::new();
     for _ in 0..8 {
@@ -403,8 +403,8 @@ fn retention_keeps_records_without_a_checkpoint() {
     let open = || {
         let mut config = config();
         config.retain_bytes = Some(1);
-        let policy = CheckpointPolicy { every_bytes: None, ..CheckpointPolicy::default() };
-        StateLog::open_on(Arc::new(disk.clone()), config, policy, Sums::default())
+        let manual = options().config(config).checkpoint_every_bytes(None);
+        manual.open_on(Arc::new(disk.clone()), Sums::default())
     };
     let (store, _) = open().expect("an empty disk opens");
     append_some(&store, 200, &mut 0).expect("nothing fails");
@@ -603,8 +603,8 @@ fn a_power_cut_during_checkpoints() {
 #[test]
 fn a_failed_trim_is_no_failed_checkpoint() {
     let disk = SimDisk::new(1);
-    let manual = CheckpointPolicy { every_bytes: None, ..CheckpointPolicy::default() };
-    let opened = StateLog::open_on(Arc::new(disk.clone()), config(), manual, Sums::default());
+    let manual = options().checkpoint_every_bytes(None);
+    let opened = manual.open_on(Arc::new(disk.clone()), Sums::default());
     let (store, _) = opened.expect("an empty disk opens");
     append_some(&store, 100, &mut 0).expect("nothing fails");
     store.checkpoint().expect("nothing fails");
@@ -621,8 +621,8 @@ fn a_failed_trim_is_no_failed_checkpoint() {
 #[test]
 fn an_unchanged_state_is_not_saved_again() {
     let disk = SimDisk::new(1);
-    let manual = CheckpointPolicy { every_bytes: None, ..CheckpointPolicy::default() };
-    let opened = StateLog::open_on(Arc::new(disk.clone()), config(), manual, Sums::default());
+    let manual = options().checkpoint_every_bytes(None);
+    let opened = manual.open_on(Arc::new(disk.clone()), Sums::default());
     let (store, _) = opened.expect("an empty disk opens");
     append_some(&store, 10, &mut 0).expect("nothing fails");
     let saved_ms = || store.log().newest_checkpoint().unwrap().unwrap().time_ms();

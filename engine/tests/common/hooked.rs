@@ -6,8 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::disk::{Access, Disk, DiskFile, Entry, WriteQueue};
+use cairnlog_engine::sim::SimDisk;
 
 /// A call that [`Hooks::before`] sees.
 #[derive(Clone, Copy, Debug)]

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, RecoveryReport, Verdict};
 
 /// Whether a log writes parity files for its sealed segments.

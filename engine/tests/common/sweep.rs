@@ -10,7 +10,7 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 
 /// About this many calls fail in a sampled sweep, for each number of failures.
 const SAMPLES: u64 = 24;

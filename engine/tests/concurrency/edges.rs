@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::BackendChoice;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{AppendError, OpenError, ReadError};
-use cairnlog_engine::format::superblock::LeaderId;
-use cairnlog_engine::replica::{Identity, LogEvent, Promise, Replica};
+use cairnlog_engine::replica::{Identity, LeaderId, LogEvent, Promise, Replica};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, RECORD_BYTES_MAX, Ticket, Verdict};
 
 use super::{SILENCE, Scratch, block_on, config, directory, origin, record, settled};

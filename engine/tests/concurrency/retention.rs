@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::BackendChoice;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{OpenError, ReadError};
-use cairnlog_engine::internals::JobControl;
 use cairnlog_engine::offline::verify;
+use cairnlog_engine::sim::{JobControl, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Lsn};
 
 use super::mixed_load::check_unalarmed;

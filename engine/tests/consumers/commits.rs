@@ -1,8 +1,7 @@
 //! Which commits count: none past the end, and after a truncation only those of the new records.
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::errors::ConsumerError;
-use cairnlog_engine::{Consumer, Log, Lsn};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::{Consumer, ConsumerError, Log, Lsn};
 
 use super::{RECORD, plain, reader};
 

@@ -1,9 +1,8 @@
 //! A crash while a consumer is created leaves a consumer at the oldest record, or none.
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
-use cairnlog_engine::errors::ConsumerError;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_engine::{ConsumerError, Lsn};
 
 use super::plain;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{Corruption, OpenError};
 use cairnlog_engine::format::batch::{BatchHeader, HEADER_BYTES};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Inspected, VerifyReport, inspect_on, verify_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, RecoveryReport, Verdict};
 
 pub(crate) const BLOCK_BYTES: u64 = 512;

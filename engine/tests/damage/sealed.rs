@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::errors::{Corruption, ReadError};
+use cairnlog_engine::errors::{Corruption, Fault, ReadError};
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::segment::{data_end, file_name};
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::{LogReader, Lsn, Verdict};
 
 use super::fixture::{

@@ -4,13 +4,12 @@ use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{OperationKind, PowerCut, SimDisk};
 use cairnlog_engine::disk::{Access, Aligned, Disk as _};
-use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::errors::{Fault, OpenError};
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::offline::{inspect_on, repair_on, verify_on};
+use cairnlog_engine::sim::{OperationKind, PowerCut, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Verdict};
 
 use super::fixture::{

@@ -1,9 +1,8 @@
 //! Damage to batches of the active segment.
 
 use cairnlog_engine::Verdict;
-use cairnlog_engine::errors::Corruption;
+use cairnlog_engine::errors::{Corruption, Fault};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::version::Fault;
 
 use super::fixture::{ACTIVE, Fixture, assert_at, body_of, flip, patch};
 

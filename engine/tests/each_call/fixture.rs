@@ -1,8 +1,8 @@
 //! Small logs with a history, and descriptions of what they contain.
 
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader, StreamSettings};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange, Record};
 

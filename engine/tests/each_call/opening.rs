@@ -2,10 +2,10 @@
 
 use std::io::Read;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Log, Verdict};
 

@@ -1,10 +1,10 @@
 //! One file is unreadable for a while, and the rest of the disk works.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::DirectoryReader;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{LogReader, Lsn};
 
 use super::fixture::{Form, copy, plain_log};

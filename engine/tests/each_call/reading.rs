@@ -1,9 +1,9 @@
 //! The readers of a directory, and what an unreadable block at its end means for them.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{Fault, ReadError};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Salvage, Salvaged, verify_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{LogReader, Lsn, Verdict};
 
 use super::Error;

@@ -1,7 +1,7 @@
 //! The operations that replace sealed segments: packing and compaction.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{CompactionWait, StreamLog};
 
 use super::Error;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, Lsn};
 
 use super::open;

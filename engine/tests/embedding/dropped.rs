@@ -5,10 +5,10 @@ use std::sync::{Arc, Barrier};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::AppendError;
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
-use cairnlog_engine::{Config, Log, StreamLog};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
+use cairnlog_engine::{Config, Log};
 
 use super::open;
 

@@ -2,8 +2,8 @@
 
 use std::io::{self, ErrorKind};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{EngineError, Lsn};
 
 use super::open;

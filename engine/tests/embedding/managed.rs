@@ -3,11 +3,11 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::offline::ForkReader;
-use cairnlog_engine::streams::StreamSettings;
-use cairnlog_engine::{Config, Log, StreamLog};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::{StreamLog, StreamSettings};
+use cairnlog_engine::{Config, Log};
 
 fn open(disk: &SimDisk) -> StreamLog {
     StreamLog::open_on(Arc::new(disk.clone()), Config::with_segment_bytes(256 << 10)).unwrap()

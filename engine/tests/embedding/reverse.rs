@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Record, ReverseRecords};
 
 use super::open;

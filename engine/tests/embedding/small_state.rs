@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{RecordRef, StateLog, StateLogOptions, StateMachine};
 
 const MIB: usize = 1 << 20;

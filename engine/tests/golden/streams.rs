@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::batch::HEADER_BYTES;
 use cairnlog_engine::format::parity::Layout;
 use cairnlog_engine::offline::verify_on;
@@ -17,6 +16,7 @@ use cairnlog_engine::streams::{
     StreamError, StreamLog, StreamSettings, StreamTicket, TimestampMode,
 };
 use cairnlog_engine::{Lsn, Record};
+use cairnlog_engine::sim::SimDisk;
 
 use super::config;
 use super::disk::FixedDisk;

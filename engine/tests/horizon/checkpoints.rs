@@ -1,8 +1,8 @@
 //! The checkpoint at the horizon is stored twice, and nothing starts before it.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::offline::{RepairStep, repair_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamLog, StreamReader, StreamSettings};
 use cairnlog_engine::{Log, LogReader, Lsn};
 

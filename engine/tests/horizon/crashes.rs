@@ -7,8 +7,7 @@ use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::{OperationKind, PowerCut, SimDisk};
-use cairnlog_engine::sim::{Explorer, Scenario};
+use cairnlog_engine::sim::{Explorer, OperationKind, PowerCut, Scenario, SimDisk};
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamSettings};
 
 use super::fixture::{

@@ -1,9 +1,9 @@
 //! The erasure of one key of a live stream.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
-use cairnlog_engine::internals::KeySearch;
 use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_engine::streams::server::KeySearch;
 use cairnlog_engine::streams::{
     Command, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings,
     TimestampMode,

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
 use cairnlog_engine::{Log, Lsn};
 

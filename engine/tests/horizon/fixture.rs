@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{VerifyReport, verify_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
 

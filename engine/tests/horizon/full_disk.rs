@@ -2,10 +2,10 @@
 
 use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{
-    Command, OptionsChange, ReplicaStreams, StreamAppend, StreamError, StreamLog, StreamSettings,
-    StreamSubmission,
+    Command, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings,
 };
 
 use super::fixture::{DOOMED, MARKER, assert_intact, assert_unmarked, content_of, erase};

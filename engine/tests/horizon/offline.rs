@@ -3,10 +3,10 @@
 use std::io::Read;
 use std::ops::ControlFlow;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::offline::{
     Inspected, RepairStep, Salvage, Salvaged, inspect_on, repair_copy_on, repair_on,
 };
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::CompactionWait;
 use cairnlog_engine::{Log, LogReader, Lsn};
 

@@ -2,10 +2,9 @@
 
 use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::streams::{
-    ReplicaStreams, StreamAppend, StreamError, StreamSettings, StreamSubmission,
-};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
 
 use crate::common::replicas::{LOG, Node};
 use crate::common::{Random, config_of};

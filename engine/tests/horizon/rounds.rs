@@ -1,13 +1,13 @@
 //! When a round of compaction starts, by which checkpoint it judges, and which round goes first.
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::replica::CompactionHolds;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{
-    CompactionStatus, CompactionWait, ReplicaStreams, StreamAppend, StreamError, StreamLog,
-    StreamSettings, StreamSubmission,
+    CompactionStatus, CompactionWait, StreamAppend, StreamError, StreamLog, StreamSettings,
 };
 use cairnlog_engine::{Config, Log, Lsn};
 

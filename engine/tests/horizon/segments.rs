@@ -1,11 +1,11 @@
 //! Damage in a segment before and after its compaction, and files that still describe the original.
 
 use cairnlog_engine::Log;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::format::compacted::LivingDigest;
-use cairnlog_engine::internals::LivingStreams;
 use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::LivingStreams;
 use cairnlog_engine::streams::{CompactionWait, StreamSettings};
 
 use super::fixture::{

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::disk::{Access, Aligned, Appendable, Disk, DiskFile, Write};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 
 use super::model::{Model, Stop};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{AppendError, OpenError};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Log, LogReader, Lsn};
 
 use super::model::{Model, open};

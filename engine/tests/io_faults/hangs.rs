@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::{AppendError, ChangeError, StateError};
-use cairnlog_engine::{CheckpointPolicy, Config, Log, Lsn, RecordRef, StateLog, StateMachine};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
+use cairnlog_engine::{Config, Log, Lsn, RecordRef, StateLogOptions, StateMachine};
 
 const RECORD_BYTES: usize = 3000;
 const DEADLINE_MS: u32 = 40;
@@ -302,9 +302,9 @@ fn d19_a_log_whose_checkpoint_hangs_can_be_closed() {
     let disk = SimDisk::new(1);
     let mut config = config();
     config.fork_reserve_bytes = 0;
-    let every_bytes = Some(2 * RECORD_BYTES as u64);
-    let policy = CheckpointPolicy { every_bytes, ..CheckpointPolicy::default() };
-    let opened = StateLog::open_with_threads_on(Arc::new(disk.clone()), config, policy, Nothing);
+    let options =
+        StateLogOptions::new().config(config).checkpoint_every_bytes(2 * RECORD_BYTES as u64);
+    let opened = options.open_with_threads_on(Arc::new(disk.clone()), Nothing);
     let (store, _) = opened.expect("an empty disk opens");
     store.append(&[7; RECORD_BYTES]).expect("nothing hangs yet");
     while store.log().stats().segments_created < 2 {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, RecoveryReport, Verdict};
 
 pub(crate) fn config() -> Config {

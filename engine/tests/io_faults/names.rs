@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::errors::{AppendError, Fault};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::version::Fault;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, Lsn};
 
 /// The log checks its names once in this time.

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::errors::{AppendError, ChangeError};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Log, Lsn};
 
 use super::model::{config, open};

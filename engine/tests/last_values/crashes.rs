@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex};
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::offline::verify_on;
-use cairnlog_engine::sim::{Explorer, Scenario};
+use cairnlog_engine::sim::{Explorer, PowerCut, Scenario, SimDisk};
 use cairnlog_engine::streams::{
     KeyOptions, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings,
 };

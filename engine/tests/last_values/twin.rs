@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::internals::{CleaningLimits, CleaningStep};
+use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_engine::streams::server::{CleaningLimits, CleaningStep};
 use cairnlog_engine::streams::{
     KeyOptions, OptionsChange, StreamAppend, StreamError, StreamLog, StreamRecords, StreamSettings,
 };

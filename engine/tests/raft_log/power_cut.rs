@@ -3,8 +3,7 @@
 
 use std::marker::PhantomData;
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::sim::{Explorer, Scenario};
+use cairnlog_engine::sim::{Explorer, Scenario, SimDisk};
 
 use super::{Id, Store, Text, for_each_version, run};
 

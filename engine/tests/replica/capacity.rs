@@ -1,7 +1,7 @@
 //! A leader whose followers have little capacity.
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{ConsumerFilter, ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{ConsumerQuery, StreamAppend, StreamError, StreamSettings};
 
 use crate::common::replicas::{LOG, Node};

@@ -5,11 +5,11 @@ use std::io::{ErrorKind, Write};
 
 use cairnlog_engine::Config;
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::Fault;
 use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
 use cairnlog_engine::format::segment::Trailer;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::offline::{RepairStep, repair_on, verify_on};
+use cairnlog_engine::sim::SimDisk;
 
 use super::*;
 

@@ -3,9 +3,10 @@
 use std::io::Read;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamSettings};
+use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
 
 use super::gaps::{commit_and_checkpoint, copy, kept_records, streams_of, submit};

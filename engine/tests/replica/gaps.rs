@@ -4,16 +4,15 @@ use std::io;
 use std::sync::Arc;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::format::segment::{SegmentHeader, file_name, parse_file_name};
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::{
     BufferRead, LogPosition, NewLineage, Promise, PromiseError, RawError, Replica,
 };
-use cairnlog_engine::streams::{
-    ReplicaStreams, StreamAppend, StreamError, StreamSettings, StreamSubmission,
-};
+use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
 
 use crate::common::replicas::{LOG, Node};

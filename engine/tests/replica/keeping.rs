@@ -1,8 +1,8 @@
 //! Records that a replica must keep: committed ones, and those that other replicas need.
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::internals::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::replica::CompactionHolds;
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! A leader and its followers agree on the length of the next segment.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::LeaderPlan;
+use cairnlog_engine::sim::SimDisk;
 
 use crate::common::replicas::{LOG, Node};
 use crate::common::{Random, config_of};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{LogEntry, LogList, StreamAppend, StreamSettings};
 
 use super::Random;

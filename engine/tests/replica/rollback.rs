@@ -2,10 +2,10 @@
 //! committed, and are kept in a fork.
 
 use cairnlog_engine::answers::Truncated;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::offline::{ForkReader, verify_on};
 use cairnlog_engine::replica::{NewLineage, Replica};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{LogReader, Lsn};
 
 use super::*;

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
-use cairnlog_engine::errors::{OpenError, ReadError};
+use cairnlog_engine::errors::{Fault, OpenError, ReadError};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::replica::{LogPosition, RepairedSegment, Replica};
+use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Log, Lsn, Verdict};
 
 use super::pair::{Node, SEALED, SEGMENT_BYTES, assert_mended, mend, pair};

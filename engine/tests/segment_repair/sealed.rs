@@ -1,12 +1,12 @@
 //! A repair accepts only the original batches, even if others are valid.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::Fault;
 use cairnlog_engine::format::parity::file_name as parity_name;
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::replica::{LogPosition, RepairedSegment, SegmentRepairError};
+use cairnlog_engine::sim::SimDisk;
 
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
 use crate::common::Parity;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{ProducerBatch, StreamAppend, StreamError, StreamLog};
 
 use super::{create, open, read_all, remove_checkpoints_and_index};

@@ -1,6 +1,6 @@
 //! Streams that branch off others, and the conditions that their writers set.
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 
 use super::{create, open, read_all};

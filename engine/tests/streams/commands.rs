@@ -1,7 +1,7 @@
 //! Records that fence or trim their stream.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     Command, KeyOptions, NewRecord, StreamAppend, StreamError, StreamLog, StreamSettings,
 };

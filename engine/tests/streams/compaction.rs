@@ -1,9 +1,8 @@
 //! What a compaction removes and keeps, and what it waits for.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::sim::read_segment;
+use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::{CompactionWait, StreamAppend, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn};
 

@@ -1,7 +1,7 @@
 //! Consumers of streams and of the log: none misses a record without a word.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
 };

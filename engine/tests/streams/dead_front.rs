@@ -3,11 +3,10 @@
 
 use cairnlog_engine::answers::DropReason;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::sim::{Explorer, Scenario};
+use cairnlog_engine::sim::{Explorer, PowerCut, Scenario, SimDisk};
+use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn};
 

@@ -1,7 +1,7 @@
 //! Streams that expire, after the wall clock has jumped ahead or the machine was suspended.
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
 
 use super::{create, open};

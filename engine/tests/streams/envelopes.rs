@@ -1,9 +1,9 @@
 //! Records keep their keys, headers and timestamps, wherever they are stored or copied.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{ForkReader, repair_on, verify_on};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     NewRecord, StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
 };

@@ -1,7 +1,7 @@
 //! Which streams can keep only the last record of each key, and what that frees on the disk.
 
-use cairnlog_engine::internals::{LivingCheck, ReplicaStreams, UsageQuery};
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::{LivingCheck, ReplicaStreams, UsageQuery};
 use cairnlog_engine::streams::{KeyOptions, LogEntry, LogList};
 
 use super::compacted::{index_bytes, missing_records};

@@ -4,10 +4,10 @@ use std::io::{Read, Write};
 
 use cairnlog_engine::Log;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
-use cairnlog_engine::internals::{Prerequisite, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::streams::{Command, NewRecord, StreamAppend, StreamError, StreamSettings};
+use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_engine::streams::server::{Prerequisite, ReplicaStreams, StreamSubmission};
 
 use super::{create, level_of, open, read_all};
 use crate::common::replicas::{LOG, Node};

@@ -1,8 +1,8 @@
 //! No limit removes more than it says, also if a stream has holes or lost records.
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamSettings,
 };

@@ -1,6 +1,6 @@
 //! A log that shares the streams with others.
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{LogEntry, LogList, StreamAppend, StreamError, StreamSettings};
 
 use super::{create, open, read_all};
@@ -26,7 +26,7 @@ fn new_streams_begin_where_the_list_says() {
     assert_eq!(log.log().end_lsn(), end_lsn, "it is known");
     assert!(matches!(set(&LogList::default()), Err(StreamError::Setting { .. })));
 
-    let checked = |log: &cairnlog_engine::StreamLog| {
+    let checked = |log: &cairnlog_engine::streams::StreamLog| {
         let elsewhere = log.create("debug/new", StreamSettings::default()).unwrap_err();
         assert_eq!(
             elsewhere.to_string(),

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::has_deletion;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::has_deletion;
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, Lsn};
 

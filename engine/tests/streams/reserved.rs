@@ -1,6 +1,6 @@
 //! The streams below `__cairnlog/`, in which a server keeps its own state.
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
 
 use super::{create, open};

@@ -5,8 +5,8 @@ use std::ops::Range;
 use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::{DueOperation, ReplicaStreams, StreamSubmission, StreamUse};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{DueOperation, ReplicaStreams, StreamSubmission, StreamUse};
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use crate::common::replicas::{LOG, Node};

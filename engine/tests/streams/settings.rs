@@ -1,7 +1,7 @@
 //! Settings, consumers and producers of streams.
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 use cairnlog_engine::{Log, Lsn};
 

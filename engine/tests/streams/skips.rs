@@ -1,6 +1,6 @@
 //! Streams that begin above sequence number 0, or whose appends leave holes.
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 
 use super::{create, open, remove_checkpoints_and_index};

@@ -1,8 +1,8 @@
 //! Stream time follows the timestamps of clients, and never goes back.
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::offline::ForkReader;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::{
     NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings, TimestampMode,
 };

@@ -1,6 +1,6 @@
 //! A truncation keeps the streams of the records that stay, and splits no append.
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::{Log, Lsn};
 

@@ -9,7 +9,7 @@ mod comparing;
 use std::collections::BTreeSet;
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     NewRecord, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamLog, StreamReader,
     StreamRecords, StreamSettings,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::file_name;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, Verdict};
 
 /// Fills the discarded records.

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::format::batch::{BatchHeader, HEADER_BYTES};
 use cairnlog_engine::format::segment::{SegmentHeader, Trailer};
 use cairnlog_engine::format::superblock::Superblock;
 use cairnlog_engine::format::watermark::Watermark;
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Log, Lsn};
 
 use crate::model::{BLOCK_BYTES, Model, config};

@@ -1,7 +1,7 @@
 //! Consumers of the log, and the bounds within which their positions must be (O7).
 
-use cairnlog_engine::errors::{ConsumerError, Fault};
-use cairnlog_engine::{Consumer, Lsn, LsnRange};
+use cairnlog_engine::errors::Fault;
+use cairnlog_engine::{Consumer, ConsumerError, Lsn, LsnRange};
 
 use super::world::World;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arbitrary::Arbitrary;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::disk::{Access, Disk, DiskFile, Entry, WriteQueue};
+use cairnlog_engine::sim::SimDisk;
 
 use super::world::World;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::LogReader;
-use cairnlog_engine::disk::sim::POWER_CUT;
 use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::sim::POWER_CUT;
 
 use super::Operation;
 use super::world::{OpenIterator, World, assert_not_damaged};

@@ -39,8 +39,8 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::format::living::LivingRecords;
 use cairnlog_engine::format::segment::SegmentHeader;
-use cairnlog_engine::internals::LivingStreams;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::streams::server::LivingStreams;
 use cairnlog_engine::{Config, Lsn};
 
 use super::edit::{Change, edit_manifest};

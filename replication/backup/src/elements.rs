@@ -10,8 +10,8 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::format::batch::{BatchHeader, EpochStart, may_be_compacted};
 use cairnlog_engine::format::segment::SegmentHeader;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::errors::Fault;
 
 /// A cursor over elements, which checks that each element continues the previous one.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use cairnlog_client::wire::erasure::{ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{KeyFinder, LivingStreams};
+use cairnlog_engine::streams::server::{KeyFinder, LivingStreams};
 
 use super::compact::{Observer, Round};
 use super::edit::{Change, Edited, Unlisted};

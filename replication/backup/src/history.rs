@@ -15,7 +15,7 @@ mod walk;
 use std::ops::ControlFlow;
 
 use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::internals::{
+use cairnlog_engine::streams::server::{
     AbsentRecords, Extraction, Generation, StreamHistory, UnseenCause,
 };
 use cairnlog_engine::streams::{StreamError, StreamRecord};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::internals::{LackingSearch, LackingStream, ReplayedTable};
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::streams::server::{LackingSearch, LackingStream, ReplayedTable};
 
 use super::BackupError;
 use super::elements::{ElementCursor, disk_order};

@@ -47,7 +47,7 @@ mod store;
 mod verify;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::version::Fault;
+use cairnlog_engine::errors::Fault;
 
 pub use addresses::BackupPlace;
 pub use addresses::{KnownExtent, repair_known_backups};

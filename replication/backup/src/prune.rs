@@ -20,7 +20,7 @@ use std::fmt;
 use std::time::Duration;
 
 use cairnlog_datadir::wall_clock::now_ms;
-use cairnlog_engine::internals::LackingStream;
+use cairnlog_engine::streams::server::LackingStream;
 use cairnlog_engine::{Lsn, LsnRange};
 
 use super::compact::{CheckedRound, Compacted, Observer, Round, unreadable_name};

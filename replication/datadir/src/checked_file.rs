@@ -9,7 +9,7 @@ use std::io;
 use std::io::Write;
 use std::path::Path;
 
-use cairnlog_engine::internals::sync_directory;
+use cairnlog_engine::disk::sync_directory;
 use cairnlog_protocol::layout::{Decoder, Layout, put};
 
 /// One kind of file.

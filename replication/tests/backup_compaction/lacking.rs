@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairnlog_engine::internals::LackingStream;
 use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::server::LackingStream;
 use cairnlog_replication::backup::{
     Kept, RestoreOptions, lacking_records, prune_logs, read_outline,
 };

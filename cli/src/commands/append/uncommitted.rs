@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 
 /// About 10 MiB of memory.
 const BATCHES_MAX: usize = if cfg!(test) { 4 } else { 1 << 16 };

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::KeySearch;
+use cairnlog_engine::streams::server::KeySearch;
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader};
 use cairnlog_replication::backup::{DirectorySource, directories};
 use cairnlog_replication::events::now_ms;

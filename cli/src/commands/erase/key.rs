@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::KeySearch;
+use cairnlog_engine::streams::server::KeySearch;
 use cairnlog_replication::StreamInfo;
 
 use super::partitions::Partitions;

@@ -1,10 +1,10 @@
 //! The JSON form of the items that `inspect` prints.
 
 use cairnlog_engine::answers::ConsumerPosition;
+use cairnlog_engine::errors::Fault;
 use cairnlog_engine::format::batch::{BatchHeader, Kind};
 use cairnlog_engine::format::layout::to_json;
 use cairnlog_engine::format::superblock::Superblock;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::offline::Inspected;
 use serde_json::{Value, json};
 

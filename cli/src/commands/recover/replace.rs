@@ -11,8 +11,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::internals::sync_directory;
+use cairnlog_engine::disk::{LOGS_DIRECTORY, sync_directory};
 use cairnlog_replication::NodeId;
 use cairnlog_replication::backup::recovery::{move_logs_back, parked_logs_path};
 use cairnlog_replication::backup::{

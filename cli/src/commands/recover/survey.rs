@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::internals::leaves_directory_empty;
+use cairnlog_engine::offline::leaves_directory_empty;
 use cairnlog_replication::backup::recovery::{
     BackupExtent, Folders, Relation, Survivor, backup_extents, parked_logs_path,
 };

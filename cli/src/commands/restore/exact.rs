@@ -11,8 +11,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use cairnlog_engine::internals::TOPIC_NOTE;
 use cairnlog_engine::streams::Command;
+use cairnlog_engine::streams::server::TOPIC_NOTE;
 use cairnlog_kafka::{RESTORING_TYPE, Topic};
 use cairnlog_replication::{
     Client, ClientError, ConsumerInfo, NewRecord, Outcome, StreamAppend, StreamError, StreamInfo,

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use cairnlog_engine::LsnRange;
-use cairnlog_engine::internals::{AbsentRecords, Fate, Unseen, UnseenCause};
+use cairnlog_engine::streams::server::{AbsentRecords, Fate, Unseen, UnseenCause};
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::Target;
 

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use cairnlog_engine::internals::{AbsentRecords, UnseenCause, list_deletions};
+use cairnlog_engine::streams::server::{AbsentRecords, UnseenCause, list_deletions};
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamReader};
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::directories;

@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use cairnlog_engine::internals::leaves_directory_empty;
+use cairnlog_engine::offline::leaves_directory_empty;
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{BackupPlace, RestoreError, Target};
 

@@ -1,6 +1,6 @@
 //! What `--stream` or `--topic` ask for, and the streams that are selected for a copy.
 
-use cairnlog_engine::internals::{AbsentRecords, UnseenCause};
+use cairnlog_engine::streams::server::{AbsentRecords, UnseenCause};
 use cairnlog_kafka::{Topic, partition_of_stream, topic_of_stream, topic_stream};
 use cairnlog_replication::StreamInfo;
 

@@ -15,8 +15,8 @@ use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use cairnlog_engine::disk::free_bytes;
 use cairnlog_engine::format::packed::{pack_object, unpack_object, unpacked_bytes};
-use cairnlog_engine::internals::free_bytes;
 use cairnlog_engine::streams::{Envelope, StreamRecord};
 use cairnlog_replication::internals::disk_id;
 use indicatif::BinaryBytes;

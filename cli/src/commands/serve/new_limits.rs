@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairnlog_engine::Config;
+use cairnlog_engine::disk::sync_directory;
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::internals::sync_directory;
 use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::events::EventSender;

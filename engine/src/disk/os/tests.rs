@@ -184,21 +184,6 @@ fn the_self_test_leaves_zeros() {
     let mut bytes = [0; 4096];
     assert_eq!(file.read_at(&mut bytes, 8192).unwrap(), 4096);
     assert_eq!(bytes, [9; 4096]);
-    assert_eq!(file.map().unwrap()[8192..12288], [9; 4096]);
-}
-
-/// Programs that read files themselves still use it.
-#[test]
-fn a_mapping_has_the_whole_file() {
-    let scratch = Scratch::new("mapping");
-    let disk = OsDisk::open(&scratch.0, true, BackendChoice::Blocking).unwrap();
-    let mapping = disk.create("file", 4096).unwrap().map().unwrap();
-    mapping.populate(0..4096).unwrap();
-    assert!(mapping.populate(4097..4098).is_err(), "past the end of the file");
-    let mut bytes = [1; 96];
-    mapping.read(&mut bytes, 4000).unwrap();
-    assert_eq!(bytes, [0; 96]);
-    assert!(mapping.read(&mut bytes, 4001).is_err());
 }
 
 /// The first ring was only a probe.

@@ -9,10 +9,8 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::disk::{Disk, OsDisk};
-use crate::streams::StreamSettings;
-use crate::{
-    AppendError, Config, Log, Lsn, ReadError, RecordRef, StateLogOptions, StateMachine, StreamLog,
-};
+use crate::streams::{StreamLog, StreamSettings};
+use crate::{AppendError, Config, Log, Lsn, ReadError, RecordRef, StateLogOptions, StateMachine};
 
 unsafe extern "C" {
     fn fork() -> c_int;

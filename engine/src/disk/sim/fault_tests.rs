@@ -149,7 +149,6 @@ fn an_unreadable_sector() {
     assert!(file.read_at(&mut [0; 10], 500).is_ok());
     assert!(file.read_at(&mut [0; 13], 500).is_err());
     assert!(file.read_direct_at(&mut Aligned::zeroed(512), 512).is_err());
-    assert!(file.map().is_err());
     disk.restart_losing_all();
     let file = disk.open("f", Access::Write).unwrap();
     assert!(file.read_at(&mut [0], 512).is_err(), "a restart does not repair it");
@@ -209,7 +208,6 @@ fn a_stale_cache() {
     let mut bytes = [0; 4 * SECTOR_BYTES];
     file.read_at(&mut bytes, 0).unwrap();
     assert_eq!(fills(&bytes), [1; 4]);
-    assert_eq!(fills(&file.map().unwrap()), [1; 4]);
     assert_eq!(on_medium(&*file), [2, 1, 1, 1]);
     disk.restart_losing_all();
     assert_eq!(fills(&disk.read_file("f")), [2, 1, 1, 1]);

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use self::walk::{End, Walk};
 use super::RepairError;
-use crate::LsnRange;
 use crate::directory::files::{LenientFile, is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::format::batch::{HEADER_BYTES, Lost};
@@ -30,8 +29,8 @@ use crate::segment::parity::{Parity, rebuilt};
 use crate::segment::rewriter::Sealing;
 use crate::segment::{open_segment, read_index};
 use crate::segment_lengths::segment_bytes_reaching;
-use crate::wal::scan::Chain;
-use crate::{Config, Epoch, LogPosition, Lsn};
+use crate::wal::scan::{Chain, LogPosition};
+use crate::{Config, Epoch, Lsn, LsnRange};
 
 /// A part of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]

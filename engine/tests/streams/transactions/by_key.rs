@@ -1,7 +1,7 @@
 //! The cleaner and the erasure of a key stop at the stable end.
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::{Cleaner, CleaningLimits, CleaningStep};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{Cleaner, CleaningLimits, CleaningStep};
 use cairnlog_engine::streams::{KeyOptions, OptionsChange, StreamAppend};
 
 use super::fixture::{Leader, Writer, records};

@@ -1,8 +1,8 @@
 //! The power is cut at every operation of random transactions. Afterwards each transaction is
 //! whole, open or absent, together with its offsets, and an open one can still end.
 
-use cairnlog_engine::internals::TransactionOutcome;
 use cairnlog_engine::sim::{Explorer, REPLAY_VARIABLE, Scenario, SimDisk};
+use cairnlog_engine::streams::server::TransactionOutcome;
 use cairnlog_engine::streams::{StreamError, StreamLog};
 
 use super::fixture::Writer;

@@ -1,7 +1,7 @@
 //! The end of a transaction, and what readers and other writers can do until then.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{ClientConnection, ConsumerFilter, TransactionFault};
+use cairnlog_engine::streams::server::{ClientConnection, ConsumerFilter, TransactionFault};
 use cairnlog_engine::streams::{
     Command, OptionsChange, ProducerBatch, StreamAppend, TimestampMode,
 };

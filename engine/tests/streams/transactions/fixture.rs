@@ -2,8 +2,8 @@
 
 use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::{
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{
     ClientConnection, DueOperation, InTransaction, ProducerEpoch, ReplicaStreams, StreamSubmission,
     TransactionFault, TransactionInfo, TransactionOutcome, TransactionQuery, TransactionRequest,
 };

@@ -1,7 +1,7 @@
 //! STAGING-2: a limit refuses records and offsets when they arrive, and never the end.
 
 use cairnlog_engine::Config;
-use cairnlog_engine::internals::{TransactionFault, TransactionQuery};
+use cairnlog_engine::streams::server::{TransactionFault, TransactionQuery};
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 
 use super::fixture::{Leader, PRODUCER, Producer, Writer, init, new_stream};

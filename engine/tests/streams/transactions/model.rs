@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::TransactionOutcome;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::TransactionOutcome;
 use cairnlog_engine::streams::{StreamAppend, StreamLog};
 
 use super::fixture::{PRODUCER, Producer, Writer, init, new_stream, numbered, records};

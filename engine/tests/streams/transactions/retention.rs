@@ -1,7 +1,7 @@
 //! The retention of streams and of the log, with open and aborted records.
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::TransactionFault;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::TransactionFault;
 use cairnlog_engine::streams::{KeyOptions, OptionsChange, StreamAppend, StreamSettings};
 
 use super::fixture::{Leader, Writer, records};

@@ -2,8 +2,8 @@
 //! compares the two tables of streams.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ReplayedTable;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::streams::server::ReplayedTable;
 
 use super::Observer;
 use super::history::LastRound;

@@ -9,9 +9,9 @@
 //!            names depend on stored bytes, so equal names are an error.
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::errors::Fault;
 use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
 use cairnlog_engine::format::living::LivingRecords;
-use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
 use parking_lot::Mutex;
 

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::internals::set_thread_nice;
+use cairnlog_engine::disk::set_thread_nice;
 use cairnlog_engine::replica::LogPosition;
 
 use super::{Compression, Copier, OBJECT_BYTES, Progress};

@@ -8,8 +8,8 @@
 use std::ops::ControlFlow;
 
 use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::internals::UnseenCause;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::streams::server::UnseenCause;
 use cairnlog_engine::{Lsn, LsnRange};
 
 use super::salvage::{intact_batches, read_damaged};

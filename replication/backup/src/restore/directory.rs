@@ -4,7 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use cairnlog_engine::internals::{disk_space, leaves_directory_empty, sync_directory};
+use cairnlog_engine::disk::{disk_space, sync_directory};
+use cairnlog_engine::offline::leaves_directory_empty;
 
 use super::RestoreError;
 

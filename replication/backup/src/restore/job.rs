@@ -5,7 +5,7 @@
 
 use cairnlog_engine::format::living::LivingRecords;
 use cairnlog_engine::format::segment::SegmentHeader;
-use cairnlog_engine::internals::SegmentLengths;
+use cairnlog_engine::replica::SegmentLengths;
 use cairnlog_engine::{Config, Lsn};
 
 use super::{RestoreError, read_object, unavailable_error};

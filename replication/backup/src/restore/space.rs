@@ -10,7 +10,7 @@
 use std::path::Path;
 
 use cairnlog_engine::format::packed::pack_object;
-use cairnlog_engine::internals::SegmentLengths;
+use cairnlog_engine::replica::SegmentLengths;
 
 use super::job::Job;
 use super::{Meter, RestoreError, read_object};

@@ -11,9 +11,8 @@
 
 use std::path::Path;
 
-use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::internals::ReplayedTable;
+use cairnlog_engine::errors::{Fault, ReadError};
+use cairnlog_engine::streams::server::ReplayedTable;
 use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_engine::{Lsn, LsnRange, Verdict};
 

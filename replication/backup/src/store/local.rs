@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cairnlog_datadir::lineage::random;
-use cairnlog_engine::internals::{disk_space, sync_directory};
+use cairnlog_engine::disk::{disk_space, sync_directory};
 
 use super::{LOCK, Replaced, Store, StoreError, Version, bytes_max_of, is_between};
 use crate::manifest::digest;

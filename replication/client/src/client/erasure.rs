@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairnlog_engine::internals::KeySearch;
+use cairnlog_engine::streams::server::KeySearch;
 use serde::de::DeserializeOwned;
 
 use super::error::ClientError;

@@ -7,9 +7,9 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairnlog_engine::internals::StreamPage;
+use cairnlog_engine::streams::server::{StreamPage, StreamUse};
 use cairnlog_engine::streams::{
-    ConsumerInfo, StreamAppend, StreamInfo, StreamPlace, StreamSettings, StreamUse,
+    ConsumerInfo, StreamAppend, StreamInfo, StreamPlace, StreamSettings,
 };
 
 use super::append::{

@@ -1,6 +1,6 @@
 //! Asks a node what fills its disks.
 
-use cairnlog_engine::internals::UsageQuery;
+use cairnlog_engine::streams::server::UsageQuery;
 
 use super::error::ClientError;
 use super::handle::Client;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairnlog_engine::internals::SECRET_FILE_NAME;
+use cairnlog_engine::offline::SECRET_FILE_NAME;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, ReadToEndError, VarInt};
 use tokio::task::spawn_blocking;

@@ -133,7 +133,7 @@ fn is_open_to_all(_path: &Path) -> io::Result<bool> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use cairnlog_engine::internals::SECRET_FILE_NAME;
+    use cairnlog_engine::offline::SECRET_FILE_NAME;
 
     use super::*;
 

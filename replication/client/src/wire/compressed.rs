@@ -12,7 +12,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairnlog_engine::internals::PackedPart;
+use cairnlog_engine::replica::PackedPart;
 use zstd::zstd_safe::DCtx;
 
 use super::frame::{FRAME_BYTES_MAX, Fault};

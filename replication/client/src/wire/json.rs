@@ -6,8 +6,7 @@
 //!      these words what a node lacks. Test: `unsupported_json_keeps_its_refusal`.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{KeySearch, UsageQuery};
-use cairnlog_engine::streams::StreamUse;
+use cairnlog_engine::streams::server::{KeySearch, StreamUse, UsageQuery};
 use serde::{Deserialize, Serialize};
 
 use super::claims::{PassClaims, RenewClaim, TakeClaim};

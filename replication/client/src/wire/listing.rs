@@ -3,8 +3,8 @@
 //! With its notes and consumers, the description of one stream can exceed 1 MiB. So a limit on the
 //! number of streams does not keep a list within a frame.
 
-use cairnlog_engine::internals::StreamPage;
 use cairnlog_engine::streams::LogList;
+use cairnlog_engine::streams::server::StreamPage;
 use serde::{Deserialize, Serialize};
 
 /// The response to `JsonRequest::ListAtStandby`.

@@ -367,7 +367,8 @@ mod tests {
     use crate::golden_tests::assert_kept;
     use crate::wire::gaps::ReadWithHoles;
     use crate::wire::json::JsonRequest;
-    use cairnlog_engine::streams::{StreamAppend, StreamSettings, StreamUse};
+    use cairnlog_engine::streams::server::StreamUse;
+    use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
     fn json(value: impl Serialize + std::fmt::Debug) -> (String, Vec<u8>) {
         (format!("{value:?}"), serde_json::to_vec(&value).unwrap())

@@ -7,8 +7,8 @@
 use std::ops::Range;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::StreamTime;
 use cairnlog_engine::streams::StreamPlace;
+use cairnlog_engine::streams::server::StreamTime;
 use cairnlog_engine::{Lsn, LsnRange};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! What fills the disks: the response to `JsonRequest::DiskUsage`.
 
-use cairnlog_engine::internals::{Largest, LogUsage};
+use cairnlog_engine::streams::server::{Largest, LogUsage};
 use serde::{Deserialize, Serialize};
 
 /// One log on one node.
@@ -46,7 +46,7 @@ impl DiskUsage {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::internals::{Hold, UsageEntry, UsageKind, UsageQuery};
+    use cairnlog_engine::streams::server::{Hold, UsageEntry, UsageKind, UsageQuery};
 
     use super::*;
     use crate::golden_tests::assert_kept;

@@ -8,8 +8,8 @@ use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::errors::{AppendError, IoFailure, ReadError};
 use cairnlog_engine::format::batch::{BatchHeader, producer_runs};
 use cairnlog_engine::format::checkpoint::{Kind, file_name};
-use cairnlog_engine::internals::skip_streams;
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::skip_streams;
 
 use super::codec::decode;
 use super::table::{Limits, ProducerTable, Run};

@@ -19,8 +19,8 @@
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::AppendError;
-use cairnlog_engine::internals::{Prerequisite, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::{Prerequisite, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 use cairnlog_engine::{Log, Lsn, LsnRange, OrderedAppender, Ticket};
 

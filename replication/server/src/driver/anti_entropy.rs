@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::{CheckpointRepair, LogPosition, SegmentRepair, SegmentRepairError};
+use cairnlog_engine::streams::server::ReplicaStreams;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk_thread::RETRY_PAUSE;

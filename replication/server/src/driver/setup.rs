@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cairnlog_engine::internals::SegmentLengths;
+use cairnlog_engine::replica::SegmentLengths;
 
 use super::storage::Storage;
 use crate::coordination::ConfigStore;

@@ -10,8 +10,7 @@ use std::time::Instant;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::SegmentLengths;
-use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::replica::{LogPosition, SegmentLengths};
 
 use self::voting::Shared;
 use super::ack_progress::AckProgress;

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamAppend;
 use tokio::time::timeout;
 

@@ -13,7 +13,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{StreamInfo, StreamUse};
+use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::server::StreamUse;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::log_handle::{LogHandle, request_permit};

@@ -3,8 +3,8 @@
 //! Bounds: one page of descriptions, about 2 MiB.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::server::ConsumerFilter;
 
 use super::NodeStreams;
 use super::route::{Need, local_log, with_time_limit};

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{ConsumerFilter, StreamPage, is_server_stream};
-use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, StreamError, StreamInfo, StreamUse};
+use cairnlog_engine::streams::server::{ConsumerFilter, StreamPage, StreamUse, is_server_stream};
+use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, StreamError, StreamInfo};
 
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;

@@ -10,8 +10,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{ChangeMark, ConsumerFilter, is_server_stream};
-use cairnlog_engine::streams::{ReplicaStreams, StreamInfo, StreamUse};
+use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::server::{
+    ChangeMark, ConsumerFilter, ReplicaStreams, StreamUse, is_server_stream,
+};
 
 use super::NodeStreams;
 use super::log_handle::request_permit;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use cairnlog_engine::streams::StreamInfo;
-use cairnlog_engine::{Epoch, Lsn};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::Lsn;
 
 use super::NodeStreams;
 use super::log_handle::{LeaderHistory, LogHandle};

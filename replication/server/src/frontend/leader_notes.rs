@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::internals::ConsumerFilter;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::server::ConsumerFilter;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamError, StreamSettings};
 
 use super::NodeStreams;

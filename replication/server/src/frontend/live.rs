@@ -11,7 +11,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{StreamInfo, StreamUse};
+use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::server::StreamUse;
 use tokio::time::{Instant, timeout_at};
 
 use super::{

@@ -13,8 +13,9 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::streams::{StreamInfo, StreamUse};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::server::StreamUse;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{
-    ConsumerFilter, MergeStep, TOPIC_NOTE, is_server_stream, read_merged_batches,
+use cairnlog_engine::streams::server::{
+    ConsumerFilter, MergeStep, ReplicaStreams, StreamUse, TOPIC_NOTE, is_server_stream,
+    read_merged_batches,
 };
-use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
+use cairnlog_engine::streams::{StreamError, StreamInfo};
 
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;

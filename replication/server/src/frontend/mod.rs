@@ -155,17 +155,17 @@ mod transactions;
 mod tree;
 
 #[doc(hidden)]
-pub use cairnlog_engine::internals::{
-    ClientConnection, InTransaction, KAFKA_LABEL, OpenTransaction, ProducerEpoch, TransactionFault,
-    TransactionInfo, TransactionOutcome, TransactionQuery, TransactionRequest,
-    keep_heap_for_append,
-};
-pub use cairnlog_engine::internals::{ConsumerFilter, MergeStep, TOPIC_NOTE};
+pub use cairnlog_engine::disk::keep_heap_for_append;
 #[doc(hidden)]
 pub use cairnlog_engine::streams::LogList;
-pub use cairnlog_engine::streams::{
-    ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer, StreamUse,
+pub use cairnlog_engine::streams::server::StreamUse;
+#[doc(hidden)]
+pub use cairnlog_engine::streams::server::{
+    ClientConnection, InTransaction, KAFKA_LABEL, OpenTransaction, ProducerEpoch, TransactionFault,
+    TransactionInfo, TransactionOutcome, TransactionQuery, TransactionRequest,
 };
+pub use cairnlog_engine::streams::server::{ConsumerFilter, MergeStep, TOPIC_NOTE};
+pub use cairnlog_engine::streams::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
 
 #[doc(inline)]
 pub use crate::dates_ahead::is_dated_ahead;

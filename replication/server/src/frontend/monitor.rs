@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::UsageQuery;
+use cairnlog_engine::streams::server::UsageQuery;
 use tokio::task::JoinHandle;
 
 use super::{AccessPolicy, Permission, Permissions};

@@ -12,7 +12,7 @@
 //! Bounds: a folder has at most 100,000 notes, and a text at most 4 KiB.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{ConsumerFilter, is_server_stream};
+use cairnlog_engine::streams::server::{ConsumerFilter, is_server_stream};
 use cairnlog_engine::streams::{
     OptionsChange, RESERVED_PREFIX, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };

@@ -19,7 +19,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{FolderRecord as NamedRecord, StreamRecord};
+use cairnlog_engine::streams::StreamRecord;
+use cairnlog_engine::streams::server::FolderRecord as NamedRecord;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -427,7 +428,7 @@ impl PrefixReader {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::disk::sim::SimDisk;
+    use cairnlog_engine::sim::SimDisk;
     use cairnlog_engine::streams::{StreamAppend, StreamSettings};
     use tokio::time::timeout;
 

@@ -12,9 +12,10 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use cairnlog_engine::internals::ConsumerFilter;
-use cairnlog_engine::streams::{Envelope, ReplicaStreams, StreamError, StreamInfo, StreamUse};
-use cairnlog_engine::{Epoch, Lsn, RecordRef};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse};
+use cairnlog_engine::streams::{Envelope, StreamError, StreamInfo};
+use cairnlog_engine::{Lsn, RecordRef};
 
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};

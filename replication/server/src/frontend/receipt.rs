@@ -15,8 +15,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{Envelope, ReplicaStreams, StreamAppend, StreamPlace};
-use cairnlog_engine::{Epoch, Lsn, LsnRange, RecordRef};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_engine::streams::{Envelope, StreamAppend, StreamPlace};
+use cairnlog_engine::{Lsn, LsnRange, RecordRef};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::NodeStreams;

@@ -2,9 +2,9 @@
 //!
 //! Each result is committed, also a refusal, and comes from the leader of the given epoch.
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::internals::{TransactionInfo, TransactionQuery};
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::server::{TransactionInfo, TransactionQuery};
 use tokio::time::timeout;
 
 use super::NodeStreams;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ConsumerFilter;
+use cairnlog_engine::streams::server::ConsumerFilter;
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamInfo};
 
 use super::log_handle::LogHandle;

@@ -3,8 +3,9 @@
 //!
 //! A log without streams has no pause: resuming it takes an operation, which would raise its level.
 
-use cairnlog_engine::streams::ReplicaStreams;
-use cairnlog_engine::{Config, Replica};
+use cairnlog_engine::Config;
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 /// Keeps the age limit of the engine in step with the table of streams.
 #[derive(Default)]

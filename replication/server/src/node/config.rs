@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::{Config, OpenError};
+use cairnlog_engine::Config;
+use cairnlog_engine::errors::OpenError;
 
 use super::ServerError;
 use crate::backup::BackupUrl;

@@ -1,7 +1,7 @@
 //! Why a server stops, and why a request to its log fails.
 
+use cairnlog_engine::errors::{AppendError, OpenError};
 use cairnlog_engine::streams::StreamError;
-use cairnlog_engine::{AppendError, OpenError};
 
 use super::config::ServerConfig;
 use super::requests::json;

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamError;
 
 use super::LocalNode;

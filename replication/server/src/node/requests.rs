@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ConsumerFilter;
-use cairnlog_engine::streams::{ConsumerInfo, ReplicaStreams, StreamUse};
+use cairnlog_engine::streams::ConsumerInfo;
+use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse};
 
 use super::Log;
 use super::error::RequestError;

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use cairnlog_engine::internals::{Job, Jobs};
+use cairnlog_engine::replica::{Job, Jobs};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -7,11 +7,9 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::internals::{ConsumerFilter, DueOperation, Prerequisite};
-use cairnlog_engine::streams::{
-    CompactionStatus, LogList, ReplicaStreams, StreamAppend, StreamError, StreamInfo,
-};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::server::{ConsumerFilter, DueOperation, Prerequisite, ReplicaStreams};
+use cairnlog_engine::streams::{CompactionStatus, LogList, StreamAppend, StreamError, StreamInfo};
 
 use super::error::RequestError;
 use super::other_nodes::RemoteError;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_engine::streams::ReplicaStreams;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use super::memory::Client;
 use super::session::respond;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::KeySearch;
+use cairnlog_engine::streams::server::KeySearch;
 
 use super::Process;
 use super::memory::Client;

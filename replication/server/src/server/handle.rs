@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use cairnlog_engine::OpenError;
+use cairnlog_engine::errors::OpenError;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 

@@ -17,7 +17,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_engine::internals::{ConsumerFilter, StreamUse};
+use cairnlog_engine::streams::server::{ConsumerFilter, StreamUse};
 use cairnlog_engine::streams::{StreamError, StreamInfo};
 use cairnlog_engine::{Lsn, RecordRef};
 

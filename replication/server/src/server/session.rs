@@ -9,9 +9,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::internals::ConsumerFilter;
-use cairnlog_engine::streams::StreamUse;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::server::{ConsumerFilter, StreamUse};
 use serde::Serialize;
 use tokio::time::timeout;
 

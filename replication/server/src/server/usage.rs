@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::internals::UsageQuery;
+use cairnlog_engine::streams::server::UsageQuery;
 use tokio::task::JoinSet;
 
 use super::Process;

@@ -1,7 +1,7 @@
 //! The requests and the records of simulated transactional producers.
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{
+use cairnlog_engine::streams::server::{
     InTransaction, ProducerEpoch, TransactionOutcome, TransactionRequest,
 };
 use cairnlog_engine::streams::{ProducerBatch, StreamAppend, StreamSettings};

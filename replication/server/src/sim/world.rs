@@ -62,7 +62,7 @@ mod transactions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::DueOperation;
+use cairnlog_engine::streams::server::DueOperation;
 
 use self::backup::Backup;
 use self::clients::Clients;

@@ -25,9 +25,9 @@
 use std::mem::take;
 
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::internals::{Job, Jobs};
-use cairnlog_engine::streams::{ReplicaStreams, SavedStreams};
-use cairnlog_engine::{CheckpointSchedule, Log, Lsn};
+use cairnlog_engine::replica::{CheckpointSchedule, Job, Jobs};
+use cairnlog_engine::streams::server::{ReplicaStreams, SavedStreams};
+use cairnlog_engine::{Log, Lsn};
 
 use super::{NodeState, Tables};
 use crate::producers::{ProducerTable, encode};

@@ -3,9 +3,9 @@
 //! Retention may need a checkpoint at the start of a segment, while the tables of streams and
 //! producers have already advanced past that LSN. This rebuilds the tables as they were there.
 
-use cairnlog_engine::internals::{Job, Jobs};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::{CheckpointSchedule, Job, Jobs};
 use cairnlog_engine::streams::StreamError;
-use cairnlog_engine::{CheckpointSchedule, Lsn};
 
 use super::{NodeState, Pacing};
 use crate::producers::{encode, replayed_table};

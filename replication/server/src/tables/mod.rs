@@ -22,8 +22,11 @@ mod earlier;
 #[cfg(test)]
 mod tests;
 
-use cairnlog_engine::streams::{ReplicaStreams, StreamError};
-use cairnlog_engine::{Epoch, Lsn, Replica};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use self::checkpoints::Checkpoints;
 pub(crate) use self::checkpoints::{CheckpointStep, Pacing};

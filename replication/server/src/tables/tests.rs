@@ -5,9 +5,10 @@ mod full_disk;
 use std::sync::Arc;
 
 use cairnlog_engine::Config;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::{LeaderId, Promise};
-use cairnlog_engine::streams::{StreamAppend, StreamSettings, StreamSubmission};
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::StreamSubmission;
+use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use super::*;
 

@@ -211,8 +211,9 @@ fn reads_end_at_the_end_of_the_file() {
     assert_eq!(file.read_direct_at(&mut direct, u64::MAX - 511).unwrap(), 0);
     file.write_at(&sectors_of(1, 8), 1024).unwrap();
     assert_eq!(file.len().unwrap(), 1536);
-    let mapping = file.map().unwrap();
-    assert_eq!((mapping.len(), mapping[699], mapping[700], mapping[1024]), (1536, 7, 0, 8));
+    let mut whole = [1; 2048];
+    assert_eq!(file.read_at(&mut whole, 0).unwrap(), 1536);
+    assert_eq!((whole[699], whole[700], whole[1024]), (7, 0, 8));
     assert_eq!(file.read_at(&mut bytes, 600).unwrap(), 936);
     assert_eq!((bytes[423], bytes[424]), (0, 8));
 }

@@ -16,9 +16,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::Config;
+use cairnlog_engine::disk::sync_directory;
+use cairnlog_engine::errors::Fault::Unreadable;
 use cairnlog_engine::errors::{OpenError, ReadError, is_of_the_medium};
-use cairnlog_engine::format::version::Fault::Unreadable;
-use cairnlog_engine::internals::sync_directory;
 use cairnlog_engine::raft_log::{RaftLog, RaftLogError};
 
 use super::machine::Machine;

@@ -1,8 +1,8 @@
 //! Carries out the tasks of `protocol::anti_entropy` for the event loop. That module compares
 //! sealed segments between replicas, and repairs damaged ones.
 
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::SealedDigest;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use super::{NodeLoop, thread_ended};
 use crate::driver::storage::StorageError;

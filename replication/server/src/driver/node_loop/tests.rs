@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::sync::mpsc::channel;
 
 use cairnlog_engine::Config;
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::internals::SegmentLengths;
-use cairnlog_engine::replica::{LeaderId, Replica};
+use cairnlog_engine::replica::{LeaderId, Replica, SegmentLengths};
+use cairnlog_engine::sim::SimDisk;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Tests which checkpoint a peer is offered after an interruption, and which chunks it gets.
 
 use cairnlog_engine::Config;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 
 use super::*;
 use crate::driver::storage::tests::{fill_until_segment, leading_storage};

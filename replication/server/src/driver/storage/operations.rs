@@ -13,8 +13,8 @@ use std::io::Write;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::{LogPosition, LogStart, Promise, PromiseError, RawError};
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use super::{Done, ReceivedCheckpoint, Storage, StorageError, is_final};
 use crate::protocol::action::{Operation, Outcome, SnapshotChunk};

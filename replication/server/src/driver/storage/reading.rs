@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::internals::PackedPart;
-use cairnlog_engine::replica::{BufferRead, LogPosition, RawReader};
+use cairnlog_engine::replica::{BufferRead, LogPosition, PackedPart, RawReader};
 use parking_lot::MutexGuard;
 
 use super::{Storage, StorageError};

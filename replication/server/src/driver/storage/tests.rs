@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Lsn};
 
 use super::{Done, Slice, Storage};

@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairnlog_engine::streams::{FolderRecord as NamedRecord, StreamInfo, StreamRecord, StreamUse};
+use cairnlog_engine::streams::server::{FolderRecord as NamedRecord, StreamUse};
+use cairnlog_engine::streams::{StreamInfo, StreamRecord};
 
 use crate::client::error::ClientError;
 use crate::client::handle::Client;

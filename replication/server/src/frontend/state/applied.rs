@@ -18,7 +18,8 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use cairnlog_engine::streams::{StreamAppend, StreamInfo, StreamSettings, StreamUse};
+use cairnlog_engine::streams::server::StreamUse;
+use cairnlog_engine::streams::{StreamAppend, StreamInfo, StreamSettings};
 use cairnlog_engine::{Lsn, StateMachine};
 use tokio::sync::{Mutex, OnceCell, OwnedMutexGuard};
 use tokio::task::spawn_blocking;

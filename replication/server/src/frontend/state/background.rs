@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::StateMachine;
-use cairnlog_engine::internals::Job;
+use cairnlog_engine::replica::Job;
 use cairnlog_engine::streams::StreamInfo;
 use tokio::time::{Instant, sleep, timeout};
 

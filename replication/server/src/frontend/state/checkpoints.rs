@@ -17,7 +17,8 @@
 
 use std::ops::ControlFlow;
 
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo, StreamSettings, StreamUse};
+use cairnlog_engine::streams::server::StreamUse;
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo, StreamSettings};
 
 use crate::client::error::ClientError;
 use crate::client::options::Ack;

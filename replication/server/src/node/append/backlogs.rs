@@ -7,7 +7,7 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::JobBacklog;
+use cairnlog_engine::replica::JobBacklog;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 

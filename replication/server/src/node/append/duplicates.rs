@@ -7,8 +7,9 @@
 
 use std::sync::Arc;
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamPlace;
-use cairnlog_engine::{Epoch, Lsn};
 
 use crate::admission::{AckTarget, Append, PendingAppend};
 use crate::node::Log;

@@ -32,9 +32,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::keep_heap_for_append;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::disk::keep_heap_for_append;
 use cairnlog_engine::streams::StreamAppend;
-use cairnlog_engine::{Config, Epoch, OrderedAppender};
+use cairnlog_engine::{Config, OrderedAppender};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{sleep, timeout, timeout_at};

@@ -1,6 +1,6 @@
 //! Appends whose writes the test settles itself, on a simulated disk that is full at times.
 
-use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::streams::StreamSettings;
 
 use super::*;

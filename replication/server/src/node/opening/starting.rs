@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairnlog_engine::LeaderId;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
-use cairnlog_engine::internals::SegmentLengths;
+use cairnlog_engine::replica::{LeaderId, SegmentLengths};
 use tokio::task::JoinHandle;
 
 use super::Opening;

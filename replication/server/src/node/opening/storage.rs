@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-use cairnlog_engine::streams::ReplicaStreams;
-use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict, internals};
+use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_engine::{Config, RecoveryReport, Verdict, disk};
 
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
@@ -23,7 +25,7 @@ pub(super) struct NewLog {
 /// The free bytes on the file system of `directory` or, if it does not exist yet, of its nearest
 /// existing ancestor. Returns 0 if no file system can be queried.
 pub(crate) fn free_bytes(directory: &Path) -> u64 {
-    directory.ancestors().find_map(|path| internals::free_bytes(path).ok()).unwrap_or(0)
+    directory.ancestors().find_map(|path| disk::free_bytes(path).ok()).unwrap_or(0)
 }
 
 /// Opens the log in the directory. If there is no log, creates one if this is a single node and

@@ -41,7 +41,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::Job;
+use cairnlog_engine::replica::Job;
 use parking_lot::Mutex;
 
 use self::divergence::Divergence;

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use cairnlog_engine::internals::{AllDue, DueOperation};
-use cairnlog_engine::streams::{ReplicaStreams, StreamError};
-use cairnlog_engine::{Epoch, Lsn, OrderedAppender};
+use cairnlog_engine::streams::server::{AllDue, DueOperation, ReplicaStreams};
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::{Lsn, OrderedAppender};
 
 use crate::node::Log;
 use crate::node::append::WAIT_MAX;

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairnlog_engine::internals::Job;
+use cairnlog_engine::replica::Job;
 
 use crate::events::{Event, EventKind};
 use crate::node::Log;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::internals::{CleaningStep, ConsumerFilter, KeyRemoval, KeySearch, KeyStep};
-use cairnlog_engine::streams::StreamUse;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::server::{
+    CleaningStep, ConsumerFilter, KeyRemoval, KeySearch, KeyStep, StreamUse,
+};
 
 use super::due::DueAppender;
 use crate::node::Log;

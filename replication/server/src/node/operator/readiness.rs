@@ -1,7 +1,8 @@
 //! Decides whether a node is ready, that is, able to perform its role. If the node is not ready,
 //! produces a message that gives the operator the reason and the next step.
 
-use cairnlog_engine::{Epoch, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 
 use crate::coordination::Register;
 use crate::driver::node_status::{MISSED_HEARTBEATS, NodeStatus, list_of};

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use cairnlog_engine::streams::ReplicaStreams;
-use cairnlog_engine::{Lsn, Stats};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Stats;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use super::at_risk::AtRisk;
 use super::readiness::{Readiness, RegisteredLeader};

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::internals::{Largest, LogUsage, UsageQuery};
+use cairnlog_engine::streams::server::{Largest, LogUsage, UsageQuery};
 use tokio::sync::Mutex;
 
 use crate::node::Log;

@@ -11,9 +11,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairnlog_engine::internals::ConsumerFilter;
-use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
-use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams};
+use cairnlog_engine::streams::{StreamError, StreamRecord, StreamRecords};
+use cairnlog_engine::{Lsn, LsnRange, RecordRef, Records};
 
 use super::replays::ReplayPermit;
 use super::visibility::out_of_range;

@@ -11,9 +11,9 @@
 use std::collections::HashMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{ConsumerFilter, StreamPage};
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo};
+use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamPage};
+use cairnlog_engine::streams::{StreamError, StreamInfo};
 
 use super::visibility::visible_lsn;
 use crate::driver::ack_progress::AckProgress;

@@ -8,7 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::{Epoch, Lsn};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::Lsn;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -2,8 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cairnlog_engine::internals::ConsumerFilter;
-use cairnlog_engine::streams::StreamUse;
+use cairnlog_engine::streams::server::{ConsumerFilter, StreamUse};
 
 use crate::driver::storage::Storage;
 use crate::node::Log;

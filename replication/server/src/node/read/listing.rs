@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::StreamPage;
+use cairnlog_engine::streams::server::StreamPage;
 
 use super::degraded::hide_uncommitted_in_page;
 use crate::node::Log;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::FolderRecord;
+use cairnlog_engine::streams::server::FolderRecord;
 
 use crate::node::Log;
 use crate::node::error::RequestError;

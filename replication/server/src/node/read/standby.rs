@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::internals::StreamPage;
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::StreamPage;
 
 use crate::node::Log;
 use crate::node::error::RequestError;

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ConsumerFilter;
-use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
+use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse};
+use cairnlog_engine::streams::{StreamError, StreamInfo};
 use tokio::time::timeout;
 
 use super::degraded::hide_uncommitted;

@@ -15,8 +15,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::ConsumerFilter;
 use cairnlog_engine::{Lsn, LsnRange};
 use tokio::time::timeout;
 

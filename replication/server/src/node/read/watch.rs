@@ -13,7 +13,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{ReplicaStreams, StreamChange, StreamInfo};
+use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::server::{ReplicaStreams, StreamChange};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

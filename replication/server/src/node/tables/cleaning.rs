@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairnlog_engine::internals::{Cleaner, CleaningStep, Job};
+use cairnlog_engine::replica::Job;
+use cairnlog_engine::streams::server::{Cleaner, CleaningStep};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -129,7 +130,7 @@ mod tests {
         Ack, Client, ClientConfig, KeyOptions, NewLogs, NewRecord, OptionsChange, Server,
         ServerConfig, StreamAppend, StreamSettings,
     };
-    use cairnlog_engine::streams::StreamUse;
+    use cairnlog_engine::streams::server::StreamUse;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_logs_of_a_node_take_turns_with_their_passes() {

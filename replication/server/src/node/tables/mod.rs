@@ -20,8 +20,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{ReplicaStreams, StreamError};
-use cairnlog_engine::{Epoch, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::ReplicaStreams;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 
 use super::*;
 use crate::admission::ProducerState;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::internals::Job;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::Job;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;

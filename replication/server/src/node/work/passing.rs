@@ -23,7 +23,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 

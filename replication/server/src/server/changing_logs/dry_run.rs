@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{LogEntry, StreamError};
 
 use crate::node::opening::free_bytes;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use super::*;

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{ProducerEpoch, TransactionOutcome};
+use cairnlog_engine::streams::server::{ProducerEpoch, TransactionOutcome};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -11,9 +11,9 @@ use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::AppendError;
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Log, Lsn, OrderedAppender};
 
 use super::LEASE_MS;

@@ -13,10 +13,9 @@
 use std::collections::BTreeSet;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::parse_file_name;
-use cairnlog_engine::internals::ReplicaStreams;
-use cairnlog_engine::sim::read_segment;
+use cairnlog_engine::sim::{SimDisk, read_segment};
+use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
 
 use super::request::{Change, Request};

@@ -12,11 +12,11 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::replica::{NewLineage, Replica};
+use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Lsn};
 
 use super::streams::check_all_records;

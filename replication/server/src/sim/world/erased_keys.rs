@@ -4,8 +4,8 @@
 //! Invariant SIM-KEYS-6. After an erasure, no record that was committed at its start has the key.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{CleaningStep, KeyRemoval, KeySearch, KeyStep};
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::{CleaningStep, KeyRemoval, KeySearch, KeyStep};
 
 use super::World;
 use super::keys::small_limits;

@@ -6,7 +6,7 @@
 //!
 //! Data loss is limited to few enough nodes that every record stored on a quorum survives.
 
-use cairnlog_engine::disk::sim::PowerCut;
+use cairnlog_engine::sim::PowerCut;
 use tokio::sync::oneshot;
 
 use super::connections::IDLE_TIMEOUT_MS;

@@ -1,6 +1,6 @@
 //! A survivor forms a new cluster, to which a minority of the nodes comes late.
 
-use cairnlog_engine::disk::sim::PowerCut;
+use cairnlog_engine::sim::PowerCut;
 
 use super::register::Register;
 use super::{Event, Recovery, World};

@@ -5,8 +5,8 @@
 //! nodes with the oracle.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{CleaningLimits, CleaningStep, DueOperation};
 use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::server::{CleaningLimits, CleaningStep, DueOperation};
 
 use super::erased_keys::KeyErasure;
 use super::replays::MovingReader;

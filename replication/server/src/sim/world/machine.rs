@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cairnlog_engine::Config;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::sim::SimDisk;
 
 use super::process::Process;
 use super::space::Layout;

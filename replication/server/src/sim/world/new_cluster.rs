@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::sim::SimDisk;
 
 use super::backup::Backup;
 use super::machine::{LOG_ID, Machine};

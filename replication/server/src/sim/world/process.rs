@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::SegmentLengths;
-use cairnlog_engine::replica::LeaderId;
+use cairnlog_engine::replica::{LeaderId, SegmentLengths};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::appends::Appends;

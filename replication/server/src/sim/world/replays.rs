@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use super::World;
 use super::keys::RETURN_MS;

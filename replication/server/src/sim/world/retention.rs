@@ -8,8 +8,8 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{DueOperation, ReplicaStreams};
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::{DueOperation, ReplicaStreams};
 
 use super::request::{Change, Limit, Request};
 use super::{APPENDS_END_MS, Process, Work, World};

@@ -22,7 +22,7 @@ use std::fmt::Write;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use self::disks::Disks;
 pub(super) use self::disks::Layout;

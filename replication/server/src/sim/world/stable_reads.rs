@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::ReplicaStreams;
 
 use super::World;
 use crate::sim::Broken;

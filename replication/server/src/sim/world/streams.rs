@@ -8,7 +8,7 @@
 //!  SIM-STREAMS-4. Records keep their envelopes, and the stream time of a stream never decreases.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{StreamError, StreamRecord};
 
 use super::World;

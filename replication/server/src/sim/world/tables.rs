@@ -8,8 +8,8 @@
 //!      records, and no others. Checked in `World::check_newest_checkpoint`.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{Cleaner, CleaningLimits, ReplicaStreams};
 use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::server::{Cleaner, CleaningLimits, ReplicaStreams};
 
 use super::machine::LogSettings;
 use super::process::Process;

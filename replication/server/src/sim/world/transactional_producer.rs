@@ -2,7 +2,7 @@
 //! connection, as Kafka's clients do.
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{
+use cairnlog_engine::streams::server::{
     ClientConnection, ProducerEpoch, TransactionOutcome, TransactionRequest,
 };
 

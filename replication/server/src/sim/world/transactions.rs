@@ -7,8 +7,8 @@
 //!  SIM-TRANSACTIONS-5. An outcome is committed when it is acknowledged.
 //!  SIM-TRANSACTIONS-6. No transaction stays open. Checked in `World::check_recovered`.
 
-use cairnlog_engine::internals::{TransactionFault, TransactionOutcome};
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::{TransactionFault, TransactionOutcome};
 
 use super::transactional_producer::{Step, TRANSACTION_TIMEOUT_MS, TransactionalProducer};
 use super::{APPENDS_END_MS, CLIENTS_START_MS, Event, LULL_WITHOUT_APPENDS_MS, Work, World};

@@ -11,7 +11,7 @@
 use std::sync::{Arc, Weak};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::set_thread_nice;
+use cairnlog_engine::disk::set_thread_nice;
 
 use super::{NICE, ServerBackup};
 use crate::backup::{BackupErasure, BackupError, Progress, Store, erase_copied};

@@ -19,7 +19,8 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::{Job, set_thread_nice};
+use cairnlog_engine::disk::set_thread_nice;
+use cairnlog_engine::replica::Job;
 
 use super::{NICE, record_progress};
 use crate::backup::{BackupError, Store, Unfinished, prune_before};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use cairnlog_engine::internals::{Job, Jobs};
+use cairnlog_engine::replica::{Job, Jobs};
 
 use super::ServerBackup;
 use crate::backup::{BackupError, Copied, ScrubState};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use cairnlog_engine::LogPosition;
+use cairnlog_engine::replica::LogPosition;
 
 use crate::backup::{
     CachedRawReader, Source, SourceCheckpoint, SourceError, SourceState, server_source_state,

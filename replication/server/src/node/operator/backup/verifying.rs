@@ -8,8 +8,9 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::{Job, set_thread_nice};
-use cairnlog_engine::{LogPosition, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::disk::set_thread_nice;
+use cairnlog_engine::replica::{Job, LogPosition};
 
 use super::source::ServerSource;
 use super::{NICE, ServerBackup, record_progress};
