@@ -55,7 +55,7 @@ jobs:
       - run: rustup toolchain install "$RUST" --no-self-update --profile minimal && rustup default "$RUST"
         shell: bash
       - name: Engine
-        run: cargo test --locked --no-fail-fast -p cairnlog-engine --lib --test all -- --include-ignored --skip write_the_fixture
+        run: cargo test --locked --no-fail-fast -p cairnlog-engine -p cairnlog-format --lib --test all -- --include-ignored --skip write_the_fixture
       - name: Client and server over QUIC
         run: cargo test --locked --no-fail-fast -p cairnlog-replication --test quic -- --include-ignored
       - name: A cluster that loses its leader

@@ -21,7 +21,7 @@ const OWNERS: &str = "read_state health space packing_queue segment_pool rate_li
 
 /// Modules of a folder, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
-const ENGINE: &str = "setters clock_jumps sync lsn epoch stats disk format config segment_lengths
+const ENGINE: &str = "setters clock_jumps sync stats disk config segment_lengths
     error events jobs directory wal record segment checkpoint epoch_history recovery log read
     consumer state_log replica streams offline engine_error raft_log sim";
 const CLIENT: &str = "boxed text_file wire transport status client";

@@ -60,12 +60,6 @@ impl IoFailure {
     }
 }
 
-impl From<Fault> for io::Error {
-    fn from(fault: Fault) -> io::Error {
-        io::Error::new(io::ErrorKind::InvalidData, fault)
-    }
-}
-
 /// The format [`Fault`] inside an I/O error, if the error wraps one.
 pub(crate) fn fault_of(error: &io::Error) -> Option<Fault> {
     error.get_ref()?.downcast_ref().copied()

@@ -76,10 +76,9 @@
 //!
 //! # Format
 //!
-//! [`mod@format`] describes the bytes on disk.
+//! `FORMAT.md` describes the bytes on disk, and the internal crate `cairnlog-format` encodes them.
 
 pub mod disk;
-pub mod format;
 pub mod offline;
 #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
 pub mod raft_log;
@@ -94,13 +93,11 @@ mod config;
 mod consumer;
 mod directory;
 mod engine_error;
-mod epoch;
 mod epoch_history;
 mod error;
 mod events;
 mod jobs;
 mod log;
-mod lsn;
 mod read;
 mod record;
 mod recovery;
@@ -112,12 +109,12 @@ mod stats;
 mod sync;
 mod wal;
 
+pub use cairnlog_format::{Lsn, LsnRange};
 pub use config::{Config, RECORD_BYTES_MAX};
 pub use consumer::{Consumer, ConsumerError};
 pub use engine_error::EngineError;
 pub use error::{RecoveryReport, Verdict};
 pub use log::{Log, OrderedAppender, Ticket};
-pub use lsn::{Lsn, LsnRange};
 pub use read::{LogReader, Records, ReverseRecords, Tail};
 pub use record::{Record, RecordRef};
 pub use state_log::{StateLog, StateLogOptions, StateMachine};
@@ -135,7 +132,7 @@ pub mod errors {
 /// What the methods of the main types return besides records.
 pub mod answers {
     pub use crate::checkpoint::CheckpointReader;
-    pub use crate::epoch::Epoch;
+    pub use crate::format::Epoch;
     pub use crate::format::consumer::ConsumerPosition;
     pub use crate::format::epoch::EpochEntry;
     pub use crate::jobs::JobStatus;
@@ -146,6 +143,7 @@ pub mod answers {
 
 // Short paths for the modules of this crate.
 use answers::{Archive, CheckpointReader, ConsumerPosition, Epoch, EpochEntry, Stats};
+use cairnlog_format::{self as format, layout};
 use errors::{
     AppendError, ChangeError, ConfigError, Corruption, Fault, IoFailure, OpenError, ReadError,
     is_of_the_medium,

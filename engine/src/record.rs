@@ -8,13 +8,12 @@ use std::fmt;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
-use crate::Lsn;
 use crate::disk::{Aligned, Shared};
-use crate::epoch::Epoch;
 use crate::error::Corruption;
 use crate::format::batch::{RecordPlace, Records as RecordPlaces, record_places};
 use crate::format::envelope::Envelope;
 use crate::format::{BatchHeader, to_u64};
+use crate::{Epoch, Lsn};
 
 /// Small records are copied out of a write buffer in chunks of this size, and share the copy.
 const COPY_BYTES: usize = 32 << 10;

@@ -3,7 +3,7 @@
 //! byte as on the leader's disk. The replication crate decides who leads and what is sent.
 //!
 //! An epoch corresponds to a term in Raft, and a [`Promise`] to a vote. Replicas exchange records
-//! only within one history of the log, which a [`NewLineage`] ends. [The format](crate::format)
+//! only within one history of the log, which a [`NewLineage`] ends. `FORMAT.md`
 //! describes the files, such as the superblock and forks.
 //!
 //! This module follows the needs of `cairnlog-replication`, and may change in any release.
@@ -32,7 +32,6 @@ mod snapshot;
 use std::path::Path;
 
 use crate::disk::Disk;
-use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, OpenError, ReadError};
 use crate::format::epoch::EpochEntry;
 use crate::format::{EpochStart, Superblock};
@@ -40,7 +39,7 @@ use crate::log::Truncated;
 use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
 use crate::sync::Arc;
-use crate::{Config, Log, Lsn, RecoveryReport, layout};
+use crate::{Config, Epoch, Log, Lsn, RecoveryReport, layout};
 
 pub use appending::RawError;
 pub use checkpoint_repair::{CheckpointRepair, WantedCheckpoint};

@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::errors::{ChangeError, Corruption, OpenError};
-use cairnlog_engine::format::checkpoint::{Kind, file_name};
-use cairnlog_engine::format::segment;
-use cairnlog_engine::format::superblock::{COPY_BYTES, Superblock};
 use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn, RecoveryReport, Verdict};
+use cairnlog_format::checkpoint::{Kind, file_name};
+use cairnlog_format::segment;
+use cairnlog_format::superblock::{COPY_BYTES, Superblock};
 
 fn config() -> Config {
     let mut config = Config::with_segment_bytes(64 << 10);

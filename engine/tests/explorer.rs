@@ -8,13 +8,13 @@
 use std::sync::Arc;
 
 use cairnlog_engine::Verdict;
-use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::format::packed::PackedHeader;
-use cairnlog_engine::format::segment::{SegmentHeader, parse_file_name};
-use cairnlog_engine::format::superblock::{COPY_BYTES, Superblock};
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::sim::{Explorer, OperationKind, Report, Scenario, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn, RecoveryReport};
+use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::packed::PackedHeader;
+use cairnlog_format::segment::{SegmentHeader, parse_file_name};
+use cairnlog_format::superblock::{COPY_BYTES, Superblock};
 
 use crate::common::{Model, Random, Stopped, config, config_of};
 

@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairnlog_engine::disk::{BackendChoice, Disk};
-use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::superblock::Superblock;
-use cairnlog_engine::format::version::VERSION;
-use cairnlog_engine::format::watermark::Watermark;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Records, Verdict};
+use cairnlog_format::segment::file_name;
+use cairnlog_format::superblock::Superblock;
+use cairnlog_format::version::VERSION;
+use cairnlog_format::watermark::Watermark;
 
 use disk::FixedDisk;
 

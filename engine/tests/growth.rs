@@ -7,10 +7,10 @@ mod trimmed;
 use std::sync::Arc;
 
 use cairnlog_engine::errors::AppendError;
-use cairnlog_engine::format::segment::{file_name, parse_file_name};
 use cairnlog_engine::offline::{repair_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, RECORD_BYTES_MAX};
+use cairnlog_format::segment::{file_name, parse_file_name};
 
 use crate::common::replicas::{Node, assert_identical, replica_config};
 use crate::common::{Random, config_of, sim, within};

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::answers::JobStatus;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::replica::{Job, Jobs, Replica};
 use cairnlog_engine::sim::{JobControl, SimDisk};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn};
+use cairnlog_format::segment::file_name;
 
 use crate::common::sim;
 

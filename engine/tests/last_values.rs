@@ -6,10 +6,10 @@ mod oracle;
 mod twin;
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::streams::server::CleaningLimits;
+use cairnlog_format::segment::parse_file_name;
 
 use self::oracle::{Content, Oracle, key_text, submit};
 

@@ -9,9 +9,9 @@
 use std::sync::Arc;
 
 use cairnlog_engine::errors::{AppendError, OpenError, ReadError};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Log, LogReader, Lsn, Verdict};
+use cairnlog_format::segment::file_name;
 
 use crate::common::{Model, config};
 

@@ -5,10 +5,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::errors::{ChangeError, OpenError};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Inspected, inspect_on, repair_copy_on, verify_on};
 use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Records};
+use cairnlog_format::segment::file_name;
 
 use crate::common::{Model, config, config_of};
 

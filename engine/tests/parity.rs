@@ -10,11 +10,11 @@ use std::sync::{Arc, Barrier};
 use cairnlog_engine::sim::{OperationKind, SimDisk};
 
 use cairnlog_engine::errors::{Corruption, Fault, OpenError, ReadError};
-use cairnlog_engine::format::parity::{HEADER_BYTES, Layout, UNIT_BYTES, file_name as parity_name};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::sim::JobControl;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Records, RecoveryReport, Verdict};
+use cairnlog_format::parity::{HEADER_BYTES, Layout, UNIT_BYTES, file_name as parity_name};
+use cairnlog_format::segment::file_name;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// FORMAT.md, "Digest and parity": the offsets of the table's checksum and of the block's checksum

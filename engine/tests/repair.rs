@@ -15,9 +15,6 @@ use std::sync::Arc;
 use crate::common::Parity;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::{OpenError, ReadError};
-use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{
     Inspected, RepairError, RepairReport, RepairStep, inspect_on, repair_copy_on, repair_on,
     verify_on,
@@ -25,6 +22,9 @@ use cairnlog_engine::offline::{
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Verdict};
+use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::checkpoint::{Kind, file_name as checkpoint_name};
+use cairnlog_format::segment::file_name;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex};
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError};
-use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::format::segment::{data_end, file_name};
-use cairnlog_engine::format::superblock::{COPY_BYTES, Superblock};
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::{
     BufferRead, LeaderId, LogEvent, LogPosition, Promise, PromiseError, RawError, Replica,
 };
 use cairnlog_engine::sim::{OperationKind, PowerCut, SimDisk};
 use cairnlog_engine::{Log, Lsn, Verdict};
+use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::segment::{data_end, file_name};
+use cairnlog_format::superblock::{COPY_BYTES, Superblock};
 
 mod capacity;
 mod damaged;

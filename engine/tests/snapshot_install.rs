@@ -7,10 +7,10 @@ use std::sync::Arc;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::{ChangeError, ReadError};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{ForkReader, verify_on};
 use cairnlog_engine::replica::{LogPosition, LogStart, NewLineage, Replica};
 use cairnlog_engine::sim::PowerCut;
+use cairnlog_format::segment::file_name;
 
 use crate::common::Random;
 use crate::common::replicas::{LOG, Node, assert_identical, replica_config};

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::{Access, Aligned, Disk};
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::format::fork::{ForkHeader, HEADER_BYTES};
-use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::superblock::{COPY_BYTES, Superblock};
 use cairnlog_engine::offline::{Inspected, inspect_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Verdict};
+use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::fork::{ForkHeader, HEADER_BYTES};
+use cairnlog_format::segment::file_name;
+use cairnlog_format::superblock::{COPY_BYTES, Superblock};
 
 mod beside;
 mod cost;

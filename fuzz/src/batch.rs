@@ -11,14 +11,14 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::batch::{
+use cairnlog_engine::streams::server::LivingStreams;
+use cairnlog_format::batch::{
     BatchHeader, EpochStart, HEADER_BYTES, Kind, LENGTH_MAX, RECORD_PREFIX_BYTES, Records,
     producer_runs,
 };
-use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest};
-use cairnlog_engine::format::stream_runs::stream_runs;
-use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES};
-use cairnlog_engine::streams::server::LivingStreams;
+use cairnlog_format::compacted::{BatchCompactor, LivingDigest};
+use cairnlog_format::stream_runs::stream_runs;
+use cairnlog_format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES};
 
 use crate::forge;
 

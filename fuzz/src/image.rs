@@ -24,10 +24,10 @@ use std::sync::Arc;
 
 use arbitrary::{Arbitrary, Unstructured};
 use cairnlog_engine::errors::{OpenError, ReadError};
-use cairnlog_engine::format::superblock::COPY_BYTES;
 use cairnlog_engine::offline::{inspect_on, repair_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Log, LogReader, Lsn, LsnRange, RecoveryReport, Verdict};
+use cairnlog_format::superblock::COPY_BYTES;
 
 use self::build::{Image, image};
 use self::edit::{Edit, Files};

@@ -6,14 +6,14 @@
 //!  R2. The decoded fields are in range, so that recovery can compute sizes and offsets.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::checkpoint::{self, CheckpointHeader};
-use cairnlog_engine::format::consumer::{self, ConsumerPosition};
-use cairnlog_engine::format::fork::{self, ForkHeader};
-use cairnlog_engine::format::packed::{self, PackedHeader};
-use cairnlog_engine::format::parity::{self, Layout, ParityHeader, UNIT_BYTES};
-use cairnlog_engine::format::segment::{SegmentHeader, Trailer, file_name, parse_file_name};
-use cairnlog_engine::format::superblock::{CELL_BYTES_MAX, COPY_BYTES, Superblock};
-use cairnlog_engine::format::watermark::{BLOCK_BYTES, Watermark};
+use cairnlog_format::checkpoint::{self, CheckpointHeader};
+use cairnlog_format::consumer::{self, ConsumerPosition};
+use cairnlog_format::fork::{self, ForkHeader};
+use cairnlog_format::packed::{self, PackedHeader};
+use cairnlog_format::parity::{self, Layout, ParityHeader, UNIT_BYTES};
+use cairnlog_format::segment::{SegmentHeader, Trailer, file_name, parse_file_name};
+use cairnlog_format::superblock::{CELL_BYTES_MAX, COPY_BYTES, Superblock};
+use cairnlog_format::watermark::{BLOCK_BYTES, Watermark};
 
 use crate::forge;
 

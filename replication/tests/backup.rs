@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::repair;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Record};
+use cairnlog_format::segment::file_name;
 use cairnlog_replication::backup::{
     BackupError, Copied, Copier, DirectorySource, Kept, LogStore, Manifest, RestoreError,
     RestoreOptions, Source, SourceCheckpoint, SourceError, SourceState, Store, StoreError, Target,

@@ -24,9 +24,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_replication::backup::{
     BackupErasure, BackupError, BackupUrl, Copied, Copier, DirectorySource, Kept, Manifest, Pruned,
     Replaced, RestoreError, RestoreOptions, Store, StoreError, Version, erase, open_store, prune,

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::format::checkpoint::{Kind, parse_file_name};
 use cairnlog_engine::replica::{LogPosition, LogStart, Replica};
 use cairnlog_engine::{Config, Lsn, LsnRange};
+use cairnlog_format::checkpoint::{Kind, parse_file_name};
 use cairnlog_replication::lineage::{go_on_alone, roll_back};
 use cairnlog_replication::producers::{Limits, ProducerTable, Run, encode};
 use cairnlog_replication::transport::ClientConnection;

@@ -9,12 +9,12 @@ use std::ops::ControlFlow;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::ConsumerPosition;
 use cairnlog_engine::errors::Fault;
-use cairnlog_engine::format::batch::{BatchHeader, Kind};
-use cairnlog_engine::format::segment::Trailer;
-use cairnlog_engine::format::superblock::Superblock;
-use cairnlog_engine::format::watermark::Watermark;
 use cairnlog_engine::offline::Inspected;
 use cairnlog_engine::replica::Missing;
+use cairnlog_format::batch::{BatchHeader, Kind};
+use cairnlog_format::segment::Trailer;
+use cairnlog_format::superblock::Superblock;
+use cairnlog_format::watermark::Watermark;
 
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use crate::args::{Directory, Format};
@@ -160,7 +160,7 @@ fn batch_text(header: &BatchHeader) -> String {
         Kind::EpochStart => format!("epoch start before LSN {base_lsn}"),
         Kind::LostRange => format!("marks lost records {base_lsn}..{}", header.end_lsn()),
         Kind::Compacted => compacted_text(header),
-        _ => format!("{} records from LSN {base_lsn}", header.record_count),
+        Kind::Records => format!("{} records from LSN {base_lsn}", header.record_count),
     };
     let progress = if header.is_compacted() {
         format!("horizon at LSN {}", header.horizon_lsn())

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use cairnlog_engine::format::checkpoint::parse_file_name;
 use cairnlog_engine::streams::server::KeySearch;
+use cairnlog_format::checkpoint::parse_file_name;
 use cairnlog_replication::{Client, ClientConfig};
 use serde_json::json;
 

@@ -182,7 +182,7 @@ fn assert_erases_parity(released: &Path) {
     // The header of the parity, which is the last block, identifies the parity.
     let file = fs::read(&protected[0]).unwrap();
     let parity_header = &file[file.len() - 4096..];
-    assert!(cairnlog_engine::format::parity::ParityHeader::decode(parity_header).is_ok());
+    assert!(cairnlog_format::parity::ParityHeader::decode(parity_header).is_ok());
 
     stdout_of(&mut of_program(released, &cairnlog("verify", &log)));
     let mut erase = bare("stream erase customer-17 --confirm");

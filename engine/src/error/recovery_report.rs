@@ -3,8 +3,7 @@
 use std::fmt;
 
 use super::Corruption;
-use crate::epoch::Epoch;
-use crate::{Fault, Lsn, LsnRange};
+use crate::{Epoch, Fault, Lsn, LsnRange};
 
 /// The state of the end of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]

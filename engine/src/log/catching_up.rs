@@ -31,19 +31,16 @@ use crate::events::event;
 use crate::format::{CompactionState, Superblock};
 use crate::{ChangeError, IoFailure, Lsn};
 
-impl CompactionState {
-    /// Makes the received checkpoint the horizon for good.
-    fn adopt_received(&mut self, superblock: &Superblock) {
-        self.horizon_lsn = self.effective_horizon_lsn(superblock);
-        self.way_back_lsn = Lsn::NONE;
-    }
+/// Makes the received checkpoint the horizon for good.
+fn adopt_received(state: &mut CompactionState, superblock: &Superblock) {
+    state.horizon_lsn = state.effective_horizon_lsn(superblock);
+    state.way_back_lsn = Lsn::NONE;
+}
 
-    /// Adjusts the rollback limit to a log that was cut at `lsn`.
-    pub(super) fn handle_cut(&mut self, superblock: &Superblock, lsn: Lsn) {
-        let has_rollback_limit =
-            superblock.beginning.state_lsn > Lsn::NONE && lsn >= self.horizon_lsn;
-        self.way_back_lsn = if has_rollback_limit { self.way_back_lsn.min(lsn) } else { Lsn::NONE };
-    }
+/// Adjusts the rollback limit to a log that was cut at `lsn`.
+pub(super) fn adjust_to_cut(state: &mut CompactionState, superblock: &Superblock, lsn: Lsn) {
+    let has_rollback_limit = superblock.beginning.state_lsn > Lsn::NONE && lsn >= state.horizon_lsn;
+    state.way_back_lsn = if has_rollback_limit { state.way_back_lsn.min(lsn) } else { Lsn::NONE };
 }
 
 impl Horizon {
@@ -79,7 +76,7 @@ impl Horizon {
         self.install_locked(log, &mut maintenance, lsn)?;
 
         let stored = maintenance.superblock.change_with_compaction(|superblock, state| {
-            state.adopt_received(superblock);
+            adopt_received(state, superblock);
         });
         stored.map_err(|failure| log.health.handle_superblock_failure(failure))?;
         self.refresh(&maintenance.superblock);
@@ -108,7 +105,7 @@ impl Horizon {
             // A replica that is still behind an earlier checkpoint keeps the rollback limit that it
             // has.
             if end_lsn >= horizon_lsn {
-                state.adopt_received(superblock);
+                adopt_received(state, superblock);
                 state.way_back_lsn = end_lsn;
             }
             superblock.beginning.state_lsn = lsn;
@@ -144,7 +141,7 @@ impl Horizon {
         }
         maintenance
             .superblock
-            .change_with_compaction(|superblock, state| state.adopt_received(superblock))?;
+            .change_with_compaction(|superblock, state| adopt_received(state, superblock))?;
         self.refresh(&maintenance.superblock);
         // The next open removes what stays after an error.
         let _ = remove_state_before(log, maintenance, lsn);

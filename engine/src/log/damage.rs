@@ -25,6 +25,7 @@
 
 use std::time::Duration;
 
+use super::catching_up::adjust_to_cut;
 use super::open::Opening;
 use crate::directory::file_names::{Name, classify};
 use crate::directory::lost_blocks::OUTAGE_MS_MAX;
@@ -108,7 +109,7 @@ impl Opening {
                 // DAMAGE-5.
                 superblock.beginning.state_lsn = lsn;
             }
-            state.handle_cut(superblock, cut.lsn);
+            adjust_to_cut(state, superblock, cut.lsn);
             superblock.cut = cut;
             superblock.missing = Missing {
                 end_lsn: end_lsn.max(superblock.missing.end_lsn),

@@ -37,6 +37,7 @@ use cut_point::CutPoint;
 pub(crate) use save_fork::LostSectors;
 
 use super::caller::Caller;
+use super::catching_up::adjust_to_cut;
 use super::maintenance::Maintenance;
 use super::open::{Opening, RecoveryCause};
 use super::shared::LogShared;
@@ -331,7 +332,7 @@ impl LogShared {
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: lsn };
             change(superblock);
-            state.handle_cut(superblock, lsn);
+            adjust_to_cut(state, superblock, lsn);
         });
         recorded.map_err(|failure| self.health.handle_superblock_failure(failure))?;
 

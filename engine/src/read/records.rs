@@ -8,7 +8,6 @@ mod read_ahead;
 use std::collections::VecDeque;
 
 use super::view::View;
-use crate::epoch::Epoch;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{RecordPlace, producer_runs};
 use crate::format::stream_runs::{RecordOrigin, origins_of};
@@ -16,7 +15,7 @@ use crate::format::version::Fault;
 use crate::format::{BatchHeader, ProducerRun, to_u64};
 use crate::record::{BatchBytes, BatchRecords};
 use crate::segment::batches::Cursor;
-use crate::{Lsn, LsnRange, Record, RecordRef};
+use crate::{Epoch, Lsn, LsnRange, Record, RecordRef};
 
 /// The records of a range, in LSN order. Records that compaction has removed are an error, unless
 /// the reader [skips them](Records::skipping_removed).

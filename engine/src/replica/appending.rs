@@ -8,7 +8,6 @@
 //! do not continue the log are refused.
 
 use super::{Promise, PromiseError, Replica, stored_promise};
-use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError};
 use crate::format::batch::Lost;
 use crate::format::version::Fault;
@@ -24,7 +23,7 @@ use crate::wal::commit::Commit;
 use crate::wal::raw::{RawWrite, greatest_horizon_lsn, parse};
 use crate::wal::scan::{Chain, LogPosition};
 use crate::wal::writer::RawPush;
-use crate::{Lsn, Ticket};
+use crate::{Epoch, Lsn, Ticket};
 
 /// Why bytes of another replica's log were not appended.
 #[derive(Clone, Debug, thiserror::Error)]

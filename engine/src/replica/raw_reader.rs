@@ -17,8 +17,8 @@
 use std::ops::Range;
 
 use super::Replica;
+use crate::Epoch;
 use crate::disk::Disk;
-use crate::epoch::Epoch;
 use crate::error::ReadError;
 use crate::format::batch::{BatchHeader, Kind};
 use crate::format::compacted::{OwnedBatch, rest_of_gap};

@@ -26,7 +26,6 @@ use super::{Replica, WantedCheckpoint};
 use crate::checkpoint::{self, CheckpointReader, ChunkWriter};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::directory::files::{Allocator, remove_if_exists};
-use crate::epoch::Epoch;
 use crate::error::{ChangeError, IoFailure};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::epoch::EpochEntry;
@@ -42,7 +41,7 @@ use crate::log::space::Purpose;
 use crate::log::truncate::LostSectors;
 use crate::sync::Arc;
 use crate::wal::scan::LogPosition;
-use crate::{Lsn, layout};
+use crate::{Epoch, Lsn, layout};
 
 layout! {
     /// Where a trimmed log starts. Another replica needs this to install the log as a snapshot.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn, StateLogOptions};
+use cairnlog_format::segment::file_name;
 
 use super::watched::{WatchedDisk, yields};
 use super::{Numbers, block_on, config, open};

@@ -5,10 +5,10 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use cairnlog_engine::errors::{AppendError, StateError};
-use cairnlog_engine::format::checkpoint::{Kind, file_name};
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Lsn, RecordRef, StateLog, StateLogOptions, StateMachine};
+use cairnlog_format::checkpoint::{Kind, file_name};
 
 use super::config;
 

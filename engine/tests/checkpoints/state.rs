@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::answers::StateReport;
 use cairnlog_engine::errors::{ChangeError, ReadError, StateError};
-use cairnlog_engine::format::checkpoint::{Kind, file_name};
 use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Lsn, RecordRef, StateLog, StateLogOptions, StateMachine};
+use cairnlog_format::checkpoint::{Kind, file_name};
 
 use super::{config, open};
 

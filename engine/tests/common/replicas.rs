@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::segment::{SegmentHeader, parse_file_name};
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log};
+use cairnlog_format::segment::{SegmentHeader, parse_file_name};
 
 use super::{Random, config};
 

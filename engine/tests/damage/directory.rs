@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{inspect_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Log, LogReader};
+use cairnlog_format::segment::file_name;
 
 use super::fixture::{ACTIVE, Fixture, assert_same, config, files};
 

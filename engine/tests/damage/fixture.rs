@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::errors::{Corruption, OpenError};
-use cairnlog_engine::format::batch::{BatchHeader, HEADER_BYTES};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Inspected, VerifyReport, inspect_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, RecoveryReport, Verdict};
+use cairnlog_format::batch::{BatchHeader, HEADER_BYTES};
+use cairnlog_format::segment::file_name;
 
 pub(crate) const BLOCK_BYTES: u64 = 512;
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 10;

@@ -1,11 +1,11 @@
 //! Damage to superblock and watermark, and files of a newer version.
 
 use cairnlog_engine::errors::{Fault, OpenError};
-use cairnlog_engine::format::batch::HEADER_BYTES;
-use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::format::version::VERSION;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_format::batch::HEADER_BYTES;
+use cairnlog_format::segment::file_name;
+use cairnlog_format::version::VERSION;
 
 use super::fixture::{ACTIVE, BLOCK_BYTES, COPY_BYTES, Fixture, assert_same, files, patch};
 

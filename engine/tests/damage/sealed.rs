@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use cairnlog_engine::errors::{Corruption, Fault, ReadError};
-use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::format::segment::{data_end, file_name};
 use cairnlog_engine::{LogReader, Lsn, Verdict};
+use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::segment::{data_end, file_name};
 
 use super::fixture::{
     ACTIVE, BLOCK_BYTES, Fixture, SEALED, SEGMENT_BYTES, assert_same, body_of, files, flip, patch,

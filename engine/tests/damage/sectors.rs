@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::{Access, Aligned, Disk as _};
 use cairnlog_engine::errors::{Fault, OpenError};
-use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{inspect_on, repair_on, verify_on};
 use cairnlog_engine::sim::{OperationKind, PowerCut, SimDisk};
 use cairnlog_engine::{Config, Log, LogReader, Verdict};
+use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::segment::file_name;
 
 use super::fixture::{
     ACTIVE, BLOCK_BYTES, COPY_BYTES, Fixture, SEGMENT_BYTES, assert_same, body_of, files, flip,

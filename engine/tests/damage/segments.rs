@@ -1,8 +1,8 @@
 //! Segment files that are missing, too short, too long, outdated, swapped, or from another log.
 
 use cairnlog_engine::errors::{Corruption, Fault};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::{Lsn, Verdict};
+use cairnlog_format::segment::file_name;
 
 use super::fixture::{ACTIVE, Fixture, SEGMENT_BYTES, assert_at, first_lost, record, segment_of};
 

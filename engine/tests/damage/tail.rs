@@ -2,7 +2,7 @@
 
 use cairnlog_engine::Verdict;
 use cairnlog_engine::errors::{Corruption, Fault};
-use cairnlog_engine::format::segment::file_name;
+use cairnlog_format::segment::file_name;
 
 use super::fixture::{ACTIVE, Fixture, assert_at, body_of, flip, patch};
 

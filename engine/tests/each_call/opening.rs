@@ -3,11 +3,11 @@
 use std::io::Read;
 
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Log, Verdict};
+use cairnlog_format::segment::file_name;
 
 use super::Error;
 use super::fixture::{Content, Digest, FORMS, Form, copy, plain_log, stream_log, streams_of};

@@ -1,11 +1,11 @@
 //! One file is unreadable for a while, and the rest of the disk works.
 
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::DirectoryReader;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{LogReader, Lsn};
+use cairnlog_format::checkpoint::{Kind, file_name as checkpoint_name};
+use cairnlog_format::segment::file_name;
 
 use super::fixture::{Form, copy, plain_log};
 use crate::common::sim;

@@ -1,10 +1,10 @@
 //! The readers of a directory, and what an unreadable block at its end means for them.
 
 use cairnlog_engine::errors::{Fault, ReadError};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Salvage, Salvaged, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{LogReader, Lsn, Verdict};
+use cairnlog_format::segment::file_name;
 
 use super::Error;
 use super::fixture::{Content, Digest, FORMS, Form, copy, plain_log, stream_log, streams_of};

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{RepairError, RepairStep, repair_on};
 use cairnlog_engine::sim::{OperationKind, SimDisk};
+use cairnlog_format::checkpoint::{Kind, file_name as checkpoint_name};
+use cairnlog_format::segment::file_name;
 
 use super::fixture::{Content, FORMS, Form, copy, plain_log, stream_log, streams_of};
 use crate::common::hooked::{Call, HookedDisk, Hooks};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{ForkError, ForkReader, repair_on};
 use cairnlog_engine::replica::{LogPosition, Replica};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_format::segment::file_name;
 
 use super::Error;
 use super::fixture::{Content, Digest, FORMS, Form, copy, plain_log};

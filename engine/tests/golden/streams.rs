@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::format::batch::HEADER_BYTES;
-use cairnlog_engine::format::parity::Layout;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::streams::{
     Command, Header, KeyOptions, LogEntry, LogList, NewRecord, OptionsChange, StreamAppend,
@@ -17,6 +15,8 @@ use cairnlog_engine::streams::{
 };
 use cairnlog_engine::{Lsn, Record};
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_format::batch::HEADER_BYTES;
+use cairnlog_format::parity::Layout;
 
 use super::config;
 use super::disk::FixedDisk;

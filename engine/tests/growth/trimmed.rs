@@ -1,8 +1,8 @@
 //! The files of a log that is trimmed: they follow the records that it needs, and are reused.
 
-use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, Lsn};
+use cairnlog_format::segment::parse_file_name;
 
 use super::{MIB, default_config, file_bytes, scaled_config, segment_lengths};
 use crate::common::replicas::{LOG, Node};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{VerifyReport, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::segment::file_name;
 
 use crate::common::{Random, config_of, sim};
 
@@ -181,6 +181,6 @@ pub(super) fn files_ending(disk: &SimDisk, suffix: &str) -> Vec<String> {
 
 /// The file of the second segment, which is sealed, and has live and doomed records.
 pub(super) fn mixed_segment(disk: &SimDisk) -> String {
-    let first = cairnlog_engine::format::segment::parse_file_name(&files_ending(disk, ".seg")[0]);
+    let first = cairnlog_format::segment::parse_file_name(&files_ending(disk, ".seg")[0]);
     file_name(first.unwrap() + 1)
 }

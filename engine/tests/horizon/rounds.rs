@@ -1,7 +1,6 @@
 //! When a round of compaction starts, by which checkpoint it judges, and which round goes first.
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::replica::CompactionHolds;
 use cairnlog_engine::sim::SimDisk;
@@ -10,6 +9,7 @@ use cairnlog_engine::streams::{
     CompactionStatus, CompactionWait, StreamAppend, StreamError, StreamLog, StreamSettings,
 };
 use cairnlog_engine::{Config, Log, Lsn};
+use cairnlog_format::segment::file_name;
 
 use super::fixture::{UNDO_SECONDS, positions};
 use crate::common::replicas::{LOG, Node};

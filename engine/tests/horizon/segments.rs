@@ -2,11 +2,11 @@
 
 use cairnlog_engine::Log;
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::format::compacted::LivingDigest;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::server::LivingStreams;
 use cairnlog_engine::streams::{CompactionWait, StreamSettings};
+use cairnlog_format::compacted::LivingDigest;
 
 use super::fixture::{
     DOOMED, Fixture, MARKER, assert_intact, assert_unmarked, config, content_of, erase,

@@ -6,9 +6,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use cairnlog_engine::errors::{AppendError, Fault};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, Lsn};
+use cairnlog_format::segment::file_name;
 
 /// The log checks its names once in this time.
 const INTERVAL_MS: u64 = 1000;

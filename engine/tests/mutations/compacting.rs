@@ -19,7 +19,7 @@ pub(super) const COMPACTING: &[Mutation] = &[
     },
     Mutation {
         what: "compaction: records without a stream are removed",
-        edits: &[("format/compacted.rs", "Role::Plain => true,", "Role::Plain => false,")],
+        edits: &[("../format/src/compacted.rs", "Role::Plain => true,", "Role::Plain => false,")],
         test: "all::streams::compaction::a_reader_of_the_whole_log_is_told_of_gaps",
     },
     Mutation {
@@ -67,7 +67,7 @@ pub(super) const COMPACTING: &[Mutation] = &[
     Mutation {
         what: "compaction: the creation of a live stream is removed",
         edits: &[(
-            "format/compacted.rs",
+            "../format/src/compacted.rs",
             "live.has_stream(header.base_lsn.plus(index)),",
             "false,",
         )],

@@ -179,7 +179,7 @@ pub(super) const GUARDING: &[Mutation] = &[
     Mutation {
         what: "compaction: the bytes of the kept records are not compared",
         edits: &[(
-            "format/compacted.rs",
+            "../format/src/compacted.rs",
             "bytes.extend_from_slice(&batch[record.place.stored()]);",
             "",
         )],

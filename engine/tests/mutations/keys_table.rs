@@ -80,18 +80,9 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
         test: "unit::table::holes::tests::a_checkpoint_with_32",
     },
     Mutation {
-        what: "keys: the encoding depends on the chunks",
-        edits: &[(
-            "format/holes.rs",
-            "fits || pending.end >= chunk.span.start",
-            "fits || pending.end > chunk.span.start",
-        )],
-        test: "unit::format::holes::tests::a_change_joins",
-    },
-    Mutation {
         what: "keys: compaction keeps the records in holes",
         edits: &[(
-            "format/living.rs",
+            "../format/src/living.rs",
             "self.holes.next_kept(sequence.max(self.first_sequence))",
             "sequence.max(self.first_sequence)",
         )],
@@ -100,16 +91,11 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
     Mutation {
         what: "keys: compaction removes holes that a branch inherits",
         edits: &[(
-            "format/living.rs",
+            "../format/src/living.rs",
             "range.first_sequence < sequences.end",
             "range.first_sequence < sequences.end && self.sparse_range(stream_id).is_none()",
         )],
         test: "all::streams::key_storage::compaction_frees",
-    },
-    Mutation {
-        what: "keys: a surveyed segment misses new holes",
-        edits: &[("format/living.rs", "|hole| hole.start", "|_| u64::MAX")],
-        test: "unit::a_record_in_a_hole_is_alive",
     },
     Mutation {
         what: "keys: a hole counts as missing records",

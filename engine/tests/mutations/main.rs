@@ -11,6 +11,7 @@
 mod catching_up;
 mod compacted_repair;
 mod compacting;
+mod encoding;
 mod enveloping;
 mod gaps;
 mod guarding;
@@ -73,19 +74,31 @@ static ENGINE: Subject = Subject {
     ],
 };
 
+static FORMAT: Subject = Subject {
+    package: "cairnlog-format",
+    kind: Kind::FrontEnd,
+    folder: "engine/format",
+    made_of: &[],
+    without: &[],
+    env: &[],
+    mutations: &[encoding::ENCODING],
+};
+
 #[test]
 fn every_mutation_has_its_texts() {
     ENGINE.check_texts();
+    FORMAT.check_texts();
 }
 
 #[test]
 #[ignore = "needs the lists of tests that .ci/tests makes"]
 fn every_mutation_has_its_test() {
     ENGINE.check_tests();
+    FORMAT.check_tests();
 }
 
 #[test]
 #[ignore = "deep: takes hours"]
 fn every_mutation_is_noticed() {
-    mutation::check_all(&[&ENGINE]);
+    mutation::check_all(&[&ENGINE, &FORMAT]);
 }

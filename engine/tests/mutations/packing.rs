@@ -43,24 +43,6 @@ pub(super) const PACKING: &[Mutation] = &[
         test: "all::packing::retention_keeps_the_same_records",
     },
     Mutation {
-        what: "packing: the checksum of a frame is not checked",
-        edits: &[(
-            "format/packed.rs",
-            "if bytes.len() != to_usize(self.bytes.into()) || checksum(bytes) != self.checksum {",
-            "if bytes.len() != to_usize(self.bytes.into()) {",
-        )],
-        test: "unit::damaged_frames_are_refused",
-    },
-    Mutation {
-        what: "packing: the length in the table is trusted",
-        edits: &[(
-            "format/packed.rs",
-            "let plain_bytes = to_usize(self.plain_bytes.into()).min(FRAME_BYTES);",
-            "let plain_bytes = to_usize(self.plain_bytes.into());",
-        )],
-        test: "unit::damaged_frames_are_refused",
-    },
-    Mutation {
         what: "packing: a new segment takes the space of the reserve",
         edits: &[("log/space/mod.rs", "self.make_reserve_before_segment(purpose, bytes)?;", "")],
         test: "all::packing::packing_goes_on_beside_appends",

@@ -51,7 +51,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     Mutation {
         what: "replica: a segment that is truncated at its end stays sealed",
         edits: &[(
-            "format/superblock.rs",
+            "../format/src/superblock.rs",
             "(trailer.segment, trailer.end_offset) >= (self.segment, self.offset)",
             "(trailer.segment, trailer.end_offset) > (self.segment, self.offset)",
         )],
@@ -197,7 +197,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     Mutation {
         what: "replica: discarded records must be readable",
         edits: &[(
-            "format/superblock.rs",
+            "../format/src/superblock.rs",
             "            && restore.end_lsn == Lsn::NONE\n",
             "            && restore.end_lsn > Lsn::NONE\n",
         )],

@@ -6,7 +6,7 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "streams: a truncation splits an append",
         edits: &[(
-            "format/stream_runs.rs",
+            "../format/src/stream_runs.rs",
             "split.map_or(lsn, |run| header.base_lsn.plus(run.first_record.into()))",
             "{ let _ = split; lsn }",
         )],

@@ -148,7 +148,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "the checksum of a body is not checked",
         edits: &[(
-            "format/batch.rs",
+            "../format/src/batch.rs",
             "checksum(&batch[HEADER_BYTES..]) == self.body_checksum",
             "self.length > 0",
         )],
@@ -157,7 +157,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "the checksum of a header is not checked",
         edits: &[(
-            "format/batch.rs",
+            "../format/src/batch.rs",
             "if stored_checksum != checksum(",
             "if false && stored_checksum != checksum(",
         )],

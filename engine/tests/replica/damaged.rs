@@ -6,10 +6,10 @@ use std::io::{ErrorKind, Write};
 use cairnlog_engine::Config;
 use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::errors::Fault;
-use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
-use cairnlog_engine::format::segment::Trailer;
 use cairnlog_engine::offline::{RepairStep, repair_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_format::checkpoint::{Kind, file_name as checkpoint_name};
+use cairnlog_format::segment::Trailer;
 
 use super::*;
 
@@ -165,7 +165,7 @@ fn kept_of(disk: &SimDisk, name: &str) -> Vec<Vec<u8>> {
 /// with its unreadable blocks.
 fn assert_is_kept(before: &SimDisk, after: &SimDisk, from: u64, name: &str) {
     for file in before.files() {
-        let number = cairnlog_engine::format::segment::parse_file_name(&file);
+        let number = cairnlog_format::segment::parse_file_name(&file);
         let bytes = before.read_file(&file);
         let is_blank = bytes.iter().all(|byte| *byte == 0);
         if number.is_some_and(|number| number >= from) && !is_blank {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::format::segment::{SegmentHeader, file_name, parse_file_name};
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::{
     BufferRead, LogPosition, NewLineage, Promise, PromiseError, RawError, Replica,
@@ -14,6 +13,7 @@ use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::segment::{SegmentHeader, file_name, parse_file_name};
 
 use crate::common::replicas::{LOG, Node};
 use crate::common::{config, config_of};

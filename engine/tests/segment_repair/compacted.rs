@@ -3,13 +3,13 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::{
     CompactionHolds, RepairedSegment, SegmentRepairError, WantedCheckpoint,
 };
 use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{CompactionWait, StreamAppend, StreamError, StreamSettings};
+use cairnlog_format::segment::file_name;
 
 use super::pair::{Node, mend, replica_config};
 use crate::common::Parity;

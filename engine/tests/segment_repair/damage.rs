@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use cairnlog_engine::errors::{Fault, OpenError, ReadError};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::replica::{LogPosition, RepairedSegment, Replica};
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Log, Lsn, Verdict};
+use cairnlog_format::segment::file_name;
 
 use super::pair::{Node, SEALED, SEGMENT_BYTES, assert_mended, mend, pair};
 use crate::common::{Parity, config};

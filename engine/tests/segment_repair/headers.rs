@@ -1,9 +1,9 @@
 //! Damaged segment headers and epoch starts, whose content can be derived from other structures.
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::format::segment::data_end;
 use cairnlog_engine::replica::{LogPosition, RepairedSegment, Wanted};
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_format::segment::data_end;
 
 use super::pair::{
     Node, SEALED, SEGMENT_BYTES, ask, assert_mended, fetch, mend, pair, replica_config,

@@ -1,10 +1,10 @@
 //! Power cuts, lost writes, appends and other repairs during the repair of a segment.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::parity::file_name as parity_name;
-use cairnlog_engine::format::segment::{file_name, parse_file_name};
 use cairnlog_engine::replica::{RepairedSegment, SegmentRepairError};
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_format::parity::file_name as parity_name;
+use cairnlog_format::segment::{file_name, parse_file_name};
 
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
 use crate::common::Parity;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::replica::{
     LeaderId, Promise, RepairedSegment, Replica, SegmentRepair, SegmentRepairError, Wanted,
 };
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log};
+use cairnlog_format::segment::file_name;
 
 use crate::common::{Parity, config};
 

@@ -2,11 +2,11 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
-use cairnlog_engine::format::parity::file_name as parity_name;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::replica::{LogPosition, RepairedSegment, SegmentRepairError};
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_format::parity::file_name as parity_name;
+use cairnlog_format::segment::file_name;
 
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
 use crate::common::Parity;

@@ -3,10 +3,10 @@
 use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::errors::{ChangeError, ReadError};
-use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::{LivingCheck, MissingRecords, ReplicaStreams, UsageQuery};
 use cairnlog_engine::streams::{CompactionWait, StreamsSummary};
+use cairnlog_format::segment::parse_file_name;
 
 use super::*;
 use crate::common::{Random, config_of};

@@ -1,10 +1,10 @@
 //! What a compaction removes and keeps, and what it waits for.
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::{CompactionWait, StreamAppend, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn};
+use cairnlog_format::segment::file_name;
 
 use super::{create, read_all};
 use crate::common::{Random, config_of, sim};

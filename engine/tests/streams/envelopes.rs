@@ -1,13 +1,13 @@
 //! Records keep their keys, headers and timestamps, wherever they are stored or copied.
 
 use cairnlog_engine::errors::AppendError;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{ForkReader, repair_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     NewRecord, StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
 };
 use cairnlog_engine::{Log, Lsn, Record};
+use cairnlog_format::segment::file_name;
 
 use super::model::describe;
 use super::{append_whole, create, open, read_all, records_of};

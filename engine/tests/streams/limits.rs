@@ -1,12 +1,12 @@
 //! No limit removes more than it says, also if a stream has holes or lost records.
 
-use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamSettings,
 };
 use cairnlog_engine::{Config, Log, Lsn};
+use cairnlog_format::segment::parse_file_name;
 
 use super::{configure, create, open, remove_checkpoints_and_index};
 use crate::common::{config, sim};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log, Verdict};
+use cairnlog_format::segment::file_name;
 
 /// Fills the discarded records.
 const DISCARDED: u8 = 0xD1;

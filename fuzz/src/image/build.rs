@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use cairnlog_engine::format::batch::{BatchHeader, HEADER_BYTES};
-use cairnlog_engine::format::segment::{SegmentHeader, Trailer};
-use cairnlog_engine::format::superblock::Superblock;
-use cairnlog_engine::format::watermark::Watermark;
 use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Log, Lsn};
+use cairnlog_format::batch::{BatchHeader, HEADER_BYTES};
+use cairnlog_format::segment::{SegmentHeader, Trailer};
+use cairnlog_format::superblock::Superblock;
+use cairnlog_format::watermark::Watermark;
 
 use crate::model::{BLOCK_BYTES, Model, config};
 

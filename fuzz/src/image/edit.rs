@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arbitrary::Arbitrary;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_format::segment::file_name;
 
 use super::build::Image;
 use crate::forge;

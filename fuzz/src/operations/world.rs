@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use cairnlog_engine::answers::Truncated;
 use cairnlog_engine::errors::{AppendError, ChangeError, Fault, IoFailure, OpenError, ReadError};
-use cairnlog_engine::format::fork::file_name;
 use cairnlog_engine::offline::{ForkReader, verify_on};
 use cairnlog_engine::sim::{OperationKind, POWER_CUT, PowerCut, SimDisk};
 use cairnlog_engine::{Log, Lsn, Records, Ticket, Verdict};
+use cairnlog_format::fork::file_name;
 
 use super::Operation;
 use super::appends::Producer;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{EpochBoundary, LogPosition, Missing, Promise};
+use cairnlog_format::batch::EpochStart;
 use cairnlog_replication::protocol::divergence::Summary;
 use cairnlog_replication::protocol::members::Members;
 

@@ -37,11 +37,11 @@ mod unlisted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::format::living::LivingRecords;
-use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::server::LivingStreams;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::living::LivingRecords;
+use cairnlog_format::segment::SegmentHeader;
 
 use super::edit::{Change, edit_manifest};
 use super::elements::disk_order;

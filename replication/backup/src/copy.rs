@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::packed::pack_object;
+use cairnlog_format::packed::pack_object;
 
 use self::head::SaveTimes;
 use self::lease::Leaseholder;

@@ -8,10 +8,10 @@ use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::format::batch::{BatchHeader, EpochStart, may_be_compacted};
-use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::errors::Fault;
+use cairnlog_format::batch::{BatchHeader, EpochStart, may_be_compacted};
+use cairnlog_format::segment::SegmentHeader;
 
 /// A cursor over elements, which checks that each element continues the previous one.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::io::{self, Cursor, Read};
 
-use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
+use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 
 use super::BackupError;
 use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};

@@ -14,12 +14,12 @@ mod walk;
 
 use std::ops::ControlFlow;
 
-use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::streams::server::{
     AbsentRecords, Extraction, Generation, StreamHistory, UnseenCause,
 };
 use cairnlog_engine::streams::{StreamError, StreamRecord};
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_format::batch::BatchHeader;
 
 use self::walk::{Piece, Visited, Walk};
 use super::elements::ElementCursor;

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::server::{LackingSearch, LackingStream, ReplayedTable};
+use cairnlog_format::batch::BatchHeader;
 
 use super::BackupError;
 use super::elements::{ElementCursor, disk_order};

@@ -371,7 +371,7 @@ pub(super) fn parse_hex(text: &str) -> Option<u128> {
 #[cfg(test)]
 pub(super) mod tests {
     use cairnlog_engine::answers::Epoch;
-    use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_format::batch::EpochStart;
 
     use super::*;
 

@@ -23,9 +23,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_datadir::wall_clock::now_ms;
-use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 
 use super::BackupError;
 use super::copy::REMOVED_MS;

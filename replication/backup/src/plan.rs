@@ -261,7 +261,7 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_format::batch::EpochStart;
 
     use super::super::manifest::tests::{manifest, position};
     use super::*;

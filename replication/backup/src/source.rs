@@ -11,7 +11,6 @@ use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::errors::{OpenError, ReadError};
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart, RawReader};
 use cairnlog_engine::{Lsn, Verdict};
 use cairnlog_protocol::members::is_same_directory;

@@ -24,7 +24,6 @@ use std::path::Path;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::{CONTROL_DIRECTORY, sync_directory};
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
-use cairnlog_engine::format::compaction_mark::{has_compaction_mark, with_compaction_mark};
 use cairnlog_engine::offline::ForkError;
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::streams::server::ReplicaStreams;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
+use cairnlog_format::batch::EpochStart;
 
 use super::action::{Action, Lookup};
 use super::divergence::Summary;

@@ -169,7 +169,7 @@ pub(super) fn is_far_behind(own: &LogPosition, other: &LogPosition) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_format::batch::EpochStart;
 
     /// A log with these epochs: number, leader, length in blocks.
     fn log(epochs: &[(u64, u128, u64)]) -> Summary {

@@ -116,7 +116,7 @@ impl EpochList {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_format::batch::EpochStart;
 
     use super::*;
 

@@ -133,7 +133,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     use cairnlog_engine::answers::Epoch;
-    use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_format::batch::EpochStart;
 
     use super::*;
 

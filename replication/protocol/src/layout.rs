@@ -2,8 +2,8 @@
 //! nodes persist.
 //!
 //! Each type here is a marker that implements [`Layout`]: `put` encodes, and `take` decodes. A
-//! field in the engine's macro `layout!` selects its encoding with `as`, for example
-//! `String as Text<64>`. The engine defines the encoding of numbers. Lists begin with their length
+//! field in `cairnlog_format::layout!` selects its encoding with `as`, for example
+//! `String as Text<64>`. That crate defines the encoding of numbers. Lists begin with their length
 //! (4 bytes). Input is not trusted: a count is compared with the available bytes before memory is
 //! allocated.
 
@@ -11,10 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-pub use cairnlog_engine::format::layout::Malformed;
-use cairnlog_engine::format::layout::Same;
-pub use cairnlog_engine::format::layout::{Decoder, Layout, Sink, encode, put};
-pub use cairnlog_engine::layout;
+pub use cairnlog_format::layout;
+use cairnlog_format::layout::Same;
+pub use cairnlog_format::layout::{Decoder, Layout, Malformed, Sink, encode, put};
 
 /// A length-prefixed string. A string of more than `MAX` bytes is truncated at a character
 /// boundary.

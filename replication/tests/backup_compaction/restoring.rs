@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Lsn, offline};
+use cairnlog_format::segment::file_name;
 use cairnlog_replication::backup::{
     Checkpoint, Copier, DirectorySource, Kept, RestoreError, RestoreOptions, Target, prune, restore,
 };

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Instant;
 
 use cairnlog_benches::{Result, approximate};
-use cairnlog_engine::format::packed::FRAME_BYTES;
+use cairnlog_format::packed::FRAME_BYTES;
 use rustix::fs::{Advice, fadvise};
 
 use super::{in_turn, operations, start_generated};

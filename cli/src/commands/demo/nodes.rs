@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{Inspected, inspect};
+use cairnlog_format::segment::file_name;
 use cairnlog_replication::{Client, ClientConfig, Role, Status, make_development_certificates};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;

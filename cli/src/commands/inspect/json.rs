@@ -2,10 +2,10 @@
 
 use cairnlog_engine::answers::ConsumerPosition;
 use cairnlog_engine::errors::Fault;
-use cairnlog_engine::format::batch::{BatchHeader, Kind};
-use cairnlog_engine::format::layout::to_json;
-use cairnlog_engine::format::superblock::Superblock;
 use cairnlog_engine::offline::Inspected;
+use cairnlog_format::batch::{BatchHeader, Kind};
+use cairnlog_format::layout::to_json;
+use cairnlog_format::superblock::Superblock;
 use serde_json::{Value, json};
 
 use crate::commands::verify::corruption_as_json;
@@ -98,7 +98,6 @@ fn batch_json(header: &BatchHeader) -> Value {
         Kind::EpochStart => "epoch_start",
         Kind::LostRange => "lost_range",
         Kind::Compacted => "compacted",
-        _ => "unknown",
     };
     let hidden = ["body_checksum", "log_id", "producer_run_count"];
     let mut value = without_fields(&hidden, to_json(header));

@@ -8,10 +8,10 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::format::stream_runs::RecordOrigin;
 use cairnlog_engine::offline::{RepairError, Salvage, Salvaged};
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_engine::{LogReader, Lsn, LsnRange, Records, Verdict};
+use cairnlog_format::stream_runs::RecordOrigin;
 
 use super::check_order;
 use super::format::OutputRecord;

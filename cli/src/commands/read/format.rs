@@ -175,8 +175,6 @@ fn write_envelope(output: &mut impl Write, envelope: Envelope<'_>, time_ms: u64)
         let command = match command {
             Command::Fence(token) => json!({ "fence": token }),
             Command::Trim(offset) => json!({ "trim": offset }),
-            // `envelope_base64` has the content of any other command.
-            _ => json!({}),
         };
         write!(output, r#""command":{command},"#)?;
     }

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use cairnlog_engine::format::checkpoint::{Kind, parse_file_name};
+use cairnlog_format::checkpoint::{Kind, parse_file_name};
 use kafka_protocol::error::ResponseError as Error;
 use serde_json::Value;
 

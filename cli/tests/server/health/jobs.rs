@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::FileExt;
 
-use cairnlog_engine::format::segment::file_name;
+use cairnlog_format::segment::file_name;
 
 use super::*;
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use cairnlog_engine::format::segment::file_name;
+use cairnlog_format::segment::file_name;
 use serde_json::Value;
 
 use crate::common::replicas::{Cluster, Loopback, newest_batches};

@@ -2,14 +2,13 @@
 
 use super::submit::admit_operation;
 use super::{StreamAppend, StreamSubmission, TransactionRequest};
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::jobs::Job;
 use crate::streams::error::StreamError;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::retention::expiry::{DueOperation, StreamUse};
 use crate::streams::shared::LiveTable;
 use crate::wal::space_use::SpaceUse;
+use crate::{Epoch, Lsn};
 
 impl ReplicaStreams {
     /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete. If the log

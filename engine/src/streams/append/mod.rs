@@ -44,9 +44,8 @@ use super::operation::ProducerBatch;
 use super::operation::options::{KeyOptions, OptionsChange};
 use super::operation::settings::StreamSettings;
 use super::table::Request;
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::format::envelope::StreamTime;
+use crate::{Epoch, Lsn};
 
 pub(super) use self::conditions::check_json;
 #[cfg(test)]

@@ -3,8 +3,6 @@
 use std::ops::ControlFlow;
 
 use super::{BranchPoint, Change, PreparedLsn, StreamAppend};
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::error::ReadError;
 use crate::format::envelope::StreamTime;
 use crate::format::version::LEVEL_CURRENT;
@@ -12,6 +10,7 @@ use crate::log::shared::LogShared;
 use crate::streams::error::{Prerequisite, StreamError};
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::{Streams, timeline_of};
+use crate::{Epoch, Lsn};
 
 impl StreamAppend<'_> {
     /// Whether something has to be looked up before the append, perhaps on the disk.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::plan::Plan;
 use super::space_use::space_use_of;
 use super::{StreamAppend, StreamPlace};
-use crate::epoch::Epoch;
 use crate::error::AppendError;
 use crate::format::batch::ProducerRun;
 use crate::log::caller::Caller;
@@ -23,7 +22,7 @@ use crate::streams::table::PendingEnds;
 use crate::wal::commit::Commit;
 use crate::wal::payload::WholeRecord;
 use crate::wal::space_use::SpaceUse;
-use crate::{Lsn, Ticket};
+use crate::{Epoch, Lsn, Ticket};
 
 /// The result of [`ReplicaStreams::submit`].
 #[derive(Debug)]

@@ -5,10 +5,9 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 
 use super::{Change, StreamAppend};
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::streams::names::stream_of_transactional_id;
 use crate::streams::operation::transaction::{ProducerEpoch, TransactionOutcome};
+use crate::{Epoch, Lsn};
 
 /// A request about a transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,11 +6,10 @@ use std::io::{self, BufRead, Write};
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::Streams;
 use crate::streams::table::StreamTable;
+use crate::{Epoch, Lsn};
 
 /// The number of streams that are encoded each time the table is locked.
 const STREAMS_PER_CHUNK: u32 = 1024;

@@ -27,14 +27,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::elapsed_ms;
 use super::pass::first_new;
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::jobs::Job;
 use crate::streams::error::StreamError;
 use crate::streams::operation::options::KeyOptions;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::retention::expiry::ages::Ages;
 use crate::streams::table::Stream;
+use crate::{Epoch, Lsn};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 /// A burst has ended when its stream has had no append for this time.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::Epoch;
 use crate::disk::sim::SimDisk;
-use crate::epoch::Epoch;
 use crate::format::batch::Kind;
 
 fn header(base_lsn: u64, records: u32) -> BatchHeader {

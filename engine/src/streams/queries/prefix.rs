@@ -9,8 +9,6 @@ mod stable;
 use std::sync::Arc;
 
 use self::read::{Page, PrefixRead};
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::format::batch::RecordPlace;
 use crate::format::consumer::is_name;
 use crate::format::envelope::Envelope;
@@ -19,6 +17,7 @@ use crate::streams::batch::StreamRecord;
 use crate::streams::error::StreamError;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::table::StreamTable;
+use crate::{Epoch, Lsn};
 
 /// The name of a stream, and a record of that stream.
 pub type FolderRecord = (Arc<str>, StreamRecord);

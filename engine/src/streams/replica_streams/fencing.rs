@@ -8,8 +8,8 @@
 //! stored the fence, or needs none. Tests: tests/streams/transactions/fencing.rs.
 
 use super::ReplicaStreams;
+use crate::Epoch;
 use crate::directory::fence;
-use crate::epoch::Epoch;
 use crate::error::IoFailure;
 use crate::replica::Replica;
 use crate::streams::error::StreamError;

@@ -39,14 +39,13 @@ use super::replay::{Finality, StoredTable, replay};
 use super::retention::StreamRetention;
 use super::shared::{LiveTable, Streams, TableGuard, leads, timeline_of};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, PendingEnds, StreamInfo, StreamPage};
-use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
 use crate::format::version::LEVEL_CURRENT;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::Replica;
 use crate::sync::plain::Mutex;
-use crate::{Log, Lsn};
+use crate::{Epoch, Log, Lsn};
 
 /// A page of a list ends after this many bytes of descriptions.
 const PAGE_BYTES: usize = 2 << 20;

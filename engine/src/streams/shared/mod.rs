@@ -24,8 +24,6 @@ use super::replay::{Finality, StoredTable, check_log_reaches_table, replay};
 use super::table::{
     ConsumerFilter, ConsumerInfo, PendingEnds, Removed, Stream, StreamInfo, StreamPage, StreamTable,
 };
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::error::IoFailure;
 use crate::format::Superblock;
 use crate::log::shared::LogShared;
@@ -33,6 +31,7 @@ use crate::log::state::RefusalCount;
 use crate::read::View;
 use crate::replica::RawReader;
 use crate::sync::plain::Mutex;
+use crate::{Epoch, Lsn};
 
 /// A scan of all streams locks the table for about this many streams and consumers at a time.
 const ENTRIES_PER_LOCK: usize = 8192;

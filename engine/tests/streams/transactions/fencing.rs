@@ -1,11 +1,11 @@
 //! The epochs of a transactional id, and the instances that they fence.
 
 use cairnlog_engine::Log;
-use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::server::{ProducerEpoch, ReplicaStreams, TransactionFault};
 use cairnlog_engine::streams::{ProducerBatch, StreamLog};
+use cairnlog_format::segment::parse_file_name;
 
 use super::fixture::{Leader, PRODUCER, Producer, Writer, init, records};
 use crate::common::{config, config_of, sim};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::format::stream_runs::RecordOrigin;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{
     StreamError, StreamInfo, StreamReader, StreamRecord, StreamRecords, is_operation,
 };
 use cairnlog_engine::{Lsn, Record};
+use cairnlog_format::stream_runs::RecordOrigin;
 
 use super::{Appended, Side};
 use crate::common::sim;

@@ -10,9 +10,9 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
-use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
-use cairnlog_engine::format::living::LivingRecords;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
+use cairnlog_format::living::LivingRecords;
 use parking_lot::Mutex;
 
 use crate::BackupError;

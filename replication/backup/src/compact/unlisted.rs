@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
+use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 
 use super::object::Filter;
 use crate::BackupError;

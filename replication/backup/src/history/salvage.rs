@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
-use cairnlog_engine::format::batch::BatchHeader;
-use cairnlog_engine::format::packed::unpack_intact_frames;
+use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::packed::unpack_intact_frames;
 
 use crate::manifest::Object;
 use crate::store::{OBJECT_BYTES_MAX, Store, StoreError};

@@ -7,10 +7,10 @@
 
 use std::ops::ControlFlow;
 
-use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::server::UnseenCause;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_format::batch::BatchHeader;
 
 use super::salvage::{intact_batches, read_damaged};
 use crate::elements::ElementCursor;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use cairnlog_datadir::dates_ahead::NotedDates;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{LogPosition, LogStart};
+use cairnlog_format::batch::EpochStart;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 
 use super::{PageCache, read_head};
 use crate::BackupError;

@@ -18,12 +18,12 @@ use std::thread::{self, ScopedJoinHandle};
 use cairnlog_datadir::lineage::{next_lineage, next_lineage_id, random};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::{ChangeError, Fault, OpenError};
-use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::replica::{
     LeaderId, LogPosition, Promise, Replica, SegmentLengths, segment_bytes_reaching,
 };
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Lsn, Ticket};
+use cairnlog_format::batch_prefix::prefix;
 
 use super::job::Job;
 use super::pieces::{Piece, read_pieces};

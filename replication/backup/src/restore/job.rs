@@ -3,10 +3,10 @@
 //!
 //! Bounds: the entries of the objects to restore, and the outline of the others.
 
-use cairnlog_engine::format::living::LivingRecords;
-use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::replica::SegmentLengths;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::living::LivingRecords;
+use cairnlog_format::segment::SegmentHeader;
 
 use super::{RestoreError, read_object, unavailable_error};
 use crate::BackupError;

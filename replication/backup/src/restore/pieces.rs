@@ -1,7 +1,7 @@
 //! Reads an object for the builder: as intact batches, and the lost stretches between them.
 
-use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_format::batch::BatchHeader;
 
 use super::job::Job;
 use super::{RestoreError, read_object};

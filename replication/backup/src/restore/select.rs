@@ -5,7 +5,7 @@
 
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::batch::BatchHeader;
+use cairnlog_format::batch::BatchHeader;
 
 use super::{ATTEMPTS_MAX, RestoreError, RestoreOptions, Target, compacted_error, read_object};
 use crate::BackupError;

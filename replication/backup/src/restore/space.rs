@@ -9,8 +9,8 @@
 
 use std::path::Path;
 
-use cairnlog_engine::format::packed::pack_object;
 use cairnlog_engine::replica::SegmentLengths;
+use cairnlog_format::packed::pack_object;
 
 use super::job::Job;
 use super::{Meter, RestoreError, read_object};

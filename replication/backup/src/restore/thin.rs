@@ -16,9 +16,9 @@
 use cairnlog_datadir::producers::{self, Limits, ProducerTable};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
-use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::server::{LivingStreams, ReplayedTable};
+use cairnlog_format::batch::BatchHeader;
 
 use super::job::{Compaction, Job, Thinning};
 use super::{Meter, RestoreError, read_object};

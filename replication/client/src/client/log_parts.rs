@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairnlog_engine::format::version::LEVEL_MAX;
+use cairnlog_format::version::LEVEL_MAX;
 use tokio::runtime::Handle;
 
 use super::cluster::Cluster;

@@ -4,8 +4,8 @@
 //! The JSON of a [`Claim`] refuses unknown fields, so [`HeldClaim`] carries further ones beside it.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::consumer::NAME_BYTES_MAX;
 use cairnlog_engine::streams::StreamError;
+use cairnlog_format::consumer::NAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::streams::{Claim, ClaimOptions};

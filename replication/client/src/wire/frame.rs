@@ -13,7 +13,7 @@
 //!
 //! Bounds: [`FRAME_BYTES_MAX`].
 
-use cairnlog_engine::format::layout::unknown;
+use cairnlog_format::layout::unknown;
 
 use crate::layout::{Decoder, Layout};
 use crate::protocol::message::Message;

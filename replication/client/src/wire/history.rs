@@ -71,7 +71,7 @@ pub(crate) fn resume_point(message: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use cairnlog_engine::answers::{Epoch, EpochEntry};
-    use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_format::batch::EpochStart;
 
     use super::*;
     use crate::golden_tests::assert_kept;

@@ -96,8 +96,8 @@ impl Adoption {
 #[cfg(test)]
 mod tests {
     use cairnlog_engine::answers::Epoch;
-    use cairnlog_engine::format::batch::EpochStart;
     use cairnlog_engine::replica::EpochBoundary;
+    use cairnlog_format::batch::EpochStart;
 
     use super::*;
 

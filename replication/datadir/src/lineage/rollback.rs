@@ -17,7 +17,6 @@ use std::path::Path;
 
 use cairnlog_engine::answers::Truncated;
 use cairnlog_engine::errors::{ChangeError, OpenError};
-use cairnlog_engine::format::fork::{ForkHeader, file_name};
 use cairnlog_engine::offline::{ForkError, ForkReader};
 use cairnlog_engine::replica::{NewLineage, Replica};
 use cairnlog_engine::streams::server::ReplicaStreams;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::{Access, BackendChoice, Disk, EntryKind, OsDisk};
 use cairnlog_engine::errors::{Fault, IoFailure, OpenError};
-use cairnlog_engine::format::packed::{HEADER_BYTES, PackedHeader};
 use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::{Config, Log, LogReader};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::errors::{AppendError, IoFailure, ReadError};
-use cairnlog_engine::format::batch::{BatchHeader, producer_runs};
-use cairnlog_engine::format::checkpoint::{Kind, file_name};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::skip_streams;
+use cairnlog_format::batch::{BatchHeader, producer_runs};
+use cairnlog_format::checkpoint::{Kind, file_name};
 
 use super::codec::decode;
 use super::table::{Limits, ProducerTable, Run};

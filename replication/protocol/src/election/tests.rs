@@ -2,8 +2,8 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{EpochBoundary, LeaderId, Promise};
+use cairnlog_format::batch::EpochStart;
 
 use super::*;
 use crate::action::Lookup;

@@ -2,8 +2,8 @@
 //! `Summary::empty`.
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::EpochBoundary;
+use cairnlog_format::batch::EpochStart;
 
 use super::*;
 use crate::common_tests::{

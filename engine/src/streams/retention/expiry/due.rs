@@ -10,12 +10,11 @@ use std::sync::Arc;
 use super::ExpiryState;
 use super::ages::Ages;
 use super::proposal::Proposal;
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::streams::operation::Operation;
 use crate::streams::shared::LiveTable;
 use crate::streams::table::{Expiry, Stream, StreamTable};
 use crate::wal::space_use::SpaceUse;
+use crate::{Epoch, Lsn};
 
 /// An operation that the settings of a stream require.
 #[derive(Debug)]

@@ -9,11 +9,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::due::{Basis, Decision, DueOperation, Limit};
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::streams::names::transactional_id_of;
 use crate::streams::retention::StreamRetention;
 use crate::streams::table::StreamTable;
+use crate::{Epoch, Lsn};
 
 const CHECK_INTERVAL_MS: u64 = 250;
 /// The search for dropped holes visits all streams.

@@ -11,14 +11,13 @@ use std::sync::{Arc, OnceLock};
 use super::ExpiryState;
 use super::ages::Ages;
 use super::due::{Basis, Decision, DueOperation};
-use crate::Lsn;
-use crate::epoch::Epoch;
 use crate::log::state::RefusalCount;
 use crate::streams::operation::Operation;
 use crate::streams::retention::StreamRetention;
 use crate::streams::shared::{LiveTable, timeline_of};
 use crate::streams::table::{Expiry, Stream};
 use crate::wal::space_use::SpaceUse;
+use crate::{Epoch, Lsn};
 
 /// What must not change between reading a stream and removing some of its records.
 #[derive(Clone, Debug)]

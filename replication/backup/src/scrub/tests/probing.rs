@@ -1,8 +1,8 @@
 //! The probe, and which damage prevents a restore.
 
 use cairnlog_engine::answers::{Epoch, EpochEntry};
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::LogStart;
+use cairnlog_format::batch::EpochStart;
 
 use super::*;
 use crate::manifest::Span;

@@ -16,10 +16,10 @@ use crate::protocol::room::{Announcement, Room, RoomReport};
 use crate::protocol::snapshot_install::Offer;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{
     EpochBoundary, LeaderId, LogPosition, LogStart, Missing, Promise, SealedDigest,
 };
+use cairnlog_format::batch::EpochStart;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

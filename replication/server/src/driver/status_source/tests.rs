@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{EpochBoundary, LeaderId, Promise};
+use cairnlog_format::batch::EpochStart;
 
 use super::*;
 use crate::protocol::action::{Action, Lookup};

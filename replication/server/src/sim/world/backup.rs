@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 
 use super::{Recovery, World};
 use crate::backup::{

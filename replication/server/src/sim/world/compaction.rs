@@ -13,10 +13,10 @@
 use std::collections::BTreeSet;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
+use cairnlog_format::segment::parse_file_name;
 
 use super::request::{Change, Request};
 use super::{Recovery, Work, World};

@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::format::segment::{data_end, file_name};
 use cairnlog_engine::replica::{Replica, SealedDigest};
 use cairnlog_engine::sim::{PowerCut, SimDisk, read_segment};
+use cairnlog_format::segment::{data_end, file_name};
 
 use super::machine::{BLOCK_BYTES, LogSettings, Machine};
 use super::register::Register;

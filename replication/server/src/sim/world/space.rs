@@ -21,8 +21,8 @@ mod tests;
 use std::fmt::Write;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_format::segment::file_name;
 
 use self::disks::Disks;
 pub(super) use self::disks::Layout;
