@@ -69,7 +69,6 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// `scrub_bytes_per_second` limits background work even if it has the default value. A server
     /// sets this if its operator has chosen the rate.
-    #[doc(hidden)]
     pub is_scrub_rate_chosen: bool,
     /// Time between two scrubs of all sealed segments. It also counts while the log is closed, and
     /// an unfinished scrub continues after an open. The first wait after an open is up to a quarter
@@ -132,7 +131,6 @@ pub struct Config {
     pub pack: bool,
     /// Pack old segments although [`pack`](Config::pack) is not set, but only with time that
     /// nothing else needs, unless space is short. A server sets this.
-    #[doc(hidden)]
     pub packs_by_default: bool,
     /// In a log with [`streams`](crate::streams), rewrite old segments without the records that
     /// were deleted, expired or trimmed more than [`undo_seconds`](Config::undo_seconds) ago (a day
@@ -276,7 +274,6 @@ impl Config {
     }
 
     /// Whether a log with this lineage turns compaction on without being asked.
-    #[doc(hidden)]
     #[must_use]
     pub fn compacts_by_default(&self, lineage_id: u128) -> bool {
         self.compact.is_none() && has_compaction_mark(lineage_id)

@@ -33,7 +33,8 @@
 //! for logs that are not open in [`offline`].
 //!
 //! [`replica`] and `streams::server` have what a server needs for a log with several replicas.
-//! They follow the needs of `cairnlog-replication`, and may change in any release.
+//! They follow the needs of `cairnlog-replication`, and may change in any release. So may
+//! the methods that other types list under the heading "For servers".
 //!
 //! # Example
 //!

@@ -442,7 +442,6 @@ impl Log {
 
     /// Whether the log has ever contained named streams. The stream metadata is stored in the log's
     /// checkpoints.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_streams(&self) -> bool {
         self.shared.superblock.has_streams()

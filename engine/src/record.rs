@@ -104,19 +104,6 @@ pub struct RecordRef<'a> {
 }
 
 impl<'a> RecordRef<'a> {
-    /// A record that was not read from a log of this process.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn from_fields(
-        lsn: Lsn,
-        epoch: Epoch,
-        time_ms: u64,
-        envelope: Envelope<'a>,
-        bytes: &'a [u8],
-    ) -> RecordRef<'a> {
-        RecordRef { lsn, epoch, time_ms, envelope: envelope.encoded(), bytes }
-    }
-
     /// The body.
     #[must_use]
     pub fn bytes(&self) -> &'a [u8] {
@@ -139,6 +126,23 @@ impl<'a> RecordRef<'a> {
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         self.envelope.len() + self.bytes.len()
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl<'a> RecordRef<'a> {
+    /// A record that was not read from a log of this process.
+    #[must_use]
+    pub fn from_fields(
+        lsn: Lsn,
+        epoch: Epoch,
+        time_ms: u64,
+        envelope: Envelope<'a>,
+        bytes: &'a [u8],
+    ) -> RecordRef<'a> {
+        RecordRef { lsn, epoch, time_ms, envelope: envelope.encoded(), bytes }
     }
 }
 

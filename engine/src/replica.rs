@@ -379,7 +379,6 @@ impl Replica {
 
     /// Says that all other replicas have dropped the records before this LSN, so that damage there
     /// no longer keeps a segment of dead records. [`Lsn::NONE`] if that is unknown, as at first.
-    #[doc(hidden)]
     pub fn set_first_lsn_of_others(&self, lsn: Lsn) {
         self.shared().retention.followers().set_first_lsn_of_others(lsn);
     }

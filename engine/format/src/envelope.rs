@@ -172,44 +172,6 @@ impl<'a> Envelope<'a> {
         Ok(envelope)
     }
 
-    /// Like [`Envelope::decode`], and checks that the envelope fits the body of its record.
-    ///
-    /// # Errors
-    /// The envelope is invalid, or the body should be null and is not.
-    #[doc(hidden)]
-    #[expect(clippy::inline_always, reason = "most callers need few fields of the large result")]
-    #[inline(always)]
-    pub fn decode_with_body(encoded: &'a [u8], body: &[u8]) -> Result<Envelope<'a>, EnvelopeError> {
-        let envelope = Envelope::decode(encoded)?;
-        if envelope.has_null_body() && !body.is_empty() {
-            return Err(EnvelopeError::UnexpectedBody);
-        }
-        Ok(envelope)
-    }
-
-    /// Decodes bytes that have passed [`Envelope::decode`], without checking the headers again.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub fn of_valid(encoded: &'a [u8]) -> Envelope<'a> {
-        if encoded.is_empty() {
-            return Envelope::default();
-        }
-        Envelope { encoded, fields: Fields::decode(encoded).unwrap_or_default() }
-    }
-
-    /// The length of the envelope at the start of `record`, including its own length field.
-    ///
-    /// # Errors
-    /// The length field is malformed, or exceeds the record.
-    #[doc(hidden)]
-    #[inline]
-    pub fn length_in(record: &[u8]) -> Result<usize, EnvelopeError> {
-        let mut input = Input(record);
-        input.take_counted()?;
-        Ok(record.len() - input.0.len())
-    }
-
     /// The bytes of the envelope as they are stored. Empty for a plain record.
     #[must_use]
     #[inline]
@@ -313,6 +275,46 @@ impl<'a> Envelope<'a> {
         // A record without a timestamp has the floor anyway.
         let has_floor = time.has_floor && timestamp.is_some();
         Fields { timestamp, shift, has_floor, ..self.fields }.encode()
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl<'a> Envelope<'a> {
+    /// Like [`Envelope::decode`], and checks that the envelope fits the body of its record.
+    ///
+    /// # Errors
+    /// The envelope is invalid, or the body should be null and is not.
+    #[expect(clippy::inline_always, reason = "most callers need few fields of the large result")]
+    #[inline(always)]
+    pub fn decode_with_body(encoded: &'a [u8], body: &[u8]) -> Result<Envelope<'a>, EnvelopeError> {
+        let envelope = Envelope::decode(encoded)?;
+        if envelope.has_null_body() && !body.is_empty() {
+            return Err(EnvelopeError::UnexpectedBody);
+        }
+        Ok(envelope)
+    }
+
+    /// Decodes bytes that have passed [`Envelope::decode`], without checking the headers again.
+    #[inline]
+    #[must_use]
+    pub fn of_valid(encoded: &'a [u8]) -> Envelope<'a> {
+        if encoded.is_empty() {
+            return Envelope::default();
+        }
+        Envelope { encoded, fields: Fields::decode(encoded).unwrap_or_default() }
+    }
+
+    /// The length of the envelope at the start of `record`, including its own length field.
+    ///
+    /// # Errors
+    /// The length field is malformed, or exceeds the record.
+    #[inline]
+    pub fn length_in(record: &[u8]) -> Result<usize, EnvelopeError> {
+        let mut input = Input(record);
+        input.take_counted()?;
+        Ok(record.len() - input.0.len())
     }
 }
 

@@ -103,7 +103,6 @@ impl CheckpointSchedule {
 
     /// Ends the current pause within 2 s, or within a minute after repeated failures. Call it on a
     /// full disk, unless the next checkpoint is large and frees nothing.
-    #[doc(hidden)]
     pub fn shorten_pause(&mut self, now_ms: u64) {
         let pause_ms_max = self.retry_ms.clamp(FULL_DISK_PAUSE_MS_MAX, FULL_DISK_RETRY_MS_MAX);
         self.paused_until_ms = self.paused_until_ms.min(now_ms.saturating_add(pause_ms_max));

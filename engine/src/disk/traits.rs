@@ -48,7 +48,6 @@ pub enum Access {
 }
 
 /// The size and the free space of a file system.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
     /// What an unprivileged process can still write.
@@ -58,7 +57,6 @@ pub struct DiskSpace {
 }
 
 /// What a file has in common with other files.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sharing {
     /// The size of the blocks that a reflink or a snapshot also has.
@@ -168,19 +166,16 @@ pub trait Disk: fmt::Debug + Send + Sync {
     }
 
     /// The size and the free space of the file system. `None` if they are unknown.
-    #[doc(hidden)]
     fn space(&self) -> Option<DiskSpace> {
         None
     }
 
     /// What a file is known to share. Nothing if the file system does not tell.
-    #[doc(hidden)]
     fn sharing(&self, _name: &str) -> Sharing {
         Sharing::default()
     }
 
     /// Identifies the file system on this machine. Logs with the same ID share its free space.
-    #[doc(hidden)]
     fn file_system_id(&self) -> Option<u64> {
         None
     }
@@ -329,7 +324,6 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// `StorageFull`, after which the file may have grown in part, or another I/O error.
-    #[doc(hidden)]
     fn resize(&self, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -43,7 +43,6 @@ impl Verdict {
 
     /// The segment in which an unreadable block hides the end of the log. Unlike after corruption,
     /// the records from there on may all be intact.
-    #[doc(hidden)]
     #[must_use]
     pub fn unreadable_segment(&self) -> Option<u64> {
         match self {

@@ -62,10 +62,14 @@ impl Log {
             return Ok(reader);
         }
     }
+}
 
+/// # For servers
+///
+/// These methods may change in any release.
+impl Log {
     /// Whether the newest checkpoint is small, or the log has since grown by several times its
     /// size. Until then, take only the checkpoints that [`Log::needs_checkpoint`] asks for.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_afford_checkpoint(&self) -> bool {
         self.shared.checkpoints.recent_large_checkpoint().is_none()
@@ -73,14 +77,12 @@ impl Log {
 
     /// Whether a checkpoint of all committed records is needed before segments can be dropped, or
     /// in place of a damaged one.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_checkpoint(&self) -> bool {
         self.shared.checkpoints.needs_checkpoint()
     }
 
     /// Whether a checkpoint has found the disk full, and a retry would not get the reserve.
-    #[doc(hidden)]
     #[must_use]
     pub fn keeps_reserve_despite(&self, failure: &IoFailure) -> bool {
         failure.is_full() && !self.shared.checkpoints.may_use_reserve()
@@ -88,14 +90,12 @@ impl Log {
 
     /// Returns the LSN at which a checkpoint older than the newest one is needed before segments
     /// can be dropped. That LSN is the start of a segment, and the records below it are committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_earlier_checkpoint(&self) -> Option<Lsn> {
         self.shared.checkpoints.needs_earlier_checkpoint()
     }
 
     /// The newest intact checkpoint at or before an LSN, if the log has all records after it.
-    #[doc(hidden)]
     #[must_use]
     pub fn checkpoint_at_or_before(&self, lsn: Lsn) -> Option<CheckpointReader> {
         let shared = &self.shared;

@@ -68,9 +68,11 @@ pub(crate) struct CompactionControl {
     jobs: Arc<Jobs>,
 }
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl Log {
     /// Until the log is closed, an unset [`Config::undo_seconds`] stands for a day.
-    #[doc(hidden)]
     pub fn use_default_undo_window(&self) {
         self.shared.compaction.uses_default_undo_window.store(true, Ordering::Release);
     }

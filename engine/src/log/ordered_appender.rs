@@ -152,17 +152,6 @@ impl OrderedAppender {
         state.check_refusals(self.known_refusals)
     }
 
-    /// Like [`OrderedAppender::check`], but a closed or poisoned log is not an error: records that
-    /// were durable before that stay in the log.
-    ///
-    /// # Errors
-    /// Why records were refused.
-    #[doc(hidden)]
-    pub fn check_refusals(&self) -> Result<(), AppendError> {
-        self.check_no_error()?;
-        self.shared.state.lock().check_refusals(self.known_refusals)
-    }
-
     fn caller(&self) -> Caller<'_> {
         Caller::in_order(&self.identity, self.known_refusals)
     }
@@ -255,5 +244,20 @@ impl OrderedAppender {
             let _ = self.first_error.set(error.clone());
         }
         result
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl OrderedAppender {
+    /// Like [`OrderedAppender::check`], but a closed or poisoned log is not an error: records that
+    /// were durable before that stay in the log.
+    ///
+    /// # Errors
+    /// Why records were refused.
+    pub fn check_refusals(&self) -> Result<(), AppendError> {
+        self.check_no_error()?;
+        self.shared.state.lock().check_refusals(self.known_refusals)
     }
 }

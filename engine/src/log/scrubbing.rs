@@ -26,9 +26,13 @@ impl Log {
     pub fn archive(&self) -> Archive {
         self.shared.compressor.archive()
     }
+}
 
+/// # For servers
+///
+/// These methods may change in any release.
+impl Log {
     /// The work that parity and packing have yet to do. Does not wait for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn backlogs(&self) -> Backlogs {
         self.shared.background_jobs.backlogs()

@@ -65,13 +65,6 @@ impl<C, K: Codec> Debug for RaftLog<C, K> {
 }
 
 impl<C, K: Codec> RaftLog<C, K> {
-    /// On a full disk, lets this log take the space of its segments from the reserves of the
-    /// replicas on its file system. Without votes, they could elect no leader to free the disk.
-    #[doc(hidden)]
-    pub fn share_reserves(&self) {
-        self.shared.journal.hold_votes();
-    }
-
     /// Opens or creates the log in a directory. Leave retention and checkpoints in the [`Config`]
     /// at their defaults, because openraft decides which entries to remove.
     ///
@@ -120,6 +113,17 @@ impl<C, K: Codec> RaftLog<C, K> {
     /// A view of the log that uses the vote, log id and entry types of one openraft version.
     pub(super) fn typed<V, I, E>(&self) -> Typed<'_, V, I, E, K> {
         Typed { shared: &self.shared, types: PhantomData }
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl<C, K: Codec> RaftLog<C, K> {
+    /// On a full disk, lets this log take the space of its segments from the reserves of the
+    /// replicas on its file system. Without votes, they could elect no leader to free the disk.
+    pub fn share_reserves(&self) {
+        self.shared.journal.hold_votes();
     }
 }
 

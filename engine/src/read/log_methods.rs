@@ -111,23 +111,6 @@ impl Log {
         Ok(Tail(Waiter::new(&self.shared, self.iter(from..)?)))
     }
 
-    /// Calls `visit` with the header and the bytes of each batch that lies completely in a range.
-    /// For records that were lost, `visit` gets their LSNs as an `Err`.
-    ///
-    /// # Errors
-    /// `visit` fails, or the log cannot be read.
-    #[doc(hidden)]
-    pub fn each_batch<E: From<ReadError>>(
-        &self,
-        lsns: LsnRange,
-        mut visit: impl FnMut(Result<(&BatchHeader, &[u8]), LsnRange>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        View::Live(Arc::clone(&self.shared)).each_batch(lsns, |item| match item {
-            LogItem::Batch { header, bytes } => visit(Ok((header, bytes))),
-            LogItem::Lost(lsns) => visit(Err(lsns)),
-        })
-    }
-
     /// The first record whose batch was closed at or after `time_ms`, in milliseconds since 1970.
     /// The end of the log if there is none.
     ///
@@ -141,6 +124,27 @@ impl Log {
     #[must_use]
     pub fn first_lsn(&self) -> Lsn {
         View::Live(Arc::clone(&self.shared)).first_lsn()
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl Log {
+    /// Calls `visit` with the header and the bytes of each batch that lies completely in a range.
+    /// For records that were lost, `visit` gets their LSNs as an `Err`.
+    ///
+    /// # Errors
+    /// `visit` fails, or the log cannot be read.
+    pub fn each_batch<E: From<ReadError>>(
+        &self,
+        lsns: LsnRange,
+        mut visit: impl FnMut(Result<(&BatchHeader, &[u8]), LsnRange>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        View::Live(Arc::clone(&self.shared)).each_batch(lsns, |item| match item {
+            LogItem::Batch { header, bytes } => visit(Ok((header, bytes))),
+            LogItem::Lost(lsns) => visit(Err(lsns)),
+        })
     }
 }
 

@@ -173,7 +173,6 @@ impl LogReader {
     ///
     /// # Errors
     /// As for [`LogReader::open`].
-    #[doc(hidden)]
     pub fn open_committed(directory: impl AsRef<Path>) -> Result<LogReader, OpenError> {
         let mut reader = LogReader::open(directory)?;
         reader.stops_at_commit = true;

@@ -151,7 +151,6 @@ impl Records {
     ///
     /// # Errors
     /// As for [`Records::next_record`].
-    #[doc(hidden)]
     pub fn next_with_origin(&mut self) -> Result<Option<(RecordRef<'_>, RecordOrigin)>, ReadError> {
         let Some((lsn, place)) = self.advance()? else { return Ok(None) };
         let batch = self.batch.as_ref().expect("advanced into a batch");

@@ -70,14 +70,12 @@ impl LogReader {
     }
 
     /// Whether the directory belongs to a replica.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_replica(&self) -> bool {
         self.snapshot.superblock.is_replicated()
     }
 
     /// Whether the log has or had streams.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_streams(&self) -> bool {
         has_streams(self.snapshot.level)
@@ -87,7 +85,6 @@ impl LogReader {
     ///
     /// # Errors
     /// The log cannot go back to that LSN.
-    #[doc(hidden)]
     pub fn check_truncation(&self, lsn: Lsn) -> Result<(), ChangeError> {
         let disk = &*self.snapshot.disk;
         let range = self.range();

@@ -7,7 +7,6 @@ use crate::disk::DiskSpace;
 
 impl Replica {
     /// The space of the file system, about a second ago at most. Does not wait for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn disk_space(&self) -> Option<DiskSpace> {
         self.shared().space.last_measurement().disk
@@ -15,7 +14,6 @@ impl Replica {
 
     /// The free space that new segments may use: what the reserves, checkpoints and rewrites of all
     /// logs on the file system leave. As old as [`Replica::disk_space`].
-    #[doc(hidden)]
     #[must_use]
     pub fn headroom_bytes(&self) -> Option<u64> {
         let space = &self.shared().space;
@@ -24,7 +22,6 @@ impl Replica {
 
     /// Advice for the operator, if the disk is too small to be freed once it is full. Waits for
     /// the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn small_disk_warning(&self) -> Option<String> {
         self.shared().space.small_disk().map(|disk| disk.to_string())
@@ -33,7 +30,6 @@ impl Replica {
     /// If `is_wanted`, and this disk has no space for a segment that the leader has begun, makes
     /// the other logs on the file system give up their next segments. That lasts until the next
     /// call.
-    #[doc(hidden)]
     pub fn claim_missing_segment(&self, is_wanted: bool) {
         let shared = self.shared();
         let missing = || {
@@ -45,14 +41,12 @@ impl Replica {
     }
 
     /// Whether this replica and a quorum have capacity for the next segment.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_end_segment(&self) -> bool {
         self.has_room() && self.shared().state.lock().writer.quorum_can_roll()
     }
 
     /// Whether the disk has no space for the next segment.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_in_last_segment(&self) -> bool {
         self.shared().space.is_full() && !self.has_room()
@@ -60,7 +54,6 @@ impl Replica {
 
     /// Whether only appends that free space are accepted, because this replica or its quorum has no
     /// capacity for another segment.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_only_reserve(&self) -> bool {
         self.shared().has_only_reserve()
@@ -69,7 +62,6 @@ impl Replica {
     /// After an append that frees much has found no capacity: prepares a short segment for it, with
     /// the space of the reserve if there is no other. Returns whether the append should be
     /// repeated.
-    #[doc(hidden)]
     #[must_use]
     pub fn make_room_for_remedy(&self) -> bool {
         let shared = self.shared();
@@ -83,7 +75,6 @@ impl Replica {
 
     /// From the last segment that this replica has allocated, to the last one that it expects to
     /// have capacity for. Both are `u64::MAX` if it knows of no limit. Does not wait for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn segments_with_room(&self) -> RangeInclusive<u64> {
         let shared = self.shared();
@@ -99,7 +90,6 @@ impl Replica {
     }
 
     /// Describes the next segment. Does not wait for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn next_segment(&self) -> NextSegment {
         let shared = self.shared();
@@ -107,7 +97,6 @@ impl Replica {
     }
 
     /// Makes a follower prepare its next segment as its leader plans it.
-    #[doc(hidden)]
     pub fn follow_next_segment(&self, plan: LeaderPlan) {
         let has_changed = self.shared().state.lock().writer.set_leader_plan(plan);
         if has_changed && plan != LeaderPlan::default() {
@@ -117,7 +106,6 @@ impl Replica {
 
     /// Tells a leader that no quorum can hold more than `bytes_max` bytes of the segment `number`.
     /// If records wait for a longer one, it takes effect only with the second call.
-    #[doc(hidden)]
     pub fn shorten_next_segment(&self, number: u64, bytes_max: u64) {
         let is_shorter = self.shared().state.lock().writer.shorten_next_segment(number, bytes_max);
         if is_shorter {
@@ -137,7 +125,6 @@ impl Replica {
     /// Sets the last segment that a quorum has allocated, and the last one for which it has free
     /// space. Submissions that never block find no capacity beyond the former. `next_bytes` is the
     /// length of this replica's next segment for which both were counted.
-    #[doc(hidden)]
     pub fn set_quorum_room(&self, allocated_segment: u64, expected_segment: u64, next_bytes: u64) {
         let mut state = self.shared().state.lock();
         state.writer.set_quorum_room(allocated_segment, expected_segment, next_bytes);
@@ -145,7 +132,6 @@ impl Replica {
 
     /// Admits one more segment, for records that must not wait for other replicas. Returns false if
     /// no quorum has free space for it.
-    #[doc(hidden)]
     #[must_use]
     pub fn extend_quorum_room(&self) -> bool {
         self.shared().state.lock().writer.extend_quorum_room()
@@ -153,7 +139,6 @@ impl Replica {
 
     /// Whether a submission has found no capacity because of [`Replica::set_quorum_room`], and that
     /// limit still holds.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_quorum_room_used_up(&self) -> bool {
         self.shared().state.lock().writer.is_quorum_room_used_up()

@@ -73,7 +73,6 @@ impl Replica {
 
     /// Whether the log has dropped or compacted records, and all checkpoints that cover them are
     /// missing or known to be damaged.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_lost_all_checkpoints(&self) -> bool {
         let shared = self.shared();
@@ -81,7 +80,6 @@ impl Replica {
     }
 
     /// The checkpoint files that were found damaged since the last call, each with its fault.
-    #[doc(hidden)]
     #[must_use]
     pub fn take_checkpoint_damage(&self) -> Vec<String> {
         self.shared().checkpoints.take_damage_reports()

@@ -33,7 +33,6 @@ impl DirectoryReader {
     ///
     /// # Errors
     /// As for [`LogReader::open`].
-    #[doc(hidden)]
     pub fn open_on(disk: Arc<dyn Disk>) -> Result<DirectoryReader, OpenError> {
         DirectoryReader::over(LogReader::open_on(disk)?)
     }

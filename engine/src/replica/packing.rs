@@ -9,7 +9,6 @@ impl Replica {
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if a segment cannot be rewritten.
-    #[doc(hidden)]
     pub fn pack_sealed_segments(&self) -> Result<(), ChangeError> {
         let shared = &self.log().shared;
         let _guard = shared.lock_calls();

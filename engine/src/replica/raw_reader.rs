@@ -196,7 +196,6 @@ impl RawReader {
 
     /// The number of the current segment and the offset at which its batches end. `None` unless the
     /// reader [can be reused](RawReader::is_current) and the segment is not packed.
-    #[doc(hidden)]
     #[must_use]
     pub fn sealed_end(&self) -> Option<(u64, u64)> {
         let segment = &self.current.as_ref()?.segment;
@@ -224,7 +223,6 @@ impl RawReader {
 
     /// The parts of `raw` that are stored as zstd frames, in order. `None` unless its segment is
     /// packed. `raw` is the last result of [`RawReader::next`], and `from` the position before it.
-    #[doc(hidden)]
     #[must_use]
     pub fn packed_parts(&self, from: LogPosition, raw: &Raw) -> Option<Vec<PackedPart>> {
         let file = self.current.as_ref()?.cursor.packed_file()?;

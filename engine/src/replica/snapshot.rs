@@ -315,7 +315,6 @@ impl TransferWriter {
     }
 
     /// Gives up the transfer, and removes its file.
-    #[doc(hidden)]
     pub fn discard(self) {
         let TransferWriter { shared, header, writer } = self;
         drop(writer);

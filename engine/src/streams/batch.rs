@@ -23,8 +23,11 @@ pub struct StreamRecord<R = Record> {
     pub record: R,
 }
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl<R> StreamRecord<R> {
-    #[doc(hidden)]
+    /// Gives a record its sequence number.
     #[must_use]
     pub fn new(sequence: u64, record: R) -> StreamRecord<R> {
         StreamRecord { sequence, record }

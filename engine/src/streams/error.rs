@@ -347,7 +347,6 @@ pub enum StreamError {
     },
     /// The writer has to do something that may wait for the disk, and then submit the append again.
     /// Callers of [`StreamLog`](super::StreamLog) never get this error.
-    #[doc(hidden)]
     #[error("the append has to wait for the disk: try again")]
     #[serde(skip)]
     Unprepared(Prerequisite),
@@ -381,9 +380,13 @@ pub enum StreamError {
         sequence: u64,
     },
     /// A transactional id refuses the request. Nothing was written.
-    #[doc(hidden)]
     #[error("transactional id {}: {fault}", Quoted(id))]
-    Transaction { id: String, fault: TransactionFault },
+    Transaction {
+        /// The transactional id.
+        id: String,
+        /// Why it refuses.
+        fault: TransactionFault,
+    },
 }
 
 /// Why a transactional id refuses a request.
@@ -436,14 +439,6 @@ impl StreamError {
         StreamError::Setting { name: name.to_owned(), reason: reason.into() }
     }
 
-    /// The refusal of an append whose expected settings are out of date. Clients recognize it by
-    /// its message.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn settings_changed() -> StreamError {
-        StreamError::setting("expected_settings", "another client has changed them: try again")
-    }
-
     pub(super) fn out_of_range(name: &str, sequence: u64, range: Range<u64>) -> StreamError {
         StreamError::OutOfRange { name: name.to_owned(), sequence, range }
     }
@@ -451,20 +446,6 @@ impl StreamError {
     /// Whether the error reports that no stream has the name, so that one can be created.
     pub(super) fn is_absent_stream(&self) -> bool {
         matches!(self, StreamError::Unknown(_) | StreamError::Deleted(_) | StreamError::Expired(_))
-    }
-    /// Makes the error small enough for a response, by keeping only the start of an oversized name.
-    /// The message stays the same.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shortened(mut self) -> StreamError {
-        use StreamError::{Claim, Client, Name, Unknown};
-        if let Name(text) | Unknown(text) | Client(text) | Claim { id: text, .. } = &mut self {
-            let mut starts = text.char_indices().map(|(start, _)| start);
-            if let Some(end) = starts.find(|start| *start > NAME_BYTES_MAX) {
-                text.truncate(end);
-            }
-        }
-        self
     }
 
     /// Whether the request itself was refused, as opposed to a failure of the log or the disk.
@@ -486,6 +467,32 @@ impl StreamError {
                 | Change(_)
                 | Unprepared(_)
         )
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl StreamError {
+    /// The refusal of an append whose expected settings are out of date. Clients recognize it by
+    /// its message.
+    #[must_use]
+    pub fn settings_changed() -> StreamError {
+        StreamError::setting("expected_settings", "another client has changed them: try again")
+    }
+
+    /// Makes the error small enough for a response, by keeping only the start of an oversized name.
+    /// The message stays the same.
+    #[must_use]
+    pub fn shortened(mut self) -> StreamError {
+        use StreamError::{Claim, Client, Name, Unknown};
+        if let Name(text) | Unknown(text) | Client(text) | Claim { id: text, .. } = &mut self {
+            let mut starts = text.char_indices().map(|(start, _)| start);
+            if let Some(end) = starts.find(|start| *start > NAME_BYTES_MAX) {
+                text.truncate(end);
+            }
+        }
+        self
     }
 }
 

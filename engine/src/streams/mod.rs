@@ -103,9 +103,8 @@ pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Head
 /// What a server needs to run streams on a [replica](crate::replica). Start at
 /// [`ReplicaStreams`](server::ReplicaStreams).
 ///
-/// This module follows the needs of `cairnlog-replication`, and may change in any release. So may
-/// the methods that other types list under the heading "For servers". To embed streams, use
-/// [`StreamLog`].
+/// This module follows the needs of `cairnlog-replication`, and may change in any release. To embed
+/// streams, use [`StreamLog`].
 pub mod server {
     pub use super::append::{
         ClientConnection, InTransaction, StreamSubmission, TransactionRequest,

@@ -60,7 +60,6 @@ impl StreamReader {
     ///
     /// # Errors
     /// As for [`StreamReader::open`].
-    #[doc(hidden)]
     pub fn open_committed(directory: impl AsRef<Path>) -> Result<StreamReader, StreamError> {
         StreamReader::from_log_reader(LogReader::open_committed(directory)?)
     }
@@ -86,21 +85,6 @@ impl StreamReader {
             if some_expire { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         Ok(some_expire)
-    }
-
-    /// The list of logs that is stored in the log in a directory. Returns quickly without streams.
-    ///
-    /// # Errors
-    /// As for [`StreamReader::open`].
-    #[doc(hidden)]
-    pub fn logs_in(directory: impl AsRef<Path>) -> Result<Arc<LogList>, StreamError> {
-        let reader = LogReader::open(directory)?;
-        if !reader.has_streams() {
-            return Ok(Arc::default());
-        }
-        let reader = StreamReader::from_log_reader(reader)?;
-        let live = reader.streams.lock();
-        Ok(live.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default())
     }
 
     fn from_log_reader(mut reader: LogReader) -> Result<StreamReader, StreamError> {
@@ -167,7 +151,6 @@ impl StreamReader {
     ///
     /// # Errors
     /// As for [`StreamReader::read`].
-    #[doc(hidden)]
     pub fn sequence_at(&self, stream: &str, lsn: Lsn) -> Result<u64, StreamError> {
         self.streams.sequence_at(&self.streams.stream(stream)?, lsn)
     }
@@ -176,7 +159,6 @@ impl StreamReader {
     ///
     /// # Errors
     /// As for [`StreamReader::info`].
-    #[doc(hidden)]
     pub fn open_sequences(&self, stream: &str) -> Result<Vec<Range<u64>>, StreamError> {
         let stream = self.streams.stream(stream)?;
         let mut ranges = Vec::new();
@@ -188,7 +170,6 @@ impl StreamReader {
     }
 
     /// The name of the stream with this id, if it exists.
-    #[doc(hidden)]
     #[must_use]
     pub fn name_of(&self, id: Lsn) -> Option<String> {
         let live = self.streams.lock();
@@ -233,11 +214,66 @@ impl StreamReader {
         self.streams.with_table(|table| table.erase_lsn().is_some())
     }
 
+    /// As [`StreamLog::expires`](super::StreamLog::expires).
+    #[must_use]
+    pub fn expires(&self) -> bool {
+        let timeline = timeline_in(&self.reader.snapshot().superblock, self.is_replicated());
+        self.streams.with_table(|table| table.expiry_on(&timeline) != Expiry::Paused)
+    }
+
+    /// Whether the directory belongs to a server.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.reader.snapshot().superblock.is_replicated()
+    }
+
+    /// The consumers of the whole log.
+    #[must_use]
+    pub fn log_consumers(&self) -> Vec<ConsumerInfo> {
+        let (consumers, _) = self.streams.log_consumers();
+        consumers
+    }
+
+    /// Reads a stream from a sequence number on. The read stops before the first record in an open
+    /// Kafka transaction, and [`StreamRecords::open_transaction`] then reports that record.
+    ///
+    /// # Errors
+    /// [`StreamError::Unknown`], [`StreamError::Deleted`] or [`StreamError::OutOfRange`].
+    pub fn read(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
+        self.read_unstable(stream, sequence).map(StreamRecords::stable)
+    }
+
+    /// Like [`StreamReader::read`], with the records of open transactions, which may be aborted.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::read`].
+    pub fn read_unstable(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
+        StreamRecords::new(&self.streams, stream, sequence)
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl StreamReader {
+    /// The list of logs that is stored in the log in a directory. Returns quickly without streams.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::open`].
+    pub fn logs_in(directory: impl AsRef<Path>) -> Result<Arc<LogList>, StreamError> {
+        let reader = LogReader::open(directory)?;
+        if !reader.has_streams() {
+            return Ok(Arc::default());
+        }
+        let reader = StreamReader::from_log_reader(reader)?;
+        let live = reader.streams.lock();
+        Ok(live.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default())
+    }
+
     /// Measures the directory, and ranks the selected streams by size.
     ///
     /// # Errors
     /// The log or its directory cannot be read.
-    #[doc(hidden)]
     pub fn usage(&self, query: &UsageQuery) -> Result<(LogUsage, Largest), StreamError> {
         LogUsage::of_snapshot(&self.streams, query)
     }
@@ -247,7 +283,6 @@ impl StreamReader {
     ///
     /// # Errors
     /// The index of streams cannot be read.
-    #[doc(hidden)]
     pub fn streams_lacking_keys(&self) -> Result<Vec<String>, StreamError> {
         let mut names = Vec::new();
         let mut next_id = Lsn::NONE;
@@ -262,19 +297,11 @@ impl StreamReader {
         Ok(names)
     }
 
-    /// As [`StreamLog::expires`](super::StreamLog::expires).
-    #[must_use]
-    pub fn expires(&self) -> bool {
-        let timeline = timeline_in(&self.reader.snapshot().superblock, self.is_replicated());
-        self.streams.with_table(|table| table.expiry_on(&timeline) != Expiry::Paused)
-    }
-
     /// Estimates where the log would begin under the retention limits of `config`. The log keeps
     /// more if it first compresses segments, or if followers need them.
     ///
     /// # Errors
     /// The log or its directory cannot be read.
-    #[doc(hidden)]
     pub fn first_lsn_within(&self, config: &Config) -> Result<Lsn, StreamError> {
         let snapshot = self.reader.snapshot();
         let disk = &snapshot.disk;
@@ -307,37 +334,6 @@ impl StreamReader {
             first_lsn = next.header.base_lsn;
         }
         Ok(first_lsn)
-    }
-
-    /// Whether the directory belongs to a server.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_replicated(&self) -> bool {
-        self.reader.snapshot().superblock.is_replicated()
-    }
-
-    /// The consumers of the whole log.
-    #[must_use]
-    pub fn log_consumers(&self) -> Vec<ConsumerInfo> {
-        let (consumers, _) = self.streams.log_consumers();
-        consumers
-    }
-
-    /// Reads a stream from a sequence number on. The read stops before the first record in an open
-    /// Kafka transaction, and [`StreamRecords::open_transaction`] then reports that record.
-    ///
-    /// # Errors
-    /// [`StreamError::Unknown`], [`StreamError::Deleted`] or [`StreamError::OutOfRange`].
-    pub fn read(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
-        self.read_unstable(stream, sequence).map(StreamRecords::stable)
-    }
-
-    /// Like [`StreamReader::read`], with the records of open transactions, which may be aborted.
-    ///
-    /// # Errors
-    /// As for [`StreamReader::read`].
-    pub fn read_unstable(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
-        StreamRecords::new(&self.streams, stream, sequence)
     }
 }
 

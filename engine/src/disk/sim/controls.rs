@@ -323,7 +323,6 @@ impl SimDisk {
     }
 
     /// Lets the engine see the limit of [`SimDisk::set_free_bytes`] before a write fails.
-    #[doc(hidden)]
     pub fn report_space(&self) {
         self.shared.state().reports_space = true;
     }

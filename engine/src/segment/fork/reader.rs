@@ -155,7 +155,6 @@ impl ForkReader {
     ///
     /// # Errors
     /// The file cannot be read.
-    #[doc(hidden)]
     pub fn skip_damage(&mut self) -> Result<(), ForkError> {
         let Some(mut offset) = self.damage_offset else { return Ok(()) };
         let block_bytes = u64::from(self.header.block_bytes).max(1);

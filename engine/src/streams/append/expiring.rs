@@ -24,7 +24,6 @@ impl ReplicaStreams {
     }
 
     /// Makes the next call of [`ReplicaStreams::due`] return an operation again.
-    #[doc(hidden)]
     pub fn defer_due(&self, due: &DueOperation) {
         self.retention.expiry.lock().defer(due);
     }

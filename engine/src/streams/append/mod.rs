@@ -172,13 +172,14 @@ pub struct StreamPlace {
     pub request: Option<u64>,
     /// The stream times of the first and the last record. Only a leader knows them: they are not
     /// part of the plain response to a client.
-    #[doc(hidden)]
     pub times: [StreamTime; 2],
 }
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl StreamPlace {
     /// Describes records with these sequence numbers, the last of which has the LSN `last_lsn`.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(sequences: Range<u64>, last_lsn: Lsn, request: Option<u64>) -> StreamPlace {
         StreamPlace { sequences, last_lsn, request, times: [StreamTime::ARRIVAL; 2] }
@@ -319,7 +320,6 @@ impl<'a> StreamAppend<'a> {
 
     /// Appends only if the stream has these settings and this compaction by key. Otherwise the
     /// error is [`settings_changed`](super::StreamError::settings_changed).
-    #[doc(hidden)]
     pub fn expecting_settings(
         mut self,
         settings: StreamSettings,
@@ -330,7 +330,6 @@ impl<'a> StreamAppend<'a> {
     }
 
     /// Appends only to the stream with this id, and not to a later one of the same name.
-    #[doc(hidden)]
     pub fn identified(mut self, id: Lsn) -> StreamAppend<'a> {
         self.stream_id = Some(id);
         self
@@ -368,17 +367,6 @@ impl<'a> StreamAppend<'a> {
             copied_bytes: 0,
             last_lsn: None,
         });
-        self
-    }
-
-    /// Branches off only if the source has this id. `copied_bytes` records how many bytes of the
-    /// source's next record were copied into the first record of the branch.
-    #[doc(hidden)]
-    pub fn branching_exactly(mut self, source_id: Lsn, copied_bytes: u64) -> StreamAppend<'a> {
-        if let Some(point) = &mut self.branch {
-            point.source_id = Some(source_id);
-            point.copied_bytes = copied_bytes;
-        }
         self
     }
 
@@ -486,70 +474,21 @@ impl<'a> StreamAppend<'a> {
         self.with_change(Change::ResumeExpiry { timeline: String::new() })
     }
 
-    /// Stores a new list of logs. `number` is the number of the log that receives this append.
-    #[doc(hidden)]
-    pub fn set_logs(number: u32, list: &LogList) -> StreamAppend<'static> {
-        // `prepare` fills in the timeline.
-        let logs = KnownLogs { number, timeline: String::new(), list: Arc::new(list.clone()) };
-        StreamAppend::to_log().with_change(Change::SetLogs(logs))
-    }
-
     fn with_change(mut self, change: Change<'a>) -> StreamAppend<'a> {
         self.changes.push(change);
         self
     }
 
-    /// Encodes everything but the records as JSON.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn description(&self) -> String {
-        serde_json::to_string(self).expect("an append has only strings and numbers")
-    }
-
-    /// Decodes the result of [`StreamAppend::description`].
-    ///
-    /// # Errors
-    /// A message, if the JSON is invalid or has a field that this version does not support.
-    #[doc(hidden)]
-    pub fn described(text: &str) -> Result<StreamAppend<'a>, String> {
-        serde_json::from_str(text).map_err(|error| error.to_string())
-    }
-
-    /// Whether the append stores a list of logs, which only servers may do.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn sets_logs(&self) -> bool {
-        self.changes.iter().any(|change| matches!(change, Change::SetLogs(_)))
-    }
-
     /// The stream; `None` for the log itself.
-    #[doc(hidden)]
     #[must_use]
     pub fn stream_name(&self) -> Option<&str> {
         self.stream.as_deref()
     }
 
     /// The bodies of the records, in order.
-    #[doc(hidden)]
     #[must_use]
     pub fn record_bytes(&self) -> &[&'a [u8]] {
         &self.records
-    }
-
-    /// Whether this append may be the first one that requires the log to support streams.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_begin_streams(&self) -> bool {
-        self.creation().is_some()
-            || matches!(self.transaction_request(), Some(TransactionRequest::Init { .. }))
-            || (self.stream.is_none() && !self.changes.is_empty())
-    }
-
-    /// Whether this is a change by which an operator frees a full disk.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn frees_space(&self) -> bool {
-        self.records.is_empty() && self.changes.iter().any(Change::frees_space)
     }
 
     /// How this part creates its stream. `None` if the stream must exist.
@@ -581,5 +520,61 @@ impl<'a> StreamAppend<'a> {
             || self.expected.is_some()
             || self.mark.is_some()
             || self.changes.contains(&Change::Close)
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl<'a> StreamAppend<'a> {
+    /// Branches off only if the source has this id. `copied_bytes` records how many bytes of the
+    /// source's next record were copied into the first record of the branch.
+    pub fn branching_exactly(mut self, source_id: Lsn, copied_bytes: u64) -> StreamAppend<'a> {
+        if let Some(point) = &mut self.branch {
+            point.source_id = Some(source_id);
+            point.copied_bytes = copied_bytes;
+        }
+        self
+    }
+
+    /// Stores a new list of logs. `number` is the number of the log that receives this append.
+    pub fn set_logs(number: u32, list: &LogList) -> StreamAppend<'static> {
+        // `prepare` fills in the timeline.
+        let logs = KnownLogs { number, timeline: String::new(), list: Arc::new(list.clone()) };
+        StreamAppend::to_log().with_change(Change::SetLogs(logs))
+    }
+
+    /// Encodes everything but the records as JSON.
+    #[must_use]
+    pub fn description(&self) -> String {
+        serde_json::to_string(self).expect("an append has only strings and numbers")
+    }
+
+    /// Decodes the result of [`StreamAppend::description`].
+    ///
+    /// # Errors
+    /// A message, if the JSON is invalid or has a field that this version does not support.
+    pub fn described(text: &str) -> Result<StreamAppend<'a>, String> {
+        serde_json::from_str(text).map_err(|error| error.to_string())
+    }
+
+    /// Whether the append stores a list of logs, which only servers may do.
+    #[must_use]
+    pub fn sets_logs(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::SetLogs(_)))
+    }
+
+    /// Whether this append may be the first one that requires the log to support streams.
+    #[must_use]
+    pub fn may_begin_streams(&self) -> bool {
+        self.creation().is_some()
+            || matches!(self.transaction_request(), Some(TransactionRequest::Init { .. }))
+            || (self.stream.is_none() && !self.changes.is_empty())
+    }
+
+    /// Whether this is a change by which an operator frees a full disk.
+    #[must_use]
+    pub fn frees_space(&self) -> bool {
+        self.records.is_empty() && self.changes.iter().any(Change::frees_space)
     }
 }

@@ -104,16 +104,20 @@ impl<'a> NewRecord<'a> {
         self.body.unwrap_or_default()
     }
 
-    /// The encoded envelope. It is empty if the record is only a body.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn encode_envelope(&self) -> Vec<u8> {
-        self.fields().encode()
-    }
-
     #[inline]
     pub(super) fn fields(&self) -> Fields<'_> {
         let kind = if self.body.is_some() { BodyKind::Bytes } else { BodyKind::Tombstone };
         Fields::of_client(self.timestamp, self.key, kind, &self.headers)
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl<'a> NewRecord<'a> {
+    /// The encoded envelope. It is empty if the record is only a body.
+    #[must_use]
+    pub fn encode_envelope(&self) -> Vec<u8> {
+        self.fields().encode()
     }
 }

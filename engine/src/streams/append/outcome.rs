@@ -13,11 +13,13 @@ use crate::streams::operation::Operation;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::{Lsn, LsnRange};
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl StreamAppend<'_> {
     /// Infers the stream's end at the time when this part was stored, using only the part's own
     /// conditions and changes. For parts without records. The result is exact if the part expects a
     /// sequence number, and a lower bound otherwise.
-    #[doc(hidden)]
     #[must_use]
     pub fn proven_place(&self) -> StreamPlace {
         if self.stream.is_none() {

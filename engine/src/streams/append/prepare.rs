@@ -12,9 +12,11 @@ use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::{Streams, timeline_of};
 use crate::{Epoch, Lsn};
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl StreamAppend<'_> {
     /// Whether something has to be looked up before the append, perhaps on the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_preparation(&self) -> bool {
         let change_needs_lookup = self.changes.iter().any(|change| {

@@ -15,10 +15,12 @@ const NODE_SHIFT: u32 = 32;
 /// How far the clock of the issuing node may be ahead.
 const SKEW_MINUTES: u64 = 1;
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl ProducerBatch {
     /// The id for a producer that starts at `now_ms`. A node counts `serial` up from a random
     /// number, so that no id repeats after a restart or a restore.
-    #[doc(hidden)]
     #[must_use]
     pub fn producer_id(now_ms: u64, node: u64, serial: u32) -> u64 {
         let minute = (now_ms / MINUTE_MS) & MINUTE_MASK;

@@ -19,10 +19,12 @@ const SEQUENCE_MAX: u64 = 1 << 52;
 /// Twice what the cleaner allows in a log, so that every copy fits beside its original.
 const HOLE_BYTES_MAX: u64 = 64 << 20;
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl<'a> StreamAppend<'a> {
     /// Gives the next record of the stream this sequence number. The part must create the stream,
     /// without records and not as a branch. A skip to 0 adds nothing to the part.
-    #[doc(hidden)]
     pub fn skipping_to(self, next_sequence: u64) -> StreamAppend<'a> {
         if next_sequence == 0 { self } else { self.with_change(Change::Skip(next_sequence)) }
     }
@@ -31,7 +33,6 @@ impl<'a> StreamAppend<'a> {
     /// The stream must exist, and not be a branch. A length of 0 adds nothing to the part.
     ///
     /// The response to a retry has the right first number, but does not count later holes.
-    #[doc(hidden)]
     pub fn leaving_hole(self, length: u64) -> StreamAppend<'a> {
         let record = to_u32(self.records.len());
         if length == 0 { self } else { self.with_change(Change::Hole { record, length }) }

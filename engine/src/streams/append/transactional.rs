@@ -52,9 +52,11 @@ pub struct InTransaction {
     pub producer: ProducerEpoch,
 }
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl<'a> StreamAppend<'a> {
     /// A request about a transactional id. The part is the whole append.
-    #[doc(hidden)]
     pub fn to_transactional_id(id: &str, request: TransactionRequest) -> StreamAppend<'a> {
         let stream = Some(Cow::Owned(stream_of_transactional_id(id)));
         let part = StreamAppend { stream, ..StreamAppend::default() };
@@ -63,21 +65,18 @@ impl<'a> StreamAppend<'a> {
 
     /// Adds the records and the commit of this part to an open transaction. All parts of the append
     /// must be in that transaction, and change nothing else.
-    #[doc(hidden)]
     pub fn in_transaction(mut self, transaction: &InTransaction) -> StreamAppend<'a> {
         self.transaction = Some(Box::new(transaction.clone()));
         self
     }
 
     /// Appends only while this process leads `epoch`. The condition is not sent to other nodes.
-    #[doc(hidden)]
     pub fn led_in(mut self, epoch: Epoch) -> StreamAppend<'a> {
         self.leader_epoch = Some(epoch);
         self
     }
 
     /// The epoch of [`StreamAppend::led_in`].
-    #[doc(hidden)]
     #[must_use]
     pub fn leader_epoch(&self) -> Option<Epoch> {
         self.leader_epoch

@@ -17,14 +17,12 @@ impl<'a> StreamAppend<'a> {
     }
 
     /// Allocates the memory for so many further records, and for their envelopes.
-    #[doc(hidden)]
     pub fn reserve(&mut self, records: usize, envelope_bytes: usize) {
         self.records.reserve_exact(records);
         self.envelopes.reserve(records, envelope_bytes);
     }
 
     /// Like [`StreamAppend::whole`], but in place: a part is too large to be moved for each record.
-    #[doc(hidden)]
     pub fn push_whole(&mut self, record: &NewRecord<'a>) {
         self.envelopes.add_fields(self.records.len(), &record.fields());
         self.push_body(record.body());
@@ -59,16 +57,33 @@ impl<'a> StreamAppend<'a> {
         self.with_change(Change::ConfigureNew(change))
     }
 
+    /// Completes the record whose envelope was just added.
+    #[inline]
+    fn push_body(&mut self, body: &'a [u8]) {
+        self.has_envelopes |= !self.envelopes.is_empty();
+        self.records.push(body);
+    }
+
+    /// The length of all records, with their envelopes.
+    #[must_use]
+    pub fn stored_bytes(&self) -> usize {
+        let body_bytes: usize = self.records.iter().map(|record| record.len()).sum();
+        body_bytes + self.envelopes.iter().map(<[u8]>::len).sum::<usize>()
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl<'a> StreamAppend<'a> {
     /// Permits the creation or change of a stream below `__cairnlog/`, where servers keep their own
     /// state.
-    #[doc(hidden)]
     pub fn reserved(mut self) -> StreamAppend<'a> {
         self.is_reserved = true;
         self
     }
 
     /// Adds a record with an encoded envelope, which may be empty. The leader validates it.
-    #[doc(hidden)]
     #[inline]
     pub fn with_envelope(mut self, envelope: Cow<'a, [u8]>, body: &'a [u8]) -> StreamAppend<'a> {
         self.push_record(envelope, body);
@@ -76,7 +91,6 @@ impl<'a> StreamAppend<'a> {
     }
 
     /// Like [`StreamAppend::with_envelope`], but in place.
-    #[doc(hidden)]
     #[inline]
     pub fn push_record(&mut self, envelope: Cow<'a, [u8]>, body: &'a [u8]) {
         let index = self.records.len();
@@ -87,22 +101,13 @@ impl<'a> StreamAppend<'a> {
         self.push_body(body);
     }
 
-    /// Completes the record whose envelope was just added.
-    #[inline]
-    fn push_body(&mut self, body: &'a [u8]) {
-        self.has_envelopes |= !self.envelopes.is_empty();
-        self.records.push(body);
-    }
-
     /// Declares in the description that records may have envelopes, before any is added.
-    #[doc(hidden)]
     pub fn expecting_envelopes(mut self) -> StreamAppend<'a> {
         self.has_envelopes = true;
         self
     }
 
     /// Replaces the records with those of another part.
-    #[doc(hidden)]
     pub fn with_records_of(mut self, other: &StreamAppend<'a>) -> StreamAppend<'a> {
         self.records.clone_from(&other.records);
         self.envelopes.clone_from(&other.envelopes);
@@ -111,25 +116,15 @@ impl<'a> StreamAppend<'a> {
     }
 
     /// Whether records of this part may have envelopes.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_envelopes(&self) -> bool {
         self.has_envelopes
     }
 
     /// The encoded envelope of the record with this index. It is empty for a plain record.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn envelope_bytes(&self, index: usize) -> &[u8] {
         self.envelopes.get(index)
-    }
-
-    /// The length of all records, with their envelopes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stored_bytes(&self) -> usize {
-        let body_bytes: usize = self.records.iter().map(|record| record.len()).sum();
-        body_bytes + self.envelopes.iter().map(<[u8]>::len).sum::<usize>()
     }
 }

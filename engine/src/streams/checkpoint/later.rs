@@ -15,7 +15,6 @@ impl ReplicaStreams {
     /// The checkpoint that may free the disk of a follower that cannot store the next records, if
     /// one is due. Get it from another replica with [`Replica::checkpoint_for`]. Does not wait for
     /// the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn wanted_later_checkpoint(
         replica: &Replica,
@@ -32,7 +31,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// The content is damaged, or needs a newer version.
-    #[doc(hidden)]
     pub fn accept_later_checkpoint(
         replica: &Replica,
         lsn: Lsn,

@@ -33,7 +33,6 @@ pub struct CompactionStatus {
     pub freed_bytes: u64,
     /// Since the log was opened, a round has judged all segments that end at or before this LSN, by
     /// a checkpoint that reaches it.
-    #[doc(hidden)]
     pub compacted_lsn: Lsn,
     /// What keeps compaction from going on.
     pub waits_for: Option<CompactionWait>,

@@ -166,13 +166,6 @@ impl LogList {
         Ok(log)
     }
 
-    /// The shard key that the streams of one append to this log must share, if there is one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shard_key_in<'a>(&self, log: u32, stream: &'a str) -> Option<&'a str> {
-        self.logs.iter().find(|entry| entry.number == log && entry.count > 1)?.shard_key(stream)
-    }
-
     /// Checks that streams are not in the same log by chance (LOGS-3). If the group of the log has
     /// several logs, all streams need the same shard key.
     pub(super) fn check_same_shard_key(
@@ -279,6 +272,17 @@ impl LogList {
             .filter(|log| log.folder.as_ref().is_some_and(|own| prefix.starts_with(own)))
             .max_by_key(|log| (log.folder.as_ref().map(String::len), log.first))
             .map_or(1, |log| log.first)
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl LogList {
+    /// The shard key that the streams of one append to this log must share, if there is one.
+    #[must_use]
+    pub fn shard_key_in<'a>(&self, log: u32, stream: &'a str) -> Option<&'a str> {
+        self.logs.iter().find(|entry| entry.number == log && entry.count > 1)?.shard_key(stream)
     }
 }
 

@@ -36,7 +36,6 @@ pub enum StreamChange<'a> {
 impl ReplicaStreams {
     /// The ids of the streams whose descriptions may have changed since `mark`, with repeats, and
     /// the mark for the next call. The ids are `None` if any stream may have changed.
-    #[doc(hidden)]
     #[must_use]
     pub fn changed_since(&self, mark: Option<&ChangeMark>) -> (Option<Vec<Lsn>>, ChangeMark) {
         let first_lsn = self.streams.view().first_lsn();

@@ -22,9 +22,11 @@ use crate::{Epoch, Lsn};
 /// The name of a stream, and a record of that stream.
 pub type FolderRecord = (Arc<str>, StreamRecord);
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl StreamRecord {
     /// Builds a stream record from fields received from another node. Copies `bytes`.
-    #[doc(hidden)]
     #[must_use]
     pub fn copied(sequence: u64, lsn: Lsn, epoch: Epoch, time_ms: u64, bytes: &[u8]) -> Self {
         let batch = BatchBytes::Read(bytes.into());
@@ -33,7 +35,6 @@ impl StreamRecord {
     }
 
     /// Gives a [copied](StreamRecord::copied) record its envelope.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_envelope(mut self, envelope: Envelope<'_>) -> Self {
         if !envelope.is_empty() {

@@ -24,7 +24,6 @@ pub enum TransactionQuery {
 
 impl ReplicaStreams {
     /// Describes up to `max` ids. Also returns an LSN, as [`ReplicaStreams::info`] does.
-    #[doc(hidden)]
     #[must_use]
     pub fn transactions(
         &self,
@@ -56,7 +55,6 @@ impl ReplicaStreams {
     }
 
     /// The number of open transactions.
-    #[doc(hidden)]
     #[must_use]
     pub fn open_transaction_count(&self) -> usize {
         self.streams.with_table(StreamTable::open_transaction_count)
@@ -67,7 +65,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// As for [`ReplicaStreams::read`].
-    #[doc(hidden)]
     pub fn read_stable(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
         let mut records = self.read(stream, sequence)?;
         records.end_before(records.stable_end());

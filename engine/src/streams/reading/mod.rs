@@ -155,17 +155,9 @@ impl StreamRecords {
     }
 
     /// Ends the read before this sequence number. A later call can move the end.
-    #[doc(hidden)]
     pub fn end_before(&mut self, sequence: u64) {
         self.end_sequence = sequence;
         self.stop_sequence = self.stop_sequence.min(sequence);
-    }
-
-    /// The stable end of the stream that is committed now. 0 if that is not known.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stable_end(&self) -> u64 {
-        self.streams.stable_end(self.stream_id)
     }
 
     /// The first record in an open Kafka transaction, if the read has stopped before it. See
@@ -474,10 +466,20 @@ impl StreamRecords {
         }
         Ok((self.next_sequence < self.end_sequence).then_some(end))
     }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl StreamRecords {
+    /// The stable end of the stream that is committed now. 0 if that is not known.
+    #[must_use]
+    pub fn stable_end(&self) -> u64 {
+        self.streams.stable_end(self.stream_id)
+    }
 
     /// If the stream is closed and all its records were read, returns an LSN. The end of the stream
     /// is final once all records below that LSN are committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn ended_at(&self) -> Option<Lsn> {
         let live = self.streams.lock();

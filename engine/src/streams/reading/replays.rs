@@ -23,9 +23,11 @@ const SHORT_READ_RECORDS_MAX: u64 = 16;
 /// A reader that is further behind the end of the log replays it.
 const LIVE_BYTES_MAX: u64 = 64 << 20;
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl Log {
     /// Whether a read of these records is long, and far behind the end of the log.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_replay(&self, lsns: &LsnRange) -> bool {
         let first_lsn = lsns.start.max(self.first_lsn());
@@ -34,10 +36,12 @@ impl Log {
     }
 }
 
+/// # For servers
+///
+/// These methods may change in any release.
 impl StreamRecords {
     /// Like [`Log::is_replay`], for the rest of this read. May search the index, which the read
     /// then need not do.
-    #[doc(hidden)]
     pub fn is_replay(&mut self) -> bool {
         // The read itself reports an error.
         let Ok(Some(end)) = self.unread_end() else { return false };

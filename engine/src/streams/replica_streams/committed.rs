@@ -84,7 +84,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// As for [`ReplicaStreams::sequence_at_time`].
-    #[doc(hidden)]
     pub fn trim_point_before(&self, stream: &str, sequence: u64) -> Result<u64, StreamError> {
         self.streams.trim_point_before(&self.streams.readable_stream(stream)?, sequence)
     }

@@ -15,7 +15,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// The index of streams cannot be read.
-    #[doc(hidden)]
     pub fn consumed_page(
         &self,
         consumers: &ConsumerFilter,

@@ -19,7 +19,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// The directory cannot be written.
-    #[doc(hidden)]
     pub fn request_fence(replica: &Replica) -> Result<(), IoFailure> {
         fence::request(&*replica.log().shared().disk)
     }
@@ -29,7 +28,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// The directory cannot be read or written.
-    #[doc(hidden)]
     pub fn settle_fence(&self, epoch: Epoch) -> Result<bool, StreamError> {
         let shared = self.shared();
         if !fence::is_requested(&*shared.disk)? {

@@ -295,7 +295,6 @@ impl ReplicaStreams {
 
     /// Those descriptions whose streams are gone, or have a later trim or another timestamp mode.
     /// Never waits for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_changed_start_or_mode<'a>(&self, infos: &[&'a StreamInfo]) -> Vec<&'a StreamInfo> {
         self.streams.with_table(|table| {
@@ -400,7 +399,6 @@ impl ReplicaStreams {
 
     /// Whether expiry is tied to a timeline, so that a restore pauses it. Unlike
     /// [`ReplicaStreams::expires`], this never waits for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_decided_expiry(&self) -> bool {
         self.streams.with_table(|table| table.expiry_on(table.timeline()) != Expiry::Undecided)
@@ -408,7 +406,6 @@ impl ReplicaStreams {
 
     /// The end of the records from before a restore, a rollback or a forced promotion, if the log
     /// still has any, and has had no record of its own for an hour yet. This may wait for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn lineage_start(&self) -> Option<Lsn> {
         let lineage_id = self.shared().maintenance.lock().superblock.current().lineage_id;
@@ -430,7 +427,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// As for [`ReplicaStreams::info`], or the index cannot be read.
-    #[doc(hidden)]
     pub fn sequence_at(&self, stream: &str, lsn: Lsn) -> Result<u64, StreamError> {
         self.streams.sequence_at(&self.streams.readable_stream(stream)?, lsn)
     }
@@ -456,7 +452,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// As for [`ReplicaStreams::info`].
-    #[doc(hidden)]
     pub fn sequence_before_last(
         &self,
         stream: &str,
@@ -471,7 +466,6 @@ impl ReplicaStreams {
     ///
     /// # Errors
     /// As for [`ReplicaStreams::info`].
-    #[doc(hidden)]
     pub fn sequence_after_next(
         &self,
         stream: &str,

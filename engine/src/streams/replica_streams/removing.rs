@@ -36,7 +36,6 @@ impl ReplicaStreams {
 
     /// Whether a full disk should shorten the pause before the next checkpoint: it is small, or may
     /// free space.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_checkpoint_worthwhile(&self) -> bool {
         self.retention.is_checkpoint_worthwhile()
@@ -72,7 +71,6 @@ impl ReplicaStreams {
     /// Gives up the undo window of what was dead at `end_lsn`, and compacts without pauses. The
     /// request is not stored, so repeat it until [`CompactionStatus::compacted_lsn`] has reached
     /// `end_lsn`. It has no effect while compaction is off or paused. Does not wait for the disk.
-    #[doc(hidden)]
     pub fn request_compaction(&self, end_lsn: Lsn) {
         self.compactor.request(end_lsn);
     }
@@ -87,7 +85,6 @@ impl ReplicaStreams {
 
     /// Whether compaction could soon have something to remove. A log that compacts by default turns
     /// compaction on only then, because that takes an LSN.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_have_garbage(&self) -> bool {
         let shared = self.log.shared();

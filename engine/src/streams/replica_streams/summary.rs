@@ -96,13 +96,10 @@ pub struct StreamsSummary {
     /// How long the cleaner has been working through the streams that are due. 0 if none is.
     pub cleaning_wait_ms: u64,
     /// The number of open transactions.
-    #[doc(hidden)]
     pub open_transactions: usize,
     /// The open transaction that began first.
-    #[doc(hidden)]
     pub oldest_transaction: Option<OldestTransaction>,
     /// The memory for the holes of the streams that had an abort.
-    #[doc(hidden)]
     pub abort_hole_bytes: u64,
     holder: Option<Holder>,
     missed: MissedRecords,

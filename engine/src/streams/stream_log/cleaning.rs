@@ -2,7 +2,9 @@
 
 use super::StreamLog;
 use crate::error::AppendError;
-use crate::streams::cleaning::{Cleaner, CleaningLimits, CleaningStep};
+#[cfg(feature = "sim")]
+use crate::streams::cleaning::CleaningLimits;
+use crate::streams::cleaning::{Cleaner, CleaningStep};
 use crate::streams::error::StreamError;
 use crate::streams::replica_streams::ReplicaStreams;
 
@@ -17,7 +19,6 @@ impl StreamLog {
     ///
     /// # Errors
     /// As for [`StreamLog::read`] and [`StreamLog::append`].
-    #[doc(hidden)]
     pub fn clean(&self, stream: &str) -> Result<u64, StreamError> {
         self.log().shared().health.check_process().map_err(AppendError::Poisoned)?;
         let mut cleaner = self.background.cleaner().lock();
@@ -39,7 +40,7 @@ impl StreamLog {
     }
 
     /// For tests: replaces the cleaner with one that has these limits.
-    #[doc(hidden)]
+    #[cfg(feature = "sim")]
     pub fn set_cleaning_limits(&self, limits: CleaningLimits) {
         *self.background.cleaner().lock() = Cleaner::new(limits);
     }
@@ -48,7 +49,7 @@ impl StreamLog {
     ///
     /// # Errors
     /// As for [`StreamLog::info`].
-    #[doc(hidden)]
+    #[cfg(feature = "sim")]
     pub fn request_cleaning(&self, stream: &str) -> Result<(), StreamError> {
         self.background.cleaner().lock().request(&self.streams, stream)
     }
@@ -57,7 +58,7 @@ impl StreamLog {
     ///
     /// # Errors
     /// As for [`StreamLog::clean`].
-    #[doc(hidden)]
+    #[cfg(feature = "sim")]
     pub fn step_cleaning(&self) -> Result<CleaningStep, StreamError> {
         step(&mut self.background.cleaner().lock(), &self.streams)
     }

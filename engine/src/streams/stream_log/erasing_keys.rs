@@ -55,12 +55,16 @@ impl StreamLog {
         }
         Ok(search)
     }
+}
 
+/// # For servers
+///
+/// These methods may change in any release.
+impl StreamLog {
     /// Takes one step of a search, and returns its new state when that is durable.
     ///
     /// # Errors
     /// As for [`StreamLog::erase_key`].
-    #[doc(hidden)]
     pub fn search_key(&self, search: &KeySearch, key: &[u8]) -> Result<KeySearch, StreamError> {
         let shared = self.log().shared();
         let refusals = shared.state.lock().refusal_count();

@@ -501,15 +501,6 @@ impl StreamLog {
         self.background.checkpoint()
     }
 
-    /// Takes the checkpoints that let a trim drop all segments before the one with the last record.
-    ///
-    /// # Errors
-    /// As for [`StreamLog::checkpoint`], or the records cannot be read.
-    #[doc(hidden)]
-    pub fn checkpoint_for_trim(&self) -> Result<(), StreamError> {
-        self.background.checkpoint_for_trim()
-    }
-
     /// Makes all appended records durable and closes the log, for every clone.
     ///
     /// # Errors
@@ -522,6 +513,19 @@ impl StreamLog {
     fn change(&self, change: StreamAppend<'_>) -> Result<(), StreamError> {
         self.append_all(&[change])?;
         Ok(())
+    }
+}
+
+/// # For servers
+///
+/// These methods may change in any release.
+impl StreamLog {
+    /// Takes the checkpoints that let a trim drop all segments before the one with the last record.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::checkpoint`], or the records cannot be read.
+    pub fn checkpoint_for_trim(&self) -> Result<(), StreamError> {
+        self.background.checkpoint_for_trim()
     }
 }
 

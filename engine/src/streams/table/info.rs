@@ -60,16 +60,13 @@ pub struct StreamInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overruled: Option<String>,
     /// Its first record in an open transaction. See [`StreamInfo::stable_end`].
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stable_sequence: Option<u64>,
     /// The selected consumers that have an offset in an open transaction.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_consumers: Vec<String>,
     /// The number of the log that stores the stream. Only set for callers that run inside a server
     /// with several logs. Otherwise it is 0, which stands for log 1.
-    #[doc(hidden)]
     #[serde(skip)]
     pub log: u32,
 }
@@ -148,7 +145,6 @@ impl StreamInfo {
     }
 
     /// The stream as if it ended at its stable end. Its bytes and removed records are estimates.
-    #[doc(hidden)]
     #[must_use]
     pub fn stable_part(&self) -> Cow<'_, StreamInfo> {
         let Some(end) = self.stable_sequence else { return Cow::Borrowed(self) };

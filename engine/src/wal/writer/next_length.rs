@@ -9,7 +9,6 @@ use crate::format::to_u64;
 use crate::wal::space_use::{Reserve, SpaceUse};
 
 /// What a follower knows about the segments of its leader.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderPlan {
     /// The number of the leader's next segment; 0 if it is unknown.
@@ -21,7 +20,6 @@ pub struct LeaderPlan {
 }
 
 /// The segment after the active one.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextSegment {
     /// The number of the segment.

@@ -15,7 +15,6 @@ use crate::streams::table::{Stream, StreamTable};
 impl ReplicaStreams {
     /// Cuts a page of [`ReplicaStreams::read_folder`] before its first record that may still be
     /// aborted, and returns that record. Also drops the records that were removed since the read.
-    #[doc(hidden)]
     pub fn keep_stable(&self, page: &mut Vec<FolderRecord>) -> Option<FolderRecord> {
         if !self.streams.with_table(StreamTable::has_had_transactional_ids) {
             return None;

@@ -126,9 +126,7 @@ impl DueOperation {
     }
 
     /// The transactional id and the first LSN of the transaction, if this aborts one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn aborted_transaction(&self) -> Option<(&str, Lsn)> {
+    pub(crate) fn aborted_transaction(&self) -> Option<(&str, Lsn)> {
         match &self.decision {
             Decision::Abort { id, first_lsn } => Some((id, *first_lsn)),
             _ => None,
