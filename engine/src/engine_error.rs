@@ -8,6 +8,7 @@ use crate::errors::{
     AppendError, ChangeError, ConfigError, IoFailure, OpenError, ReadError, StateError,
 };
 use crate::offline::{ForkError, RepairError};
+#[cfg(feature = "streams")]
 use crate::streams::StreamError;
 
 /// Any error of a log that has no replicas, for programs that handle them all alike. `?` converts
@@ -53,6 +54,7 @@ pub enum EngineError {
     #[error(transparent)]
     Consumer(#[from] ConsumerError),
     /// A call of a [`StreamLog`](crate::streams::StreamLog) failed.
+    #[cfg(feature = "streams")]
     #[error(transparent)]
     Stream(#[from] StreamError),
     /// A call of a [`StateLog`](crate::StateLog) failed.
@@ -84,6 +86,7 @@ impl EngineError {
             EngineError::Read(error) => kind_of_read(error),
             EngineError::Change(error) => kind_of_change(error),
             EngineError::Consumer(error) => kind_of_consumer(error),
+            #[cfg(feature = "streams")]
             EngineError::Stream(error) => kind_of_stream(error),
             EngineError::State(error) => kind_of_state(error),
             EngineError::Io(error) => error.kind(),
@@ -112,7 +115,9 @@ macro_rules! convert_to_io_error {
 }
 
 convert_to_io_error!(ConfigError, OpenError, AppendError, ReadError, ChangeError);
-convert_to_io_error!(ConsumerError, StreamError, StateError, RepairError, ForkError);
+convert_to_io_error!(ConsumerError, StateError, RepairError, ForkError);
+#[cfg(feature = "streams")]
+convert_to_io_error!(StreamError);
 
 fn kind_of_failure(failure: &IoFailure) -> ErrorKind {
     failure.source.kind()
@@ -122,7 +127,7 @@ fn kind_of_open(error: &OpenError) -> ErrorKind {
     match error {
         OpenError::NotFound(_) => ErrorKind::NotFound,
         OpenError::Locked(_) => ErrorKind::ResourceBusy,
-        OpenError::Version { .. } => ErrorKind::Unsupported,
+        OpenError::Version { .. } | OpenError::NeedsStreams(_) => ErrorKind::Unsupported,
         OpenError::Superblock { .. } | OpenError::Damaged { .. } => ErrorKind::InvalidData,
         OpenError::Config(_)
         | OpenError::NotALog { .. }
@@ -194,6 +199,7 @@ fn kind_of_consumer(error: &ConsumerError) -> ErrorKind {
     }
 }
 
+#[cfg(feature = "streams")]
 fn kind_of_stream(error: &StreamError) -> ErrorKind {
     match error {
         StreamError::Open(error) => kind_of_open(error),

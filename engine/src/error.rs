@@ -141,6 +141,13 @@ pub enum OpenError {
         /// Its format version.
         version: u16,
     },
+    /// The log has streams, and the engine was built without its feature `streams`. It could
+    /// neither keep nor check them. Nothing was changed.
+    #[error(
+        "{0}: this log has streams, but the program was built without them; turn on the feature \
+         `streams` of cairnlog-engine"
+    )]
+    NeedsStreams(String),
     /// Both copies of the superblock are damaged or missing, so it is unknown which epochs this log
     /// has promised to leaders. Nothing was changed. Repair the directory. Do not restore an older
     /// copy of the file: it would bring back older promises.

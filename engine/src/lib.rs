@@ -65,6 +65,8 @@
 //!
 //! # Features
 //!
+//! - `streams` (default): module `streams`. Without it, a log that has streams can only be read
+//!   and inspected: see [`OpenError::NeedsStreams`].
 //! - `uring` (default): writes submitted records through io_uring if the kernel allows it.
 //!   Otherwise the blocking driver keeps the same guarantees.
 //!   [`Stats::backend`](answers::Stats::backend) names the driver in use.
@@ -79,6 +81,9 @@
 //!
 //! `FORMAT.md` describes the bytes on disk, and the internal crate `cairnlog-format` encodes them.
 
+// The log has hooks that only the streams call. The default build still finds unused code.
+#![cfg_attr(not(feature = "streams"), allow(dead_code, unused_imports))]
+
 pub mod disk;
 pub mod offline;
 #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
@@ -86,6 +91,7 @@ pub mod raft_log;
 pub mod replica;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[cfg(feature = "streams")]
 pub mod streams;
 
 mod checkpoint;
@@ -151,6 +157,6 @@ use errors::{
 };
 
 // Compiles the examples of README.md.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "streams"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

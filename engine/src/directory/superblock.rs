@@ -262,6 +262,14 @@ impl SuperblockStore {
     }
 }
 
+/// Refuses a log of this level if it has streams, and this build does not.
+pub(crate) fn check_streams_supported(disk: &dyn Disk, level: u8) -> Result<(), OpenError> {
+    if has_streams(level) && !cfg!(feature = "streams") {
+        return Err(OpenError::NeedsStreams(disk.describe()));
+    }
+    Ok(())
+}
+
 /// The result of decoding each of the two copies.
 pub(crate) type Copies = [Result<Superblock, Fault>; 2];
 

@@ -25,7 +25,7 @@ use super::retention::TrustedClock;
 use super::segment_pool::PoolState;
 use super::shared::LogShared;
 use crate::config::BUFFER_BATCHES;
-use crate::directory::superblock::SuperblockStore;
+use crate::directory::superblock::{SuperblockStore, check_streams_supported};
 use crate::directory::watermark::{self, WatermarkStore};
 use crate::disk::{ALIGNMENT, Disk, OsDisk, Pool};
 use crate::error::not_found;
@@ -85,6 +85,7 @@ pub(super) fn open_on(
         create(&*disk, &config)?
     };
     check_identity(&*disk, &config, superblock.current())?;
+    check_streams_supported(&*disk, superblock.level())?;
 
     // The block size of an existing log overrides the configured one, so validate again.
     config.block_bytes = superblock.current().block_bytes;

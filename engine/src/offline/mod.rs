@@ -13,5 +13,6 @@ pub use repair::{
     DirectoryKind, RepairError, RepairReport, RepairStep, Salvage, Salvaged, repair, repair_copy,
     repair_copy_on, repair_if, repair_on,
 };
+#[cfg(feature = "streams")]
 pub use repair::{SalvagedFromStream, StreamSalvage};
 pub use verify::{DamagedFile, VerifyReport, verify, verify_on};

@@ -26,6 +26,7 @@ mod plan;
 mod rebuild;
 mod salvage;
 mod space;
+#[cfg(feature = "streams")]
 mod stream_salvage;
 mod survey;
 
@@ -44,6 +45,7 @@ use crate::recovery::open_existing;
 use crate::{IoFailure, Lsn, LsnRange, OpenError, Verdict};
 
 pub use salvage::{Salvage, Salvaged};
+#[cfg(feature = "streams")]
 pub use stream_salvage::{SalvagedFromStream, StreamSalvage};
 
 /// One step of a repair.
@@ -371,6 +373,7 @@ fn make_plan(disk: &dyn Disk, kind: DirectoryKind) -> Result<Plan, RepairError> 
     if kind != DirectoryKind::Original {
         plan.end_before_loss(disk)?;
     }
+    #[cfg(feature = "streams")]
     plan.discard_mismatching_checkpoints(disk)?;
     plan.add_damaged_parity(disk);
     // A copy of a replica fetches the lost records from the other replicas.

@@ -7,16 +7,22 @@
 //!
 //! Bounds: memory for one read buffer, and in a compacted log about 100 bytes for each stream.
 
+#[cfg(feature = "streams")]
 mod compacted;
+#[cfg(not(feature = "streams"))]
+mod no_streams;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use self::compacted::{StreamsCheck, read_horizon_lsn};
+#[cfg(feature = "streams")]
+use self::compacted::StreamsCheck;
+#[cfg(not(feature = "streams"))]
+use self::no_streams::StreamsCheck;
 use crate::directory::file_names::{Name, classify, is_unknown};
 use crate::directory::files::LenientFile;
 use crate::directory::lost_blocks::{Patience, read_reliably};
-use crate::directory::superblock;
+use crate::directory::superblock::{self, SuperblockStore};
 use crate::disk::{Access, Disk, DiskFile, Entry};
 use crate::error::{fault_of, is_file_content_error};
 use crate::format::batch::record_places;
@@ -29,6 +35,7 @@ use crate::segment::batches::Window;
 use crate::segment::fork;
 use crate::segment::open_segment;
 use crate::segment::{Extent, Segment, read_index, read_summary};
+#[cfg(feature = "streams")]
 use crate::streams::server::MissingRecords;
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault, IoFailure, Lsn, LsnRange, OpenError, Verdict, checkpoint};
@@ -70,6 +77,7 @@ pub struct VerifyReport {
     /// an older one, and the background scrub regenerates parity once the log is open.
     pub damaged_files: Vec<DamagedFile>,
     /// Records that a stream has according to its checkpoint, and that a compacted log lacks.
+    #[cfg(feature = "streams")]
     pub missing_records: Vec<MissingRecords>,
     /// Records that an earlier repair marked as lost.
     pub lost: Vec<LsnRange>,
@@ -94,11 +102,12 @@ impl VerifyReport {
     /// Whether everything that was durable is valid, except for records that a repair marked lost.
     #[must_use]
     pub fn is_whole(&self) -> bool {
+        #[cfg(feature = "streams")]
+        if !self.missing_records.is_empty() {
+            return false;
+        }
         let has_no_loss = matches!(self.verdict, Verdict::Clean | Verdict::TornTail { .. });
-        has_no_loss
-            && self.damage.is_empty()
-            && self.damaged_files.is_empty()
-            && self.missing_records.is_empty()
+        has_no_loss && self.damage.is_empty() && self.damaged_files.is_empty()
     }
 }
 
@@ -131,6 +140,8 @@ fn verify_once(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<VerifyReport, OpenError> {
     let DirectoryState { superblock, entries, found, verdict, writer_lives } = observe(disk)?;
+    #[cfg(not(feature = "streams"))]
+    no_streams::refuse_streams(disk)?;
     let foreign = entries.iter().filter(|entry| is_unknown(&entry.name));
     let mut report = VerifyReport {
         verdict,
@@ -148,6 +159,7 @@ fn verify_once(
         parity_files: 0,
         forks: 0,
         damaged_files: Vec::new(),
+        #[cfg(feature = "streams")]
         missing_records: Vec::new(),
         lost: Vec::new(),
         foreign: foreign.map(|entry| entry.name.clone()).collect(),
@@ -164,6 +176,12 @@ fn verify_once(
     report_records_after_damage(disk, &superblock, &entries, &mut report)
         .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
     Ok(report)
+}
+
+/// The horizon that the superblock has now.
+fn read_horizon_lsn(disk: &dyn Disk) -> std::io::Result<Lsn> {
+    let superblock = read_superblock(disk).map_err(std::io::Error::other)?;
+    SuperblockStore::read_horizon_lsn(disk, &superblock)
 }
 
 /// Verifies all segments, also while a writer drops or compacts them.

@@ -15,6 +15,7 @@ use crate::disk::{Disk, Entry};
 use crate::format::BatchHeader;
 use crate::format::checkpoint::Kind;
 use crate::segment::batches::Window;
+#[cfg(feature = "streams")]
 use crate::streams::CheckpointAudit;
 
 /// A damaged file whose content can be rebuilt from parity, or from the second copy.
@@ -63,6 +64,7 @@ fn open_intact(disk: &dyn Disk, lsn: Lsn, log_id: u128) -> Option<CheckpointRead
 
 /// The files of the first checkpoint that does not match the records before it, and of all later
 /// ones, newest first. The next open then rebuilds the table from the records.
+#[cfg(feature = "streams")]
 pub(super) fn mismatching(disk: &dyn Disk, plan: &Plan) -> io::Result<Vec<String>> {
     let Some(first_lsn) = first_mismatch(disk, plan)? else { return Ok(Vec::new()) };
     let mut names = disk.names()?;
@@ -78,6 +80,7 @@ pub(super) fn mismatching(disk: &dyn Disk, plan: &Plan) -> io::Result<Vec<String
 
 /// The LSN of the first checkpoint that differs from a replay. The replay begins at the first
 /// record, or else at the oldest usable checkpoint.
+#[cfg(feature = "streams")]
 fn first_mismatch(disk: &dyn Disk, plan: &Plan) -> io::Result<Option<Lsn>> {
     let log_id = plan.superblock.log_id;
     let start_lsn = plan.superblock.first_lsn.max(plan.horizon_lsn);

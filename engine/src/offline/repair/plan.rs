@@ -11,7 +11,7 @@ use super::survey::{Survey, Surveyed, Tail};
 use super::{RepairError, RepairReport, RepairStep, checkpoints, new_superblock};
 
 use crate::directory::lost_blocks::UnreadableRange;
-use crate::directory::superblock::SuperblockStore;
+use crate::directory::superblock::{SuperblockStore, check_streams_supported};
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::error::fault_of;
@@ -110,6 +110,7 @@ impl Plan {
             ),
             None => new_superblock::level_and_horizon(&segments, &entries),
         };
+        check_streams_supported(disk, level)?;
         let mut plan = Plan {
             level,
             horizon_lsn,
@@ -163,6 +164,7 @@ impl Plan {
     }
 
     /// Replays a log with streams, to find the checkpoints that compaction would refuse.
+    #[cfg(feature = "streams")]
     pub(super) fn discard_mismatching_checkpoints(
         &mut self,
         disk: &dyn Disk,

@@ -6,20 +6,14 @@
 
 use std::io::{self, BufReader};
 
-use super::{DamagedFile, VerifyReport};
+use super::{DamagedFile, VerifyReport, read_horizon_lsn};
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::version::has_streams;
 use crate::format::{BatchHeader, Superblock};
-use crate::recovery::read_superblock;
 use crate::streams::server::LivingCheck;
 use crate::{Fault, Lsn, checkpoint};
-
-/// The horizon that the superblock has now.
-pub(super) fn read_horizon_lsn(disk: &dyn Disk) -> io::Result<Lsn> {
-    SuperblockStore::read_horizon_lsn(disk, &read_superblock(disk).map_err(io::Error::other)?)
-}
 
 /// Looks for the records that are alive in one checkpoint. The default looks for none.
 #[derive(Debug, Default)]
