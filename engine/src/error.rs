@@ -541,7 +541,8 @@ pub enum ChangeError {
     /// A write or sync failed; see [`AppendError::Poisoned`].
     #[error("a storage failure has stopped (poisoned) the log, which must be reopened: {0}")]
     Poisoned(#[source] IoFailure),
-    /// The handle came from the `log` method of a type such as [`StreamLog`](crate::streams::StreamLog).
+    /// The handle came from the `log` method of a type such as
+    /// [`StreamLog`](crate::streams::StreamLog).
     #[error(
         "cannot {operation} under a `{manager}`, which keeps its state in the log. Store your own \
          state in records or with `set_cell`. To truncate, close it and use `Log::open`"

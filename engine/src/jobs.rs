@@ -231,7 +231,7 @@ impl Jobs {
     }
 
     /// Sets the age of a round that was completed before the log was opened.
-    pub fn inherit_round(&self, job: Job, age_ms: u64) {
+    pub(crate) fn inherit_round(&self, job: Job, age_ms: u64) {
         self.report(job, |state| state.inherited_age_ms = age_ms);
     }
 

@@ -468,8 +468,8 @@ impl Log {
 
     /// The first damaged position of each sealed segment that this node cannot repair itself. Get
     /// these records from another replica (see
-    /// [`Replica::repair_segment`](crate::replica::Replica::repair_segment)), restore them, or close the log
-    /// and repair the directory.
+    /// [`Replica::repair_segment`](crate::replica::Replica::repair_segment)), restore them, or
+    /// close the log and repair the directory.
     #[must_use]
     pub fn damage(&self) -> Vec<Corruption> {
         self.shared.damage.all()

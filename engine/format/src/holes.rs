@@ -8,7 +8,7 @@
 //!     Test: `a_set_does_not_depend_on_its_history`.
 //!
 //! Bounds: a large set needs up to 1.25 times its encoding. A lookup decodes at most
-//! [`RANGES_PER_MARK`] ranges.
+//! `RANGES_PER_MARK` ranges.
 
 use std::fmt;
 use std::iter::from_fn;

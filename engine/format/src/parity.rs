@@ -22,7 +22,7 @@ pub const UNIT_BYTES: usize = 4096;
 /// The number of data units per slab. The last slab can have fewer.
 pub const SLAB_UNITS: usize = 1024;
 /// The number of data units per parity unit.
-pub const UNITS_PER_PARITY: usize = 32;
+pub(crate) const UNITS_PER_PARITY: usize = 32;
 /// Minimum number of parity units of a slab.
 const PARITY_UNITS_MIN: usize = 2;
 /// The size of the header, which is stored at both ends of the file.
@@ -82,8 +82,7 @@ impl Layout {
     }
 
     /// Number of parity units of all slabs.
-    #[must_use]
-    pub fn all_parity_units(self) -> usize {
+    pub(crate) fn all_parity_units(self) -> usize {
         self.first_parity_unit(self.slabs())
     }
 

@@ -10,7 +10,7 @@
 //!      Test: `with_few_streams_exactly_the_deaths_in_the_segment_are_noticed`.
 //!
 //! Bounds: the result has 3 to 30 bytes for each watched range. The choice needs about 100 bytes
-//! for each stream of the segment, and for [`ENDED_RANGES_MAX`] ranges.
+//! for each stream of the segment, and for `ENDED_RANGES_MAX` ranges.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

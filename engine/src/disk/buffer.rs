@@ -72,7 +72,7 @@ impl fmt::Debug for Aligned {
 
 /// A free list of buffers of one size.
 #[derive(Clone)]
-pub struct Pool(Arc<PoolState>);
+pub(crate) struct Pool(Arc<PoolState>);
 
 struct PoolState {
     buffer_bytes: usize,
@@ -87,8 +87,7 @@ impl std::panic::RefUnwindSafe for PoolState {}
 
 impl Pool {
     /// A pool of buffers of `buffer_bytes` bytes. It keeps at most `buffers_max` idle ones.
-    #[must_use]
-    pub fn new(buffer_bytes: usize, buffers_max: usize) -> Pool {
+    pub(crate) fn new(buffer_bytes: usize, buffers_max: usize) -> Pool {
         Pool(Arc::new(PoolState {
             buffer_bytes,
             buffers_max,
@@ -98,15 +97,13 @@ impl Pool {
     }
 
     /// Length of each buffer.
-    #[must_use]
-    pub fn buffer_bytes(&self) -> usize {
+    pub(crate) fn buffer_bytes(&self) -> usize {
         self.0.buffer_bytes
     }
 
     /// An empty buffer for at least `bytes` bytes. If the pooled buffers are too small, the buffer
     /// is allocated outside the pool.
-    #[must_use]
-    pub fn appendable(&self, bytes: usize) -> Appendable {
+    pub(crate) fn appendable(&self, bytes: usize) -> Appendable {
         if bytes > self.0.buffer_bytes {
             return Appendable::alone(bytes);
         }
@@ -187,8 +184,7 @@ impl Appendable {
     }
 
     /// Bytes in the open part.
-    #[must_use]
-    pub fn open_bytes(&self) -> usize {
+    pub(crate) fn open_bytes(&self) -> usize {
         self.open.len()
     }
 

@@ -25,8 +25,8 @@ mod uring;
 
 pub(crate) use backend::BlockingQueue;
 pub use backend::{Backend, BackendChoice};
-pub(crate) use buffer::release_maps_unused_for;
-pub use buffer::{ALIGNMENT, Aligned, Appendable, Pool, Shared};
+pub use buffer::{ALIGNMENT, Aligned, Appendable, Shared};
+pub(crate) use buffer::{Pool, release_maps_unused_for};
 pub(crate) use error_codes::{device_error, is_lack_of_inodes, is_medium_error, is_process_error};
 pub use filesystem::{check_locks, direct_block_bytes, has_copies};
 pub use heap::{keep_heap_for_append, limit_arenas, trim_heap};

@@ -203,7 +203,7 @@ impl OsDisk {
 
     /// Sets the method of durable writes, whatever the file system supports. A later self-test can
     /// change it. The portable driver always writes and then syncs.
-    pub fn set_durable_write(&self, durable_write: DurableWrite) {
+    pub(crate) fn set_durable_write(&self, durable_write: DurableWrite) {
         let write_then_sync =
             durable_write == DurableWrite::WriteThenSync || self.driver == Driver::Portable;
         self.write_then_sync.store(write_then_sync, Ordering::Relaxed);

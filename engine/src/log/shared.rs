@@ -74,8 +74,8 @@ pub(crate) struct LogShared {
     pub(crate) clock: Arc<Clock>,
     pub(crate) commit_waker: CommitWaker,
     pub(super) yielding: Yielding,
-    /// Set by [`Replica::defer_writes`](crate::replica::Replica::defer_writes): `try_submit` then does not
-    /// wake the commit thread.
+    /// Set by [`Replica::defer_writes`](crate::replica::Replica::defer_writes): `try_submit` then
+    /// does not wake the commit thread.
     pub(crate) defers_writes: AtomicBool,
     /// The worker threads and counters that serve async callers.
     pub(crate) tasks: Tasks,

@@ -17,7 +17,8 @@ impl ForkReader {
     ///
     /// # Errors
     /// See [`ForkError`]. After an error, some of the records may already have been appended.
-    /// The handle of [`StreamLog::log`](crate::streams::StreamLog::log) is refused: use [`Log::open`].
+    /// The handle of [`StreamLog::log`](crate::streams::StreamLog::log) is refused: use
+    /// [`Log::open`].
     pub fn append_to(&mut self, log: &Log) -> Result<(), ForkError> {
         log.check_may_append_fork().map_err(|error| {
             IoFailure::new("re-append", "the records of a fork", io::Error::other(error))

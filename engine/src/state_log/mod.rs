@@ -343,8 +343,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
     }
 
     /// Takes the checkpoint that is due, if any, and closes the log, for every clone. If saving
-    /// takes longer than a quarter of [`stall_deadline_ms`](crate::Config::stall_deadline_ms), the checkpoint is abandoned.
-    /// The directory stays locked until [`StateMachine::save`] returns.
+    /// takes longer than a quarter of [`stall_deadline_ms`](crate::Config::stall_deadline_ms), the
+    /// checkpoint is abandoned. The directory stays locked until [`StateMachine::save`] returns.
     ///
     /// # Errors
     /// As for [`Log::close`].

@@ -121,7 +121,7 @@ pub mod server {
     pub use super::names::is_server_stream;
     pub use super::operation::transaction::{ProducerEpoch, TransactionOutcome};
     pub use super::queries::changes::StreamChange;
-    pub use super::queries::deletions::{has_deletion, list_deletions};
+    pub use super::queries::deletions::list_deletions;
     pub use super::queries::extraction::{AbsentRecords, Extraction};
     pub use super::queries::history::{Fate, Generation, StreamHistory, Unseen, UnseenCause};
     pub use super::queries::prefix::FolderRecord;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::sim::SimDisk;
-use cairnlog_engine::streams::server::has_deletion;
+use cairnlog_engine::streams::server::list_deletions;
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, Lsn};
 
@@ -138,7 +138,11 @@ fn a_deleted_name_goes_with_its_segment() {
     next_segment(&log, "visits", || log.checkpoint().unwrap());
     log.delete("visits").unwrap();
     log.close().unwrap();
-    assert!(has_deletion(&LogReader::open(folder.path()).unwrap(), name).unwrap());
+    let has_deletion = || {
+        let reader = LogReader::open(folder.path()).unwrap();
+        !list_deletions(&reader, &|stream| stream == name).unwrap().is_empty()
+    };
+    assert!(has_deletion());
 
     let log = StreamLog::open(folder.path(), undoing_for_a_second()).unwrap();
     wait_until("no file has the name", || {
@@ -148,7 +152,7 @@ fn a_deleted_name_goes_with_its_segment() {
     assert_eq!(files_with(folder.path(), name), [""; 0]);
     let reader = StreamReader::open(folder.path()).unwrap();
     assert_eq!(reader.info(name), Err(StreamError::Unknown(name.to_owned())));
-    assert!(!has_deletion(&LogReader::open(folder.path()).unwrap(), name).unwrap());
+    assert!(!has_deletion());
     assert_eq!(reader.info("visits"), Err(StreamError::Deleted("visits".to_owned())));
 }
 

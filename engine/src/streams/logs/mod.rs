@@ -153,7 +153,10 @@ impl LogList {
     ///
     /// # Errors
     /// [`StreamError::SeveralLogs`].
-    pub fn one_log<'a>(&self, streams: impl Iterator<Item = &'a str>) -> Result<u32, StreamError> {
+    pub(crate) fn one_log<'a>(
+        &self,
+        streams: impl Iterator<Item = &'a str>,
+    ) -> Result<u32, StreamError> {
         let streams: Vec<&str> = streams.collect();
         let Some(first) = streams.first() else { return Ok(1) };
         let log = self.log_of(first);

@@ -13,16 +13,8 @@ use crate::read::{LogItem, LogReader, View};
 use crate::streams::batch::places_in;
 use crate::streams::operation::Operation;
 
-/// Whether the log contains a record that deletes a stream with this name. Compaction removes such
-/// records.
-///
-/// # Errors
-/// The log cannot be read.
-pub fn has_deletion(log: &LogReader, name: &str) -> Result<bool, ReadError> {
-    Ok(!list_deletions(log, &|stream| stream == name)?.is_empty())
-}
-
-/// The deletions of the wanted streams, each with the first LSN of its append.
+/// The deletions of the wanted streams, each with the first LSN of its append. Compaction removes
+/// such records.
 ///
 /// # Errors
 /// The log cannot be read.

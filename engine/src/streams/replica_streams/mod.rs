@@ -372,8 +372,8 @@ impl ReplicaStreams {
     }
 
     /// Describes up to `max` streams that have the note
-    /// [`TOPIC_NOTE`](crate::streams::server::TOPIC_NOTE) and whose names sort after `after`, in name
-    /// order. Leaves out their consumers, and what the log's own retention has removed.
+    /// [`TOPIC_NOTE`](crate::streams::server::TOPIC_NOTE) and whose names sort after `after`, in
+    /// name order. Leaves out their consumers, and what the log's own retention has removed.
     #[must_use]
     pub fn topics(&self, after: Option<&str>, max: usize) -> Vec<StreamInfo> {
         let live = self.streams.lock();

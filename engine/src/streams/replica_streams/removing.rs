@@ -78,8 +78,7 @@ impl ReplicaStreams {
     /// Whether [`Config::compact`](crate::Config::compact) asks for compaction, and the log does
     /// not have it yet. A leader then appends
     /// [`StreamAppend::compacting`](crate::streams::StreamAppend::compacting).
-    #[must_use]
-    pub fn needs_compaction_turned_on(&self) -> bool {
+    pub(crate) fn needs_compaction_turned_on(&self) -> bool {
         self.log.shared().config.compact == Some(true) && self.lacks_compaction()
     }
 
