@@ -6,6 +6,7 @@ use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, RecoveryReport, Verdict, disk};
+use cairnlog_format::compaction_mark::with_compaction_mark;
 
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
@@ -50,7 +51,7 @@ pub(crate) async fn open_or_create_if_alone(
 pub(super) fn new_lineage_id(config: &ServerConfig) -> std::io::Result<u128> {
     let lineage_id = founding_id()?;
     let compacts = config.compact_new && config.engine.compact != Some(false);
-    Ok(if compacts { internals::with_compaction_mark(lineage_id) } else { lineage_id })
+    Ok(if compacts { with_compaction_mark(lineage_id) } else { lineage_id })
 }
 
 /// Creates the log on which the nodes have agreed.
