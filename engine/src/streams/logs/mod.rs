@@ -149,14 +149,9 @@ impl LogList {
         })
     }
 
-    /// The single log that all these streams map to, for an append that creates them.
-    ///
-    /// # Errors
-    /// [`StreamError::SeveralLogs`].
-    pub(crate) fn one_log<'a>(
-        &self,
-        streams: impl Iterator<Item = &'a str>,
-    ) -> Result<u32, StreamError> {
+    /// The single log that all these streams map to. In tests, this takes the place of a client.
+    #[cfg(test)]
+    fn one_log<'a>(&self, streams: impl Iterator<Item = &'a str>) -> Result<u32, StreamError> {
         let streams: Vec<&str> = streams.collect();
         let Some(first) = streams.first() else { return Ok(1) };
         let log = self.log_of(first);
