@@ -45,6 +45,7 @@ use std::sync::Arc;
 
 use build::{Builder, Built};
 use cairnlog_datadir::lineage::go_on_alone;
+use cairnlog_engine::disk::sync_directory;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::DirectoryReader;
 use cairnlog_engine::streams::LogList;

@@ -13,6 +13,7 @@ use cairnlog_engine::disk::Disk;
 use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart, RawReader};
 use cairnlog_engine::{Lsn, Verdict};
+use cairnlog_format::segment::file_name;
 use cairnlog_protocol::members::is_same_directory;
 
 use super::elements::intact_batches;

@@ -28,6 +28,7 @@ use cairnlog_engine::offline::ForkError;
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::compaction_mark::{has_compaction_mark, with_compaction_mark};
 use cairnlog_protocol::lineages::Lineages;
 use cairnlog_protocol::members::Members;
 use cairnlog_protocol::node_id::NodeId;

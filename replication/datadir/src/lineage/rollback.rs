@@ -21,6 +21,7 @@ use cairnlog_engine::offline::{ForkError, ForkReader};
 use cairnlog_engine::replica::{NewLineage, Replica};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
+use cairnlog_format::fork::{ForkHeader, file_name};
 use cairnlog_protocol::node_id::NodeId;
 
 use super::{LineageError, RollbackTarget, StoppedLog, start_lineage};

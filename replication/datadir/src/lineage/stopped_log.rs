@@ -13,6 +13,7 @@ use cairnlog_engine::errors::{Fault, IoFailure, OpenError};
 use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::{Config, Log, LogReader};
+use cairnlog_format::packed::{HEADER_BYTES, PackedHeader};
 use cairnlog_protocol::members::{Members, is_same_directory};
 
 use crate::cluster_state;
