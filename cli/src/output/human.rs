@@ -1,6 +1,8 @@
 //! Sizes, durations and times for people. Flags accept the durations and times as they are printed.
 
-pub(crate) use cairnlog_engine::streams::server::{format_ms as duration, format_seconds as seconds};
+pub(crate) use cairnlog_engine::streams::server::{
+    format_ms as duration, format_seconds as seconds,
+};
 use indicatif::BinaryBytes;
 
 use crate::args::Moment;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{
     Command, Header, KeyOptions, LogEntry, LogList, NewRecord, OptionsChange, StreamAppend,
     StreamError, StreamLog, StreamSettings, StreamTicket, TimestampMode,
 };
 use cairnlog_engine::{Lsn, Record};
-use cairnlog_engine::sim::SimDisk;
 use cairnlog_format::batch::HEADER_BYTES;
 use cairnlog_format::parity::Layout;
 

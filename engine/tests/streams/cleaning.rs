@@ -9,11 +9,13 @@ use cairnlog_engine::Log;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{
+    Cleaner, CleaningLimits, CleaningStep, DueOperation, ReplicaStreams, StreamSubmission,
+};
 use cairnlog_engine::streams::{
     KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamRecords, StreamSettings,
 };
-use cairnlog_engine::sim::SimDisk;
-use cairnlog_engine::streams::server::{Cleaner, CleaningLimits, CleaningStep, DueOperation, ReplicaStreams, StreamSubmission};
 use cairnlog_format::segment::parse_file_name;
 
 use super::{open, remove_checkpoints_and_index};

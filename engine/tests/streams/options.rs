@@ -2,11 +2,11 @@
 
 use cairnlog_engine::Log;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::sim::SimDisk;
+use cairnlog_engine::streams::server::{DueOperation, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{
     OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings, TimestampMode,
 };
-use cairnlog_engine::sim::SimDisk;
-use cairnlog_engine::streams::server::{DueOperation, ReplicaStreams, StreamSubmission};
 
 use super::{configure, create, open, remove_checkpoints_and_index};
 use crate::common::replicas::{LOG, Node};

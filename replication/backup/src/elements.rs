@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::errors::Fault;
+use cairnlog_engine::replica::LogPosition;
 use cairnlog_format::batch::{BatchHeader, EpochStart, may_be_compacted};
 use cairnlog_format::segment::SegmentHeader;
 

@@ -25,12 +25,12 @@ mod setters {
     pub(crate) use cairnlog_engine::setters;
 }
 
+pub use cairnlog_engine::answers::{Epoch, JobStatus};
 pub use cairnlog_engine::streams::{
     BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,
     NewRecord, OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
     StreamPlace, StreamSettings, StreamsSummary, TimestampMode,
 };
-pub use cairnlog_engine::answers::{Epoch, JobStatus};
 pub use cairnlog_engine::{Lsn, LsnRange};
 pub use cairnlog_protocol::members::MembershipChange;
 pub use cairnlog_protocol::node_id::NodeId;

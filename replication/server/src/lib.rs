@@ -46,12 +46,12 @@ pub use cairnlog_datadir::{cluster_state, lineage, producers};
 pub use cairnlog_protocol as protocol;
 use cairnlog_protocol::layout;
 
+pub use cairnlog_engine::answers::{Epoch, JobStatus};
 pub use cairnlog_engine::streams::{
     BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,
     NewRecord, OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
     StreamPlace, StreamSettings, StreamsSummary, TimestampMode,
 };
-pub use cairnlog_engine::answers::{Epoch, JobStatus};
 pub use cairnlog_engine::{Lsn, LsnRange};
 pub use client::append::Appended;
 pub use client::appender::{AppendAnswers, AppendSubmitter, Appender};

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamReader;
-use cairnlog_format::version::LEVEL_STREAMS;
 use cairnlog_format::stream_runs::RecordOrigin;
+use cairnlog_format::version::LEVEL_STREAMS;
 use cairnlog_health::replicas_of;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError, log_source};
 use cairnlog_replication::{Status, StreamInfo};

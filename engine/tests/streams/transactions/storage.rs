@@ -1,9 +1,9 @@
 //! Transactions and the disk: a full disk, erasure and packing.
 
 use cairnlog_engine::Config;
-use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::server::TransactionFault;
+use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
 
 use super::fixture::{Leader, PRODUCER, Producer, Writer, init, letters, records};
 use crate::common::{config, config_of, sim};

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::streams::StreamInfo;
-use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::StreamInfo;
 
 use super::NodeStreams;
 use super::log_handle::{LeaderHistory, LogHandle};

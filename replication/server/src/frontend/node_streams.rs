@@ -13,10 +13,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, StreamInfo};
-use cairnlog_engine::streams::server::ConsumerFilter;
-use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::server::ConsumerFilter;
+use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, StreamInfo};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;

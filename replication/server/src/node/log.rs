@@ -22,9 +22,9 @@
 
 use std::sync::{Arc, OnceLock};
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{Jobs, Replica};
 use cairnlog_engine::streams::server::ReplicaStreams;
-use cairnlog_engine::answers::Epoch;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 

@@ -8,7 +8,9 @@
 use std::sync::Arc;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::streams::server::{ConsumerFilter, DueOperation, Prerequisite, ReplicaStreams};
+use cairnlog_engine::streams::server::{
+    ConsumerFilter, DueOperation, Prerequisite, ReplicaStreams,
+};
 use cairnlog_engine::streams::{CompactionStatus, LogList, StreamAppend, StreamError, StreamInfo};
 
 use super::error::RequestError;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use cairnlog_engine::streams::server::{AllDue, DueOperation, ReplicaStreams};
-use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::{AllDue, DueOperation, ReplicaStreams};
 use cairnlog_engine::{Lsn, OrderedAppender};
 
 use crate::node::Log;

@@ -7,8 +7,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairnlog_engine::streams::{CompactionStatus, StreamAppend};
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_engine::streams::{CompactionStatus, StreamAppend};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 

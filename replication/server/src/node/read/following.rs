@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

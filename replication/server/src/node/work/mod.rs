@@ -23,10 +23,10 @@ pub(super) mod passing;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamChange};
 use cairnlog_engine::streams::{Command, Envelope, StreamError, StreamRecord, StreamRecords};
-use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::Lsn;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
