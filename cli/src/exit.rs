@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::ExitCode;
 
+use cairnlog_backup::has_unfinished_restore;
 use cairnlog_engine::Verdict;
 use cairnlog_engine::errors::{AppendError, ChangeError, Fault, OpenError, ReadError};
-use cairnlog_replication::backup::has_unfinished_restore;
 use cairnlog_replication::{ClientError, ErrorKind, Outcome, ServerError, StreamError};
 
 /// The result of a command, as its exit code.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cairnlog_replication::lineage::StoppedLog;
+use cairnlog_datadir::lineage::StoppedLog;
 
 use crate::exit::Failure;
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 
-use cairnlog_replication::internals::retry_while_in_use;
+use cairnlog_server::retry_while_in_use;
 use tokio::net::TcpListener;
 
 /// Listens on `address`. Waits for it if a server that was just killed still has it.

@@ -26,9 +26,8 @@ const ENGINE: &str = "setters clock_jumps sync stats disk config segment_lengths
     consumer state_log replica streams offline engine_error raft_log sim";
 const CLIENT: &str = "boxed text_file wire transport status client";
 const DATADIR: &str = "wall_clock storage_error checked_file cluster_state lineage_file producers dates_ahead lineage";
-const SERVER: &str =
-    "setters ticks coordination events driver admission tables traffic survival node
-    server frontend internals sim";
+const SERVER: &str = "ticks coordination events driver admission tables traffic survival node
+    server frontend sim";
 const STREAMS: &str =
     "duration_text error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries cleaning
@@ -76,9 +75,8 @@ const HTTP: &[&[&str]] = &[
     &["server"],
 ];
 
-/// What `cli/http/src` may import from `cairnlog_replication` besides `frontend`: the plain data
-/// that this API accepts and returns, and the types of its fields. None of it gives access to a
-/// node.
+/// What a front end may import besides `cairnlog_server::frontend`: the plain data that this module
+/// accepts and returns, and the types of its fields. None of it gives access to a node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
     Command Envelope ErrorKind Event EventKind Header Level Lsn NewRecord OptionsChange Role
     ConsumerInfo Epoch KeyOptions Outcome ProducerBatch Status
@@ -426,42 +424,35 @@ fn http_imports_point_downward() {
     assert!(edges > 40, "the imports of http were found");
 }
 
-/// What HTTP does with a node, any other front end can do with the documented API.
-#[test]
-fn http_uses_only_the_api_for_front_ends() {
+/// The names that a front end imports from the crates of `replication`, other than `frontend`, the
+/// events and plain data.
+fn beyond_the_front_end_api(text: &str) -> Vec<String> {
+    let mut names = Vec::new();
+    for part in ["replication", "protocol", "client", "datadir", "backup", "server"] {
+        names.extend(names_after(text, &format!("cairnlog_{part}::")));
+    }
+    names.extend(names_after(text, "cairnlog_server::events::"));
     let is_data = |name: &str| FRONT_END_DATA.split_whitespace().any(|data| data == name);
-
-    for (path, names) in names_in_http(|_| "cairnlog_replication::".to_owned()) {
-        for name in names {
-            // The next loop checks what is imported from `events`.
-            let is_allowed = name == "frontend" || name == "events" || is_data(&name);
-            assert!(is_allowed, "http/{path} uses cairnlog_replication::{name}");
-        }
-    }
-    for (path, names) in names_in_http(|_| "cairnlog_replication::events::".to_owned()) {
-        for name in names {
-            assert!(is_data(&name), "http/{path} uses cairnlog_replication::events::{name}");
-        }
-    }
-    for (path, names) in names_in_http(|_| "cairnlog_engine::".to_owned()) {
-        assert!(names.is_empty(), "http/{path} uses {names:?} of the engine");
-    }
+    names.retain(|name| name != "frontend" && name != "events" && !is_data(name));
+    names
 }
 
-/// Like HTTP, the front end for Kafka's clients is built on the documented API alone.
+/// What HTTP and Kafka do with a node, any other front end can do with the module `frontend`.
 #[test]
-fn kafka_uses_only_the_api_for_front_ends() {
-    let files = all().into_iter().filter(|(name, _)| name.starts_with("cli/kafka/src/"));
+fn front_ends_use_only_their_api() {
     let mut imports = 0;
-    for (name, text) in files {
-        assert!(!text.contains("cairnlog_engine::"), "{name} uses the engine");
-        for import in names_after(&text, "cairnlog_replication::") {
-            imports += 1;
-            let is_data = FRONT_END_DATA.split_whitespace().any(|data| data == import);
-            assert!(import == "frontend" || is_data, "{name} uses cairnlog_replication::{import}");
+    for (name, text) in all() {
+        let is_http = name.starts_with("cli/http/src/");
+        if !(is_http || name.starts_with("cli/kafka/src/")) || is_test(&name) {
+            continue;
         }
+        imports += names_after(&text, "cairnlog_server::frontend::").len();
+        let engine = names_after(&text, "cairnlog_engine::");
+        assert!(engine.is_empty(), "{name} uses {engine:?} of the engine");
+        let beyond = beyond_the_front_end_api(&text);
+        assert!(beyond.is_empty(), "{name} uses {beyond:?}");
     }
-    assert!(imports > 20, "the imports were found");
+    assert!(imports > 40, "the imports were found");
 }
 
 /// Names that the root of a folder exports, with the module that each comes from.

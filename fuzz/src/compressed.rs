@@ -4,7 +4,8 @@
 //!  Z1. Decompression never panics, and returns no more than a frame can have.
 //!  Z2. Blocks are independent: the same blocks twice give the same bytes twice, up to that limit.
 
-use cairnlog_replication::internals::{FRAME_BYTES_MAX, decompress_log_data};
+use cairnlog_client::wire::compressed::decompress_log_data;
+use cairnlog_client::wire::frame::FRAME_BYTES_MAX;
 
 /// Checks Z1 and Z2.
 pub fn check(blocks: &[u8]) {

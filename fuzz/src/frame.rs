@@ -4,7 +4,7 @@
 //!  F1. Decoding never panics.
 //!  F2. Encoding a decoded message gives the same bytes.
 
-use cairnlog_replication::wire::frame::{LENGTH_BYTES, decode, encode, length};
+use cairnlog_client::wire::frame::{LENGTH_BYTES, decode, encode, length};
 
 /// Checks F1 and F2 on the bytes of a frame, without its length.
 pub fn check(bytes: &[u8]) {

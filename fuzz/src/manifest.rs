@@ -4,8 +4,8 @@
 //!  BM1. Decoding never panics.
 //!  BM2. A decoded manifest stays the same when it is stored without pages.
 
-use cairnlog_replication::backup::Manifest;
-use cairnlog_replication::internals::decode_unchecked_manifest;
+use cairnlog_backup::Manifest;
+use cairnlog_backup::fuzzing::decode_unchecked_manifest;
 
 /// Checks BM1 and BM2 on the JSON of a head and its pages, separated by `#`.
 pub fn check(bytes: &[u8]) {

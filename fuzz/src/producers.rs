@@ -5,8 +5,8 @@
 //!  T2. Encoding a decoded table gives the same bytes, unless an earlier version wrote them.
 //!  T3. A decoded table accepts another run, and recognizes it as a duplicate.
 
+use cairnlog_datadir::producers::{Limits, Run, Verdict, decode, encode};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::producers::{Limits, Run, Verdict, decode, encode};
 
 /// Checks T1 to T3 on the content of a checkpoint.
 pub fn check(bytes: &[u8]) {

@@ -6,10 +6,10 @@
 //!  Q3. No bytes are both a valid request and a valid response.
 //!  Q4. A node accepts a JSON request that it has parsed and encoded, and parses it the same way.
 
-use cairnlog_replication::internals::{
+use cairnlog_client::wire::frame::{LENGTH_BYTES, length};
+use cairnlog_client::wire::fuzzing::{
     normalize_json_request, reencode_login, reencode_request, reencode_response,
 };
-use cairnlog_replication::wire::frame::{LENGTH_BYTES, length};
 
 /// Checks Q1 to Q4 on the bytes of a frame, without its length.
 pub fn check(bytes: &[u8]) {

@@ -74,9 +74,6 @@
 //!   reports the state of a node, and [`events`] reports what has happened to it.
 //! - [`frontend`]: the API for a program that embeds a node, and serves its streams in a protocol
 //!   of its own. [`frontend::ReplicatedState`] is a replicated state machine for such a program.
-//! - [`backup`]: copies of a log in a directory or a bucket, and their restore.
-//! - [`lineage`]: how an operator continues a log after most nodes were lost, or rolls it back to
-//!   an earlier record.
 //!
 //! # Features
 //!
@@ -84,17 +81,73 @@
 //!   `default-features = false` the crate is the client alone, with half of the dependencies.
 //! - `etcd`: [`Coordination::Register`] with a key of an etcd cluster.
 //! - `s3`: backups in buckets of S3-compatible stores.
-//! - `sim`: a simulated cluster, for tests.
+//! - `sim`: compiles the simulated cluster, for Cairnlog's own tests.
 //!
 //! # What programs may use
 //!
-//! These pages are the API, except for [`internals`], which has no stability guarantee.
+//! The API is what this crate exports. Its code is in the internal crates `cairnlog-protocol`,
+//! `-client`, `-datadir`, `-backup` and `-server`, which may change in any release. So may a method
+//! or field whose type this crate does not export: it serves the `cairnlog` command.
 #![forbid(unsafe_code)]
 
-#[cfg(not(feature = "server"))]
-pub use cairnlog_client::*;
 #[cfg(feature = "server")]
-pub use cairnlog_server::*;
+pub mod backup {
+    //! The address of a server's backup: see [`ServerConfig::backup`](crate::ServerConfig::backup).
+    //! The `cairnlog` command verifies and restores backups.
+
+    pub use cairnlog_backup::BackupUrl;
+}
+
+#[cfg(feature = "server")]
+pub mod coordination {
+    //! The epoch store of [`Coordination::Register`](crate::Coordination::Register), which grants
+    //! each epoch to one node.
+
+    pub use cairnlog_server::coordination::{
+        ConfigStore, Outcome, Register, StoreError, Versioned, register_from_json, register_to_json,
+    };
+    #[cfg(feature = "etcd")]
+    pub use cairnlog_server::coordination::{EtcdError, EtcdStore};
+}
+
+#[cfg(feature = "server")]
+pub mod events {
+    //! Events of a server, for its operator. Their names, levels and fields are an interface.
+    //!
+    //! [`queue::queue`] makes the sender for [`ServerConfig::events`](crate::ServerConfig::events),
+    //! and its receiver.
+
+    pub use cairnlog_server::events::{
+        Entry, Event, EventKind, EventReceiver, EventSender, Level, Value,
+    };
+
+    pub mod queue {
+        //! Passes events from a server to the thread that prints them.
+
+        pub use cairnlog_server::events::queue::queue;
+    }
+}
+
+#[cfg(feature = "server")]
+pub mod frontend;
+
+#[cfg(feature = "server")]
+pub use cairnlog_client::make_development_certificates;
+pub use cairnlog_client::{
+    Ack, AppendAnswers, AppendOptions, AppendSubmitter, Appended, AppendedToStreams, Appender,
+    BackupErasure, BackupGap, BackupPeriod, BackupStatus, BranchInfo, CertificateReport, Claim,
+    ClaimOptions, Client, ClientConfig, ClientError, Command, CompactionProgress,
+    CongestionControl, ConsumerInfo, Copies, Envelope, EnvelopeError, Epoch, ErasureProgress,
+    ErasureState, ErrorKind, FollowerStatus, Header, Headers, JobStatus, KeyOptions, ListedLog,
+    LogChange, LogErasure, LogLimits, Lsn, LsnRange, MembershipChange, MismatchStatus, NewLogs,
+    NewRecord, NodeErasure, NodeId, NotedPeriod, OptionsChange, Outcome, PeerLink, ProducerBatch,
+    ReadOptions, Reader, Record, Restorability, Role, SlowConnect, SlowConsumer, StandbyStatus,
+    Status, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamPlace, StreamReadOptions,
+    StreamReader, StreamRecord, StreamSettings, StreamsStatus, Survival, TimestampMode,
+    TokenFileStatus, TransactionStatus, TransportError, Visibility, Why,
+};
+#[cfg(feature = "server")]
+pub use cairnlog_server::{Coordination, Event, EventKind, Server, ServerConfig, ServerError};
 
 // Compiles the examples of the README.
 #[cfg(all(doctest, feature = "server"))]

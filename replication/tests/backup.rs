@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use cairnlog_backup::{
+    BackupError, Copied, Copier, DirectorySource, Kept, LogStore, Manifest, RestoreError,
+    RestoreOptions, Source, SourceCheckpoint, SourceError, SourceState, Store, StoreError, Target,
+    Version, open_store, prune, read_manifest, restore, verify,
+};
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::offline::repair;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Record};
 use cairnlog_format::segment::file_name;
-use cairnlog_replication::backup::{
-    BackupError, Copied, Copier, DirectorySource, Kept, LogStore, Manifest, RestoreError,
-    RestoreOptions, Source, SourceCheckpoint, SourceError, SourceState, Store, StoreError, Target,
-    Version, open_store, prune, read_manifest, restore, verify,
-};
-
-use cairnlog_replication::events::now_ms;
 
 fn small() -> Config {
     let mut config = Config::default();

@@ -24,15 +24,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
-use cairnlog_engine::{Config, Lsn};
-use cairnlog_format::packed::{unpack_object, unpacked_bytes};
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     BackupErasure, BackupError, BackupUrl, Copied, Copier, DirectorySource, Kept, Manifest, Pruned,
     Replaced, RestoreError, RestoreOptions, Store, StoreError, Version, erase, open_store, prune,
     read_manifest, restore,
 };
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
+use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
+use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 use tempfile::TempDir;
 
 /// In the name and in the records of the stream that is erased.

@@ -12,20 +12,21 @@ mod verifying;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::clocked::clocked_tests;
-use crate::common::{
-    cluster, electing, node, some_leader, start_again, start_all, start_cluster, until,
-    until_committed, until_ready,
-};
-use cairnlog_engine::{Config, LogReader, Lsn};
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     BackupUrl, Copier, RestoreOptions, Target, log_source, open_store, read_manifest, restore,
 };
-use cairnlog_replication::events::{EventKind, EventReceiver, Level, queue};
+use cairnlog_engine::{Config, LogReader, Lsn};
 use cairnlog_replication::frontend::StreamUse;
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientConfig, NewLogs, ReadOptions, Server, ServerConfig, Status,
     StreamAppend, StreamSettings,
+};
+use cairnlog_server::events::{EventKind, EventReceiver, Level, queue};
+
+use crate::common::clocked::clocked_tests;
+use crate::common::{
+    cluster, electing, node, some_leader, start_again, start_all, start_cluster, until,
+    until_committed, until_ready,
 };
 
 clocked_tests!(

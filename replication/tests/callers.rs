@@ -7,17 +7,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use cairnlog_engine::Config;
-use cairnlog_replication::Coordination;
-use cairnlog_replication::coordination::{ConfigStore, MemoryStore};
-use cairnlog_replication::events::queue::{EventReceiver, queue};
-use cairnlog_replication::events::{EventKind, Level};
-use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::transport::{
+use cairnlog_client::transport::{
     Accepted, Authority, Endpoint, Limits, Security, TransportError, make_development_certificates,
 };
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Failure, Reason};
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::{Ack, Failure, Reason};
+use cairnlog_engine::Config;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_replication::Coordination;
+use cairnlog_server::coordination::{ConfigStore, MemoryStore};
+use cairnlog_server::events::queue::{EventReceiver, queue};
+use cairnlog_server::events::{EventKind, Level};
 use quinn::crypto::rustls::QuicClientConfig;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,

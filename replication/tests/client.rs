@@ -5,13 +5,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairnlog_replication::transport::{Accepted, Endpoint, Lane, Limits, Security};
-use cairnlog_replication::wire::json::JsonRequest;
-use cairnlog_replication::wire::messages::LogRead;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Outcome, WireRecord};
-use cairnlog_replication::{AppendOptions, Client, ClientConfig, ClientError, ReadOptions};
-use cairnlog_replication::{Epoch, Lsn};
+use cairnlog_client::transport::{Accepted, Endpoint, Lane, Limits, Security};
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::messages::{LogRead, Request, Response};
+use cairnlog_client::wire::request::{Outcome, WireRecord};
+use cairnlog_replication::{
+    AppendOptions, Client, ClientConfig, ClientError, Epoch, Lsn, ReadOptions,
+};
 use tokio::time::timeout;
 
 type Log = Arc<Mutex<Vec<WireRecord>>>;

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairnlog_replication::sim::{
+use cairnlog_server::sim::{
     AppendReport, Broken, CompactionReport, KeysReport, LossReport, Recovery, Report,
     RetentionReport, SpaceReport, TransactionsReport, World,
 };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairnlog_replication::transport::{Endpoint, Limits, Security};
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::Ack;
+use cairnlog_client::transport::{Endpoint, Limits, Security};
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::Ack;
 use cairnlog_replication::{StreamAppend, StreamSettings};
 use tokio::task::JoinSet;
 

@@ -11,13 +11,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
-use cairnlog_engine::sim::{PowerCut, SimDisk};
-use cairnlog_replication::backup::recovery::backup_extents;
-use cairnlog_replication::backup::{
+use cairnlog_backup::recovery::backup_extents;
+use cairnlog_backup::{
     BackupError, Kept, LogBackup, RestoreError, RestoreOptions, Restored, Store, Target, prune,
     read_manifest, restore, restore_first_log_on, verify,
 };
+use cairnlog_engine::Lsn;
+use cairnlog_engine::sim::{PowerCut, SimDisk};
 use tempfile::TempDir;
 
 use self::content::{Content, Streams};

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::streams::StreamLog;
-use cairnlog_engine::{Config, Log};
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     BackupUrl, Copier, DirectorySource, RestoreOptions, Store, log_source, open_store, restore,
 };
-use cairnlog_replication::wire::json::JsonBody;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{CopyPart, Outcome};
+use cairnlog_client::wire::json::JsonBody;
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::{CopyPart, Outcome};
+use cairnlog_engine::streams::StreamLog;
+use cairnlog_engine::{Config, Log};
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, NewLogs, NewRecord,
     OptionsChange, ReadOptions, Record, Server, ServerConfig, StreamAppend, StreamError,

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LeaderId;
+use cairnlog_protocol::members::{Members, Sets};
 use cairnlog_replication::Coordination;
 use cairnlog_replication::coordination::{ConfigStore, EtcdStore, Outcome, Register, Versioned};
 use cairnlog_replication::events::queue::queue;
 use cairnlog_replication::events::{Entry, EventKind, Level};
-use cairnlog_replication::protocol::members::{Members, Sets};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
 use crate::common::clocked::{assert_in_time, clocked_tests};

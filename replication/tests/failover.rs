@@ -4,9 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::Role;
-use cairnlog_replication::coordination::{ConfigStore, MemoryStore};
-use cairnlog_replication::{Coordination, ServerConfig};
+use cairnlog_replication::{Coordination, Role, ServerConfig};
+use cairnlog_server::coordination::{ConfigStore, MemoryStore};
 
 use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::{

@@ -3,12 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_datadir::lineage::go_on_alone;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::frontend::ReadCursor;
-use cairnlog_replication::frontend::StreamUse;
-use cairnlog_replication::lineage::go_on_alone;
+use cairnlog_replication::frontend::{ReadCursor, StreamUse};
 use cairnlog_replication::{
     Ack, Client, ClientConfig, Role, Server, ServerConfig, StreamAppend, StreamSettings,
 };

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use cairnlog_client::wire::json::JsonBody;
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::Outcome;
+use cairnlog_datadir::lineage::{go_on_alone, roll_back};
 use cairnlog_replication::frontend::{PrefixPosition, PrefixReader};
-use cairnlog_replication::lineage::{go_on_alone, roll_back};
-use cairnlog_replication::wire::json::JsonBody;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::Outcome;
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, ErrorKind, Lsn, ReadOptions,
     Server, ServerConfig, StreamAppend, StreamError, StreamReadOptions, StreamReader,

@@ -3,8 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::frontend::StreamUse;
-use cairnlog_replication::frontend::{MergeStep, MergedVisitor, ReadCursor, RecordView};
+use cairnlog_replication::frontend::{MergeStep, MergedVisitor, ReadCursor, RecordView, StreamUse};
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, KeyOptions, NewRecord,
     OptionsChange, Server, ServerConfig, StreamAppend, StreamReadOptions, StreamSettings,

@@ -5,11 +5,10 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairnlog_datadir::lineage::{go_on_alone, roll_back};
 use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::frontend::ReadCursor;
-use cairnlog_replication::frontend::{NodeStreams, PrefixPosition, StreamUse};
-use cairnlog_replication::lineage::{go_on_alone, roll_back};
+use cairnlog_replication::frontend::{NodeStreams, PrefixPosition, ReadCursor, StreamUse};
 use cairnlog_replication::{
     Ack, AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Coordination, LogChange,
     LogLimits, MembershipChange, NewLogs, Role, Server, ServerConfig, Status, StreamAppend,

@@ -14,11 +14,10 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LeaderId;
-use cairnlog_replication::protocol::failover::EpochRequest;
-use cairnlog_replication::protocol::members::commit_quorum;
-use cairnlog_replication::protocol::members::{Members, Sets};
-use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::protocol::register::Register;
+use cairnlog_protocol::failover::EpochRequest;
+use cairnlog_protocol::members::{Members, Sets, commit_quorum};
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::register::Register;
 use stateright::{Checker, Model, Property};
 
 /// An entry is identified by its position, its epoch, and whether it starts the epoch.

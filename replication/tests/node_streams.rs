@@ -10,8 +10,7 @@ mod responses;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::frontend::ReadCursor;
-use cairnlog_replication::frontend::{NodeStreams, StreamUse};
+use cairnlog_replication::frontend::{NodeStreams, ReadCursor, StreamUse};
 use cairnlog_replication::{
     Ack, ClaimOptions, ClientError, Server, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };

@@ -5,13 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::wire::messages::{LogRead, Request, Response};
+use cairnlog_client::wire::request::{Ack, Outcome, Visibility};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::Role;
-use cairnlog_replication::coordination::{ConfigStore, MemoryStore, Register};
-use cairnlog_replication::wire::messages::LogRead;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Outcome, Visibility};
-use cairnlog_replication::{Coordination, Server, ServerConfig};
+use cairnlog_replication::{Coordination, Role, Server, ServerConfig};
+use cairnlog_server::coordination::{ConfigStore, MemoryStore, Register};
 
 use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::relay::{Weather, relay};

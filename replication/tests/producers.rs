@@ -5,15 +5,15 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_client::transport::ClientConnection;
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::{Ack, Outcome, Reason, Sequence};
+use cairnlog_datadir::lineage::{go_on_alone, roll_back};
+use cairnlog_datadir::producers::{Limits, ProducerTable, Run, encode};
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::replica::{LogPosition, LogStart, Replica};
 use cairnlog_engine::{Config, Lsn, LsnRange};
 use cairnlog_format::checkpoint::{Kind, parse_file_name};
-use cairnlog_replication::lineage::{go_on_alone, roll_back};
-use cairnlog_replication::producers::{Limits, ProducerTable, Run, encode};
-use cairnlog_replication::transport::ClientConnection;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Outcome, Reason, Sequence};
 use cairnlog_replication::{Server, ServerConfig};
 
 use crate::common::clocked::clocked_tests;

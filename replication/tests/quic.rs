@@ -12,18 +12,18 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::Lsn;
-use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
-use cairnlog_replication::protocol::divergence::Summary;
-use cairnlog_replication::protocol::members::Members;
-use cairnlog_replication::protocol::message::Message;
-use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::transport::{
+use cairnlog_client::transport::{
     Accepted, ClientConnection, Endpoint, Limits, PeerConnection, Security, TransportError,
     make_development_certificates,
 };
-use cairnlog_replication::wire::frame::{FRAME_BYTES_MAX, Fault};
+use cairnlog_client::wire::frame::{FRAME_BYTES_MAX, Fault};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
+use cairnlog_protocol::divergence::Summary;
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use tempfile::TempDir;
 use tokio::time::timeout;
 

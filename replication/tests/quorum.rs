@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::Role;
-use cairnlog_replication::protocol::members::MembershipChange;
-use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::Ack;
-use cairnlog_replication::{Coordination, Server, ServerConfig};
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::Ack;
+use cairnlog_protocol::members::MembershipChange;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_replication::{Coordination, Role, Server, ServerConfig};
 use tokio::time::{sleep, timeout};
 
 use crate::common::clocked::clocked_tests;

@@ -4,9 +4,8 @@
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use cairnlog_replication::wire::messages::LogRead;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Outcome, Reason, Visibility};
+use cairnlog_client::wire::messages::{LogRead, Request, Response};
+use cairnlog_client::wire::request::{Ack, Outcome, Reason, Visibility};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{

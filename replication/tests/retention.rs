@@ -3,12 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::wire::messages::{LogRead, Request, Response};
+use cairnlog_client::wire::request::{Ack, Visibility};
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::FollowerStatus;
-use cairnlog_replication::wire::messages::LogRead;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Visibility};
-use cairnlog_replication::{Server, ServerConfig};
+use cairnlog_replication::{FollowerStatus, Server, ServerConfig};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{

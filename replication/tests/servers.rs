@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::{Ack, Reason, Visibility};
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Reason, Visibility};
 use cairnlog_replication::{AppendOptions, Client, ClientConfig, Role, ServerError};
 use tokio::time::timeout;
 

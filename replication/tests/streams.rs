@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
+use cairnlog_client::wire::messages::{Request, Response, StreamsAppend};
+use cairnlog_client::wire::request::{Ack, Sequence};
+use cairnlog_client::wire::streams::StreamPart;
 use cairnlog_engine::Config;
-use cairnlog_replication::wire::messages::StreamsAppend;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Sequence};
-use cairnlog_replication::wire::streams::StreamPart;
 use cairnlog_replication::{
     AppendOptions, AppendedToStreams, Client, ClientConfig, ClientError, Outcome, Server,
     ServerConfig, StreamAppend, StreamError, StreamReadOptions, StreamSettings,

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 use cairnlog_benches::Result;
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
 use prost::encoding::encode_varint;
 
 use crate::http::connect;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::{Role, Status};
+use cairnlog_client::{Role, Status};
 
 use super::{Kind, NodeHealth, Problem, Replica, replicas_of, settings};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_replication::Status;
+use cairnlog_client::Status;
 
 /// The sum of a field; `None` if no status contains the field.
 pub fn sum(statuses: &[&Status], field: fn(&Status) -> Option<u64>) -> Option<u64> {

@@ -22,7 +22,7 @@ pub mod samples;
 mod settings;
 mod verdict;
 
-use cairnlog_replication::{Role, Status};
+use cairnlog_client::{Role, Status};
 
 pub use cluster::{ClusterHealth, KnownAddress, Progress, SilentServer};
 pub use figures::{Growth, highest, sum};

@@ -1,7 +1,7 @@
 //! Derives the problems of one node, in all of its logs, from the node's status.
 
+use cairnlog_client::{Restorability, Status};
 use cairnlog_engine::replica::Job;
-use cairnlog_replication::{Restorability, Status};
 use serde_json::{Value, json};
 
 use super::{ClusterHealth, Kind, Replica, Verdict, format_estimate, replicas_of, settings};

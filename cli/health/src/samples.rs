@@ -1,11 +1,12 @@
 //! Statuses for tests, which name only the fields that matter to them.
 
-use cairnlog_engine::answers::{Archive, JobStatus};
-use cairnlog_replication::internals::{KafkaGroups, SettingDifference};
-use cairnlog_replication::{
+use cairnlog_client::status::kafka_groups::KafkaGroups;
+use cairnlog_client::status::settings::SettingDifference;
+use cairnlog_client::{
     BackupStatus, CertificateReport, CompactionProgress, FollowerStatus, StandbyStatus, Status,
     StreamsStatus, Survival, TokenFileStatus,
 };
+use cairnlog_engine::answers::{Archive, JobStatus};
 use serde_json::{Value, json};
 
 /// The status of an open log on a live node, with these fields of its JSON. The others have their

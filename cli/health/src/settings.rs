@@ -3,8 +3,8 @@
 //! The nodes on both sides of a difference report it, so that it shows whichever node is asked. A
 //! view of the whole cluster lists it only at the nodes that are likely to be wrong.
 
-use cairnlog_replication::Status;
-use cairnlog_replication::internals::{SettingDifference, SharedSettings};
+use cairnlog_client::Status;
+use cairnlog_client::status::settings::{SettingDifference, SharedSettings};
 
 use super::{Kind, Problem};
 

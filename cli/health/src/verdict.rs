@@ -15,7 +15,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use cairnlog_replication::Status;
+use cairnlog_client::Status;
 use serde_json::{Value, json};
 
 use super::kinds::Scope;

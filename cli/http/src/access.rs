@@ -17,7 +17,7 @@ use std::net::IpAddr;
 
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, REFERER};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version};
-use cairnlog_replication::frontend::{AccessPolicy, Caller, Permissions};
+use cairnlog_server::frontend::{AccessPolicy, Caller, Permissions};
 
 use super::common::HttpError;
 

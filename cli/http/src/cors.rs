@@ -7,7 +7,7 @@
 use axum::body::Body;
 use axum::http::header::{CONTENT_SECURITY_POLICY, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
-use cairnlog_replication::frontend::AccessPolicy;
+use cairnlog_server::frontend::AccessPolicy;
 
 use super::access::is_local_origin;
 use super::common::response;

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::http::header::AUTHORIZATION;
 use axum::http::uri::PathAndQuery;
 use axum::http::{Method, Request, StatusCode, Uri};
-use cairnlog_replication::frontend::{AccessPolicy, Caller, IssuedToken, NodeStreams, Permissions};
+use cairnlog_server::frontend::{AccessPolicy, Caller, IssuedToken, NodeStreams, Permissions};
 
 use super::access::bearer_token;
 use super::common::HttpError;

@@ -3,7 +3,7 @@
 //! A part of the `cairnlog` program. **Its Rust API may change in any release.**
 //!
 //! The table lists the modules from the top layer down. A module imports only from lower layers,
-//! and accesses the node only through `cairnlog_replication::frontend` and the data types of that
+//! and accesses the node only through `cairnlog_server::frontend` and the data types of that
 //! API. `cli/tests/tidy.rs` checks both rules.
 //!
 //! | module | purpose |

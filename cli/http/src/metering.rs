@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::http::header::USER_AGENT;
 use axum::http::{Method, Request, Response};
 use bytes::Bytes;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     ClientAccount, ConnectionMeter, Frontend, NodeStreams, Permissions, RequestKind, Requester,
     StartedRequests,
 };

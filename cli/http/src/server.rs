@@ -18,7 +18,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_kafka::operator::Operator;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     AccessPolicy, Caller, ConsumerFilter, Frontend, HandshakeFailure, ListenerKind, ListenerTls,
     NodeStreams, Permissions, Requester, Resources,
 };

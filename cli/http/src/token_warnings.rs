@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cairnlog_kafka::topic_stream;
-use cairnlog_replication::frontend::{NameSet, Operation, Permissions, ROOT_BASIN, Scope, Token};
+use cairnlog_server::frontend::{NameSet, Operation, Permissions, ROOT_BASIN, Scope, Token};
 
 /// The permissions for groups and transactional ids are stored as prefixes that begin with this.
 const RESERVED_PREFIX: &str = "__cairnlog/";

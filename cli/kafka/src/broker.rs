@@ -6,11 +6,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{ClientError, StreamError, StreamInfo};
+use cairnlog_server::frontend::{
     AccessPolicy, ConsumerFilter, Frontend, MemoryBudget, NodeMonitor, NodeStreams, Permission,
     Permissions, Requester, Reservation, Resources,
 };
-use cairnlog_replication::{ClientError, StreamError, StreamInfo};
 use parking_lot::Mutex;
 use ring::rand::{SystemRandom, generate};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore, SemaphorePermit, watch};

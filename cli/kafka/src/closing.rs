@@ -13,7 +13,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use cairnlog_replication::Lsn;
-use cairnlog_replication::frontend::TransactionQuery;
+use cairnlog_server::frontend::TransactionQuery;
 use tokio::time::sleep;
 
 use super::broker::Client;

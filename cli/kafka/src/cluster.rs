@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{IN_SYNC_MS, NodeMonitor};
 use cairnlog_replication::{Role, Status};
+use cairnlog_server::frontend::{IN_SYNC_MS, NodeMonitor};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::{Instant, sleep};

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     AccessPolicy, ClientAccount, ClientCertificate, ConnectionMeter, IncomingRequest, MemoryBudget,
     RequestKind, Reservation, StartedRequests,
 };

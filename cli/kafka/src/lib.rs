@@ -3,7 +3,7 @@
 //! A part of the `cairnlog` program. **Its Rust API may change in any release.**
 //!
 //! A topic has one stream for each of its *partitions*. The table lists the modules from the top
-//! layer down. They reach the node only through `cairnlog_replication::frontend` and its data.
+//! layer down. They reach the node only through `cairnlog_server::frontend` and its data.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     Caller, ConnectionMeter, Frontend, HandshakeFailure, KafkaGroups, ListenerKind, ListenerTls,
     NodeMonitor, NodeStreams, accept_tls,
 };

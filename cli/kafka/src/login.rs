@@ -5,7 +5,7 @@
 //! A refused client keeps its connection, and gets authorization errors. It would retry a closed
 //! connection for ever, without telling its user why.
 
-use cairnlog_replication::frontend::{AccessError, Caller, ClientCertificate};
+use cairnlog_server::frontend::{AccessError, Caller, ClientCertificate};
 
 use super::broker::Client;
 use super::refusal::{Refusal, code_and_message};

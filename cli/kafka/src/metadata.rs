@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use cairnlog_replication::ClientError;
-use cairnlog_replication::frontend::{Permission, StreamUse};
+use cairnlog_server::frontend::{Permission, StreamUse};
 use tokio::sync::OnceCell;
 
 use super::broker::Client;

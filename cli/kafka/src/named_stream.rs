@@ -7,7 +7,7 @@
 //! This file only decides. Its callers look up the streams.
 
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::TOPIC_NOTE;
+use cairnlog_server::frontend::TOPIC_NOTE;
 
 use super::names::topic_of_stream;
 use super::topics::Topic;

@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use cairnlog_replication::frontend::{Permission, StreamUse};
 use cairnlog_replication::{Ack, StreamAppend, StreamInfo};
+use cairnlog_server::frontend::{Permission, StreamUse};
 
 use super::broker::Client;
 use super::names::{signed, stream_of};

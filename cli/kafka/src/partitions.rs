@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use cairnlog_replication::frontend::{Permission, Permissions, StreamUse};
 use cairnlog_replication::{Event, EventKind, KeyOptions, OptionsChange, StreamAppend, StreamInfo};
+use cairnlog_server::frontend::{Permission, Permissions, StreamUse};
 use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};

@@ -1,7 +1,7 @@
 //! The errors that clients get, and how the errors of a node become such errors.
 
-use cairnlog_replication::frontend::{MemoryExhausted, TransactionFault};
 use cairnlog_replication::{ClientError, ErrorKind, Outcome, StreamError};
+use cairnlog_server::frontend::{MemoryExhausted, TransactionFault};
 
 use super::wire::ErrorCode;
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::frontend::Permissions;
 use cairnlog_replication::{OptionsChange, StreamInfo};
+use cairnlog_server::frontend::Permissions;
 
 use super::broker::Client;
 use super::names::partition_of_stream;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_replication::frontend::{ConnectionMeter, Frontend, RequestKind, Reservation};
+use cairnlog_server::frontend::{ConnectionMeter, Frontend, RequestKind, Reservation};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use tokio::sync::{Mutex, Semaphore, watch};

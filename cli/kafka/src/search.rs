@@ -7,8 +7,8 @@
 
 use std::ops::ControlFlow;
 
-use cairnlog_replication::frontend::{NodeStreams, ReadCursor, RecordView};
 use cairnlog_replication::{ClientError, StreamError, StreamInfo};
+use cairnlog_server::frontend::{NodeStreams, ReadCursor, RecordView};
 
 use super::broker::Client;
 use super::refusal::Refusal;

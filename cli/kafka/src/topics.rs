@@ -10,11 +10,11 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_replication::frontend::{ConsumerFilter, Permission, StreamUse, TOPIC_NOTE};
 use cairnlog_replication::{
     Ack, ClientError, ErrorKind, OptionsChange, StreamAppend, StreamError, StreamInfo,
     StreamSettings, TimestampMode,
 };
+use cairnlog_server::frontend::{ConsumerFilter, Permission, StreamUse, TOPIC_NOTE};
 
 use super::broker::{Broker, Client};
 use super::config_names::{COPIES_MIN, number_in};

@@ -3,9 +3,9 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use cairnlog_backup::BackupUrl;
 use cairnlog_engine::Lsn;
 use cairnlog_replication::NodeId;
-use cairnlog_replication::backup::BackupUrl;
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use clap::{

@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use cairnlog_backup::BackupUrl;
 use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::BackupUrl;
 use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
+use cairnlog_backup::BackupUrl;
 use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::BackupUrl;
 use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use cairnlog_backup::BackupUrl;
+use cairnlog_client::wire::frame::MEMBERS_MAX;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::errors::is_of_the_medium;
-use cairnlog_replication::backup::BackupUrl;
-use cairnlog_replication::events::Level;
-use cairnlog_replication::frontend::TrustedNetwork;
-use cairnlog_replication::internals::MEMBERS_MAX;
 use cairnlog_replication::{CongestionControl, NodeId};
+use cairnlog_server::events::Level;
+use cairnlog_server::frontend::TrustedNetwork;
 use clap::{Arg, Args as ClapArgs, ValueEnum, value_parser};
 
 use super::backup::UrlParser;

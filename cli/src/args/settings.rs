@@ -12,7 +12,7 @@ use std::env;
 use std::fs;
 use std::path::Path;
 
-use cairnlog_replication::internals::{decode_text, describe_lookalike};
+use cairnlog_client::text_file::{decode_text, describe_lookalike};
 use clap::builder::OsStr;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory};

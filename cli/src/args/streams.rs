@@ -1,8 +1,8 @@
 //! Flags of `stream`.
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::streams::KeyOptions;
 use cairnlog_replication::StreamSettings;
-use cairnlog_replication::events::now_ms;
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{Args as ClapArgs, Subcommand};
 

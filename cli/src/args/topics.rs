@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_kafka::operator::topics::TrimPoint;
 use cairnlog_kafka::topic_stream;
-use cairnlog_replication::events::now_ms;
 use clap::{ArgGroup, Args as ClapArgs, Subcommand, value_parser};
 
 use super::compaction::TopicEraseArgs;

@@ -8,7 +8,7 @@ use cairnlog_engine::disk::BackendChoice;
 use cairnlog_engine::{Config, Lsn};
 use cairnlog_replication::Ack::{self, All, Buffered, Local, Quorum};
 use cairnlog_replication::CongestionControl;
-use cairnlog_replication::events::Level;
+use cairnlog_server::events::Level;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args as ClapArgs, ValueEnum};
 

@@ -6,15 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_backup::recovery::Folders;
+use cairnlog_backup::{
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
+    Manifest, Outline, RestoreError, Source, SourceError, Store, log_source, logs_in, open_store,
+    prune_logs, read_outline, verify,
+};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::LackingStream;
-use cairnlog_replication::backup::log_source;
-use cairnlog_replication::backup::recovery::Folders;
-use cairnlog_replication::backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
-    Manifest, Outline, RestoreError, Source, SourceError, Store, logs_in, open_store, prune_logs,
-    read_outline, verify,
-};
 use serde_json::{Value, json};
 
 use super::lacking::{self, warn_of_lacking_records};
@@ -240,7 +239,7 @@ fn describe(outline: &Outline) -> Value {
         }
         range
     });
-    let age_ms = cairnlog_replication::events::now_ms().saturating_sub(manifest.complete_ms);
+    let age_ms = cairnlog_datadir::wall_clock::now_ms().saturating_sub(manifest.complete_ms);
     json!({
         "log_id": format!("{:032x}", manifest.log_id),
         "ranges": ranges.collect::<Vec<_>>(),

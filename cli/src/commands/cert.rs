@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use cairnlog_replication::{NodeId, development_hosts, make_development_certificates_for};
+use cairnlog_client::{development_hosts, make_development_certificates_for};
+use cairnlog_replication::NodeId;
 
 use super::nearby::{full_path, similar_path};
 use crate::args::CertCommand;

@@ -1,7 +1,7 @@
 //! `clients`: lists the clients of all nodes, the noisiest first.
 
 use cairnlog_kafka::operator::ListClients;
-use cairnlog_replication::frontend::ClientReport;
+use cairnlog_server::frontend::ClientReport;
 use serde_json::json;
 
 use super::operator;

@@ -4,10 +4,10 @@
 //!  CONFIG-1. `serve` with only the printed file has the same configuration.
 //!            Test: `config_is_what_serve_reads` in tests/commands/directory.rs.
 
+use cairnlog_client::certificates_in;
+use cairnlog_client::transport::draft_of_names;
 use cairnlog_http::token_warnings;
-use cairnlog_replication::certificates_in;
-use cairnlog_replication::frontend::{ListenerTls, Tokens};
-use cairnlog_replication::transport::draft_of_names;
+use cairnlog_server::frontend::{ListenerTls, Tokens};
 use toml::Value;
 
 use super::serve::configuration;

@@ -8,9 +8,8 @@ use std::path::Path;
 use std::sync::Once;
 use std::time::Duration;
 
-use cairnlog_replication::{
-    CertificateStatus, Client, ClientConfig, ClientError, SlowConnect, Status, certificates_in,
-};
+use cairnlog_client::{CertificateStatus, certificates_in};
+use cairnlog_replication::{Client, ClientConfig, ClientError, SlowConnect, Status};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};

@@ -15,9 +15,10 @@ use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::text_file::decode_stream;
 use cairnlog_engine::{Lsn, RECORD_BYTES_MAX};
-use cairnlog_replication::internals::decode_stream;
 use cairnlog_replication::{AppendOptions, Client, ReadOptions};
+use nodes::{NODES, Nodes};
 use tokio::time::sleep;
 use tokio::{select, try_join};
 
@@ -25,7 +26,6 @@ use super::connecting;
 use crate::exit::{Context, Failure};
 use crate::output::{self, print_message};
 use crate::signals::Signals;
-use nodes::{NODES, Nodes};
 
 /// Duration of the load before and after the kill.
 const LOAD_BEFORE_KILL: Duration = Duration::from_secs(2);

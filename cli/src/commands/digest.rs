@@ -20,10 +20,12 @@ use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::path::Path;
 
+use cairnlog_backup::BackupUrl;
+use cairnlog_client::text_file::decode_utf8;
 use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::BackupUrl;
-use cairnlog_replication::internals::decode_utf8;
 use chrono::{SecondsFormat, Utc};
+use file::{DigestFile, LineHasher};
+use subject::{Covered, Subject, report_single_partition};
 
 use super::backup::{self, backup_failure};
 use super::open;
@@ -33,8 +35,6 @@ use crate::args::{DigestArgs, Location};
 use crate::completeness::Completeness;
 use crate::exit::{Context, Failure};
 use crate::output::{self, print_message};
-use file::{DigestFile, LineHasher};
-use subject::{Covered, Subject, report_single_partition};
 
 /// How many digits of the last digest go into the object name for `--copy-to`.
 const NAME_DIGITS: usize = 8;

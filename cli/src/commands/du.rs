@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_client::wire::usage::{DiskUsage, ReplicaUsage};
 use cairnlog_engine::streams::server::{Largest, UsageKind, UsageQuery};
-use cairnlog_replication::internals::{DiskUsage, ReplicaUsage};
 use futures_util::future::join_all;
 use serde_json::json;
 

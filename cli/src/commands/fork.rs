@@ -5,11 +5,11 @@
 use std::ops::Range;
 use std::path::Path;
 
+use cairnlog_datadir::lineage::{self, LineageError};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::offline::{ForkError, ForkReader};
 use cairnlog_engine::{LogReader, Lsn};
-use cairnlog_replication::lineage::{self, LineageError};
 use serde_json::json;
 
 use super::ownership::switch_to_owner_of;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use cairnlog_backup::recovery::{Relation, Survivor, backup_extents};
+use cairnlog_backup::{BackupPlace, BackupUrl, Target};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::recovery::{Relation, Survivor, backup_extents};
-use cairnlog_replication::backup::{BackupPlace, BackupUrl, Target};
 use serde_json::{Value, json};
 
 use super::backup;

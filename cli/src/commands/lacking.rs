@@ -2,12 +2,10 @@
 
 use std::cmp::Reverse;
 
+use cairnlog_backup::{BackupError, LogStore, Outline, Store, lacking_records, read_outline};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::streams::server::LackingStream;
-use cairnlog_replication::backup::{
-    BackupError, LogStore, Outline, Store, lacking_records, read_outline,
-};
 use serde_json::{Value, json};
 
 use crate::completeness::Completeness;

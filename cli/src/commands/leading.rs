@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::IN_SYNC_MS;
-use cairnlog_replication::lineage::{self, LineageError};
+use cairnlog_datadir::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, Outcome};
+use cairnlog_server::frontend::IN_SYNC_MS;
 use serde_json::json;
 
 use super::known_backups::{self, Backups};

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_health::{ClusterHealth, Kind, Problem};
-use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs, Status};
 use serde_json::{Value, json};
 

@@ -132,9 +132,9 @@ impl Lag {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_client::wire::request::Reason;
     use cairnlog_health::samples;
     use cairnlog_replication::Why;
-    use cairnlog_replication::wire::request::Reason;
     use serde_json::json;
 
     use super::*;

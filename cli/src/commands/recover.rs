@@ -28,13 +28,11 @@ use std::fs::{File, TryLockError};
 use std::ops::Range;
 use std::path::Path;
 
+use cairnlog_backup::recovery::{FolderStart, Folders, Survivor, give_up_lineages, move_logs_back};
+use cairnlog_backup::{BackupPlace, directories};
+use cairnlog_datadir::lineage::go_on_alone;
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_replication::NodeId;
-use cairnlog_replication::backup::recovery::{
-    FolderStart, Folders, Survivor, give_up_lineages, move_logs_back,
-};
-use cairnlog_replication::backup::{BackupPlace, directories};
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::lineage::go_on_alone;
 
 use self::plan::{BACKUP_IS_WRITTEN, Plan, Source};
 use self::report::Report;

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use std::time::Instant;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_kafka::operator::preview::EXPIRY_IS_PAUSED;
 use cairnlog_kafka::removal::{COUNT_TIME_MAX, Count, Kept};
 pub(super) use cairnlog_kafka::removal::{Removal, Stored, lowered};
 use cairnlog_kafka::{Retention, keeps_last_values, partition_of_stream};
-use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{StreamInfo, StreamReadOptions};
 use serde_json::json;
 

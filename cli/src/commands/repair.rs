@@ -10,13 +10,13 @@
 use std::fmt::{Display, Write};
 use std::path::Path;
 
+use cairnlog_datadir::lineage::StoppedLog;
 use cairnlog_engine::LsnRange;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::offline::{
     DirectoryKind, RepairError, RepairReport, RepairStep, UnreadableRange, repair, repair_copy,
     repair_if,
 };
-use cairnlog_replication::lineage::StoppedLog;
 use serde_json::{Value, json};
 
 use super::ownership::switch_to_owner_of;

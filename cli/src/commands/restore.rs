@@ -25,13 +25,13 @@ use std::iter::once;
 use std::ops::Range;
 use std::path::Path;
 
-use cairnlog_engine::LogReader;
-use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::errors::OpenError;
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     BackupError, BackupPlace, BackupUrl, LogStore, RestoreError, RestoreOptions, Restored, Store,
     Target, directory_of, first_record_ms, logs_in, read_outline, restore,
 };
+use cairnlog_engine::LogReader;
+use cairnlog_engine::disk::LOGS_DIRECTORY;
+use cairnlog_engine::errors::OpenError;
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 

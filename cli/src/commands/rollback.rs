@@ -1,7 +1,7 @@
 //! `rollback`: remove the newest records of a stopped log. They are saved in a fork, from which
 //! `cairnlog fork --restore` can append them again.
 //!
-//! This file reports the result, with the steps that follow. `cairnlog_replication::lineage` finds
+//! This file reports the result, with the steps that follow. `cairnlog_datadir::lineage` finds
 //! the first record to remove, and truncates the log.
 
 use std::collections::BTreeSet;
@@ -9,15 +9,15 @@ use std::fs::metadata;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use cairnlog_datadir::lineage::{
+    self, LineageError, RollbackTarget, RolledBack, StoppedLog, TargetError,
+};
 use cairnlog_engine::disk::free_bytes;
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::{LackingSearch, LackingStream};
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
-use cairnlog_replication::lineage::{
-    self, LineageError, RollbackTarget, RolledBack, StoppedLog, TargetError,
-};
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 

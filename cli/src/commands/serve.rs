@@ -36,10 +36,12 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::{limit_arenas, trim_heap};
 use cairnlog_http::{HttpServer, HttpServerConfig, NodeSnapshot, raise_open_files, token_warnings};
-use cairnlog_replication::events::EventSender;
-use cairnlog_replication::frontend::{AccessPolicy, NodeMonitor, Resources, Tokens};
-use cairnlog_replication::internals::rejoin_advice;
 use cairnlog_replication::{Event, EventKind, NodeId, Server, ServerConfig, ServerError};
+use cairnlog_server::events::EventSender;
+use cairnlog_server::frontend::{AccessPolicy, NodeMonitor, Resources, Tokens};
+use cairnlog_server::rejoin_advice;
+use log::EventLog;
+use new_limits::Limits;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -51,8 +53,6 @@ use crate::args::ServeArgs;
 use crate::exit::{Context, Exit, Failure};
 use crate::signals::Signals;
 use crate::tcp;
-use log::EventLog;
-use new_limits::Limits;
 
 /// The minimum number of HTTP threads, including the main thread. This is also the number on two
 /// cores, where a third thread would cost more in context switches than it gains.

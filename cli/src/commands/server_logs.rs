@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+use cairnlog_backup::{directories, directory_of};
 use cairnlog_engine::offline::{Inspected, inspect};
 use cairnlog_engine::streams::{LogEntry, LogList, StreamReader};
 use cairnlog_health::format_log_numbers;
-use cairnlog_replication::backup::{directories, directory_of};
 
 use super::open;
 use crate::args::{ChosenLog, Location};

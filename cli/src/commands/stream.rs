@@ -12,11 +12,13 @@ mod resuming;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use cairnlog_backup::directories;
 use cairnlog_engine::streams::{KeyOptions, StreamReader};
-use cairnlog_replication::backup::directories;
 use cairnlog_replication::{
     ConsumerInfo, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
+use printing::{Listing, print_consumers, print_info};
+use resuming::Mode;
 use serde::de::IgnoredAny;
 
 use super::server_logs::{LeftOut, all_in, location_of_stream, report_uncovered_logs};
@@ -27,8 +29,6 @@ use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
-use printing::{Listing, print_consumers, print_info};
-use resuming::Mode;
 
 /// The maximum number of names listed in the warning about an unknown consumer.
 const LISTED_CONSUMERS_MAX: usize = 100;

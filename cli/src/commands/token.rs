@@ -8,10 +8,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, absolute};
 
+use cairnlog_client::text_file::decode_text;
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_http::token_warnings;
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::frontend::{Token, Tokens};
-use cairnlog_replication::internals::decode_text;
+use cairnlog_server::frontend::{Token, Tokens};
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 

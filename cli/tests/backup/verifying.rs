@@ -59,7 +59,7 @@ fn a_bucket_is_repaired_and_cold_storage_is_no_damage() {
         let output = moto.reached_by(&mut backup("verify", &url)).output().unwrap();
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
     });
-    let repaired_ms = cairnlog_replication::events::now_ms();
+    let repaired_ms = cairnlog_datadir::wall_clock::now_ms();
     wait_for(&node, "the end of the repairs", |status| {
         status["listed_ms"].as_u64() > Some(repaired_ms) && status["damage"].is_null()
     });

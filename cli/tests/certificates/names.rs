@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use cairnlog_replication::transport::{Endpoint, Limits, Security};
+use cairnlog_client::transport::{Endpoint, Limits, Security};
 use cairnlog_replication::{NodeId, TransportError};
 
 use super::company::{Company, NAMES, single_node_names};

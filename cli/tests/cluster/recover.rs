@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::thread;
 
-use cairnlog_replication::backup::recovery::Survivor;
-use cairnlog_replication::events::{now_ms, utc};
+use cairnlog_backup::recovery::Survivor;
+use cairnlog_datadir::wall_clock::{now_ms, utc};
 use serde_json::{Value, json};
 
 use crate::common::replicas::{Cluster, Loopback, logs_of};

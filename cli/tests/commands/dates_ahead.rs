@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
+use cairnlog_datadir::wall_clock::{now_ms, utc};
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
-use cairnlog_replication::events::{now_ms, utc};
 use serde_json::Value;
 
 use crate::common::serving::{serve_directory, text};

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
-use cairnlog_replication::events::now_ms;
 use serde_json::{Value, json};
 
 use crate::common::releases::released;

@@ -4,10 +4,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::frontend::TOPIC_NOTE;
+use cairnlog_server::frontend::TOPIC_NOTE;
 use serde_json::{Value, json};
 
 use super::repeating::next_command;

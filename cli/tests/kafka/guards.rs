@@ -3,7 +3,7 @@
 
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
-use cairnlog_replication::frontend::now_ms;
+use cairnlog_server::frontend::now_ms;
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;

@@ -1,6 +1,6 @@
 //! A server whose clients have taken all their connections still serves operators, and says so.
 
-use cairnlog_replication::transport::{ClientConnection, Endpoint, Limits, Security};
+use cairnlog_client::transport::{ClientConnection, Endpoint, Limits, Security};
 
 use crate::common::serving::{eventually, serve};
 use crate::common::{Scratch, stdout_of};

@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::serving::{ANY_PORTS, Node, eventually, text};
-use crate::common::{NO_PACKING, Scratch, bare, cairnlog, feed, stdout_of};
-use cairnlog_replication::transport::{
+use cairnlog_client::transport::{
     ClientConnection, Endpoint, LaneReceiver, LaneSender, Limits, Security, TransportError,
 };
-use cairnlog_replication::wire::messages::LogRead;
-use cairnlog_replication::wire::messages::Request;
-use cairnlog_replication::wire::request::{Ack, Visibility};
+use cairnlog_client::wire::messages::{LogRead, Request};
+use cairnlog_client::wire::request::{Ack, Visibility};
+
+use crate::common::serving::{ANY_PORTS, Node, eventually, text};
+use crate::common::{NO_PACKING, Scratch, bare, cairnlog, feed, stdout_of};
 
 /// The memory of a server with the default settings, according to cli/docs/reference/limits.md.
 pub(crate) const SERVER_BYTES_MAX: u64 = 640 << 20;

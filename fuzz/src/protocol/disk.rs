@@ -9,8 +9,8 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{EpochBoundary, LogPosition, Missing, Promise};
 use cairnlog_format::batch::EpochStart;
-use cairnlog_replication::protocol::divergence::Summary;
-use cairnlog_replication::protocol::members::Members;
+use cairnlog_protocol::divergence::Summary;
+use cairnlog_protocol::members::Members;
 
 pub(super) const LOG_ID: u128 = 7;
 const BLOCK_BYTES: u64 = 512;

@@ -6,12 +6,12 @@ use arbitrary::Arbitrary;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::replica::{LeaderId, LogPosition, LogStart, Missing, Promise};
-use cairnlog_replication::protocol::divergence::Summary;
-use cairnlog_replication::protocol::lease::LeaderLease;
-use cairnlog_replication::protocol::members::Members;
-use cairnlog_replication::protocol::message::Message;
-use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::protocol::snapshot_install::Offer;
+use cairnlog_protocol::divergence::Summary;
+use cairnlog_protocol::lease::LeaderLease;
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::snapshot_install::Offer;
 
 use super::disk::{LOG_ID, epochs_of, position, start_of};
 use super::world::node_of;

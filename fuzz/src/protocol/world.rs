@@ -2,20 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use cairnlog_client::wire::frame::{LENGTH_BYTES, decode, encode};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LeaderId, LogPosition, LogStart, Promise};
-use cairnlog_replication::protocol::action::{
+use cairnlog_protocol::action::{
     Action, Lookup, Operation, Outcome, ReadRequest, SentPiece, SnapshotChunk,
 };
-use cairnlog_replication::protocol::divergence::{Rank, Summary};
-use cairnlog_replication::protocol::members::Members;
-use cairnlog_replication::protocol::members::{commit_quorum, vote_quorum};
-use cairnlog_replication::protocol::message::Message;
-use cairnlog_replication::protocol::node::{Node, Settings};
-use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::protocol::snapshot_install::Offer;
-use cairnlog_replication::protocol::view::RoleKind;
-use cairnlog_replication::wire::frame::{LENGTH_BYTES, decode, encode};
+use cairnlog_protocol::divergence::{Rank, Summary};
+use cairnlog_protocol::members::{Members, commit_quorum, vote_quorum};
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node::{Node, Settings};
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::snapshot_install::Offer;
+use cairnlog_protocol::view::RoleKind;
 
 use super::Input;
 use super::disk::{Disk, position};

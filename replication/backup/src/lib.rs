@@ -37,7 +37,6 @@ mod pages;
 mod parallel;
 mod plan;
 mod prune;
-#[doc(hidden)]
 pub mod recovery;
 mod remote;
 mod restore;
@@ -49,50 +48,33 @@ mod verify;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
 
-pub use addresses::BackupPlace;
-pub use addresses::{KnownExtent, repair_known_backups};
-pub use copy::{Copied, Copier, Progress};
-pub use copy::{PeerWriters, UploadSlots};
-#[doc(hidden)]
-pub use erase::count_key;
-pub use erase::erase_copied;
-pub use erase::{BackupErasure, erase};
-pub use fetch::read_manifest;
-#[doc(hidden)]
-pub use fetch::read_outline;
+pub use addresses::{BackupPlace, KnownExtent, repair_known_backups};
+pub use copy::{Copied, Copier, PeerWriters, Progress, UploadSlots};
+pub use erase::{BackupErasure, count_key, erase, erase_copied};
+pub use fetch::{read_manifest, read_outline};
 pub use folders::url_of_lineage;
-#[doc(hidden)]
 pub use history::{LogBackup, Replayed};
-#[doc(hidden)]
 pub use lacking::lacking_records;
-pub use logs::has_log;
-pub use logs::{LogStore, directories, directory_of, logs_in};
-pub use manifest::fuzzing;
-pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
-#[doc(hidden)]
+pub use logs::{LogStore, directories, directory_of, has_log, logs_in};
+pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span, fuzzing};
 pub use outline::Outline;
 pub use plan::Restorable;
-pub use prune::prune_before;
-pub use prune::{Kept, Pruned, prune};
-#[doc(hidden)]
-pub use prune::{LogPrune, Unfinished, prune_logs};
+pub use prune::{Kept, LogPrune, Pruned, Unfinished, prune, prune_before, prune_logs};
 pub use remote::{SentCheckpoints, ServedLog, log_source, serve_copy_request};
-#[doc(hidden)]
 pub use restore::has_unfinished_restore;
 #[cfg(feature = "sim")]
-#[doc(hidden)]
 pub use restore::restore_first_log_on;
 #[cfg(feature = "sim")]
 pub use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
-pub use scrub::Round as ScrubRound;
-pub use scrub::{Findings, Point, Probe, Reading, ScrubHost, ScrubSettings, ScrubState};
-pub use source::{CachedRawReader, server_source_state};
+pub use scrub::{
+    Findings, Point, Probe, Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState,
+};
 pub use source::{
-    DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
+    CachedRawReader, DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart,
+    SourceState, server_source_state,
 };
 #[cfg(feature = "sim")]
-#[doc(hidden)]
 pub use store::MemoryStore;
 pub use store::{BackupUrl, Replaced, Store, StoreError, Version, open_store};
 pub use verify::{DamagedObject, Verified, verify};

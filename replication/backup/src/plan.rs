@@ -151,7 +151,6 @@ impl Manifest {
 
     /// All such ranges, oldest first. A compacted object ends a range, and the first checkpoint at
     /// or after its horizon begins the next one (RESTOREPLAN-2).
-    #[doc(hidden)]
     #[must_use]
     pub fn restorable_ranges(&self, span: &Span) -> Vec<Restorable> {
         let mut ranges = Vec::new();

@@ -103,7 +103,6 @@ pub struct RestoreOptions {
     /// Restore what is intact if objects are damaged. Default: false.
     pub salvages: bool,
     /// Plan as if at most this much space were free. Default: `None`.
-    #[doc(hidden)]
     pub free_bytes_max: Option<u64>,
 }
 
@@ -163,17 +162,13 @@ pub struct Restored {
     /// The other logs of a server, by their numbers.
     pub logs: Vec<(u32, Restored)>,
     /// Whether streams or records of the log expire.
-    #[doc(hidden)]
     pub some_expire: bool,
     /// False if every stream that keeps the last record of each key begins inside the log.
-    #[doc(hidden)]
     pub may_lack_keys: bool,
     /// Whether the manifest of this log or of one of [`logs`](Self::logs) is corrupt, and was
     /// rebuilt or replaced by an older copy.
-    #[doc(hidden)]
     pub has_salvaged_manifest: bool,
     /// The store's error, if it refuses the listing that reveals an outdated manifest.
-    #[doc(hidden)]
     pub refused_listing: Option<String>,
     /// The list of logs that the log stores.
     list: Arc<LogList>,

@@ -227,7 +227,6 @@ impl DirectorySource {
     ///
     /// # Errors
     /// [`SourceError::Open`]
-    #[doc(hidden)]
     pub fn open_on(disk: Arc<dyn Disk>) -> Result<DirectorySource, SourceError> {
         Ok(DirectorySource::new(DirectoryReader::open_on(disk)?, None))
     }

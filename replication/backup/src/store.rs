@@ -190,14 +190,12 @@ pub trait Store: Send + Sync + fmt::Debug {
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError>;
 
     /// Like [`Store::get`], without the version, which may cost a hash of the content.
-    #[doc(hidden)]
     fn get_content(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(self.get(name)?.map(|(bytes, _)| bytes))
     }
 
     /// When an object got its name or content, in milliseconds since 1970 on the store's clock.
     /// `None` if there is no such object, or the store does not tell.
-    #[doc(hidden)]
     fn written_ms(&self, _name: &str) -> Result<Option<u64>, StoreError> {
         Ok(None)
     }
@@ -251,7 +249,6 @@ pub trait Store: Send + Sync + fmt::Debug {
     }
 
     /// Like [`Store::list`], for the names between two strings.
-    #[doc(hidden)]
     fn list_range(
         &self,
         folder: &str,
@@ -264,19 +261,16 @@ pub trait Store: Send + Sync + fmt::Debug {
     }
 
     /// The free space of the store's disk. `None` if that is unknown, as for a bucket.
-    #[doc(hidden)]
     fn free_bytes(&self) -> Option<u64> {
         None
     }
 
     /// Whether the store may have a quota that only a refused write reveals, as a bucket.
-    #[doc(hidden)]
     fn may_have_quota(&self) -> bool {
         false
     }
 
     /// How many small requests are worth sending at the same time.
-    #[doc(hidden)]
     fn requests_max(&self) -> usize {
         1
     }

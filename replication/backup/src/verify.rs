@@ -62,7 +62,6 @@ pub struct Verified {
     /// restore includes them.
     pub unlisted_objects: u64,
     /// The store's error, if it refuses the listing that reveals an outdated manifest.
-    #[doc(hidden)]
     pub refused_listing: Option<String>,
 }
 

@@ -20,11 +20,6 @@ pub mod text_file;
 pub mod transport;
 pub mod wire;
 
-use cairnlog_protocol::{self as protocol, layout};
-mod setters {
-    pub(crate) use cairnlog_engine::setters;
-}
-
 pub use cairnlog_engine::answers::{Epoch, JobStatus};
 pub use cairnlog_engine::streams::{
     BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,

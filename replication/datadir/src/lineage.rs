@@ -39,14 +39,8 @@ use crate::{cluster_state, lineage_file};
 
 pub use adoption::{Adoption, Choice};
 pub use directories::{move_logs_back, set_aside};
-#[doc(hidden)]
-pub use rollback::check_roll_back;
-pub use rollback::{RolledBack, roll_back};
-#[doc(hidden)]
-pub use rollback_target::RollbackTarget;
-#[doc(hidden)]
-pub use rollback_target::TargetError;
-#[doc(hidden)]
+pub use rollback::{RolledBack, check_roll_back, roll_back};
+pub use rollback_target::{RollbackTarget, TargetError};
 pub use stopped_log::StoppedLog;
 use stopped_log::StoredMembers;
 pub use undo::undo;
@@ -121,7 +115,6 @@ pub enum LineageError {
     )]
     GivenUp,
     /// The log cannot go back to the target of a rollback.
-    #[doc(hidden)]
     #[error(transparent)]
     Target(#[from] TargetError),
 }

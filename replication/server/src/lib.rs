@@ -27,10 +27,8 @@ pub mod frontend;
 #[cfg(test)]
 #[path = "../../tests/common/golden.rs"]
 mod golden_tests;
-pub mod internals;
 mod node;
 mod server;
-mod setters;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod survival;
@@ -38,49 +36,8 @@ mod tables;
 mod ticks;
 mod traffic;
 
-pub use cairnlog_backup as backup;
-use cairnlog_client::{boxed, status, text_file};
-pub use cairnlog_client::{client, transport, wire};
-use cairnlog_datadir::{checked_file, dates_ahead, lineage_file, storage_error, wall_clock};
-pub use cairnlog_datadir::{cluster_state, lineage, producers};
-pub use cairnlog_protocol as protocol;
-use cairnlog_protocol::layout;
-
-pub use cairnlog_engine::answers::{Epoch, JobStatus};
-pub use cairnlog_engine::streams::{
-    BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,
-    NewRecord, OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
-    StreamPlace, StreamSettings, StreamsSummary, TimestampMode,
-};
-pub use cairnlog_engine::{Lsn, LsnRange};
-pub use client::append::Appended;
-pub use client::appender::{AppendAnswers, AppendSubmitter, Appender};
-pub use client::error::{ClientError, ErrorKind, Why};
-pub use client::handle::Client;
-pub use client::options::{Ack, AppendOptions, ClientConfig, ReadOptions, Visibility};
-pub use client::reader::{Reader, Record};
-pub use client::slow_connect::SlowConnect;
-pub use client::streams::{AppendedToStreams, StreamReadOptions, StreamReader, StreamRecord};
 pub use events::{Event, EventKind};
-pub use node::ServerError;
 pub use node::config::{Coordination, ServerConfig};
-pub use protocol::members::MembershipChange;
-pub use protocol::node_id::NodeId;
+pub use node::{ServerError, disk_id, rejoin_advice};
 pub use server::handle::Server;
-pub use status::report::{
-    BackupGap, BackupPeriod, BackupStatus, CertificateReport, FollowerStatus, ListedLog,
-    MismatchStatus, NotedPeriod, Restorability, Role, StandbyStatus, Status, Survival,
-    TokenFileStatus,
-};
-pub use status::streams::{CompactionProgress, SlowConsumer, StreamsStatus, TransactionStatus};
-pub use transport::{
-    CertificateStatus, CongestionControl, PeerLink, TransportError, certificates_in,
-};
-pub use transport::{
-    development_hosts, make_development_certificates, make_development_certificates_for,
-};
-pub use wire::erasure::{
-    BackupErasure, Copies, ErasureProgress, ErasureState, LogErasure, NodeErasure,
-};
-pub use wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome};
-pub use wire::streams::{Claim, ClaimOptions, LogChange, LogLimits, NewLogs};
+pub use server::predecessor::retry_while_in_use;

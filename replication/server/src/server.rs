@@ -32,17 +32,17 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use parking_lot::Mutex;
-
-use crate::node::LocalNode;
-use crate::status::kafka_groups::KafkaGroups;
-use crate::status::report::{ListedLog, Role, Status, TokenFileStatus};
-use crate::status::settings::SharedSettings;
-use crate::traffic::Traffic;
-use crate::traffic::changes::ChangeLog;
+use cairnlog_client::status::kafka_groups::KafkaGroups;
+use cairnlog_client::status::report::{ListedLog, Role, Status, TokenFileStatus};
+use cairnlog_client::status::settings::SharedSettings;
 use logs::Logs;
 use memory::ClientMemory;
+use parking_lot::Mutex;
 use refusals::Refusals;
+
+use crate::node::LocalNode;
+use crate::traffic::Traffic;
+use crate::traffic::changes::ChangeLog;
 
 /// State that the tasks of a server share.
 pub(crate) struct Process {

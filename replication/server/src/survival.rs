@@ -14,10 +14,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use cairnlog_client::status::report::Survival;
+use cairnlog_protocol::members::commit_quorum;
+use cairnlog_protocol::node_id::NodeId;
+
 use crate::driver::voters::{Voter, VoterState, Voters};
-use crate::protocol::members::commit_quorum;
-use crate::protocol::node_id::NodeId;
-use crate::status::report::Survival;
 
 /// The round trips from an election timeout to the first commit: PreVote, vote, the start of the
 /// flow, and its first batch.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     Copier, DirectorySource, RestoreOptions, Source, SourceCheckpoint, SourceError, SourceState,
     Target, read_manifest, verify,
 };
+use cairnlog_engine::replica::LogPosition;
 
 use super::{Fixture, MARKER, config, failing_after, store_at, streams_in};
 

@@ -4,11 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
+use cairnlog_backup::{BackupErasure, BackupError, Kept, Pruned, Store, prune, read_manifest};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamAppend;
-use cairnlog_replication::backup::{
-    BackupErasure, BackupError, Kept, Pruned, Store, prune, read_manifest,
-};
 
 use super::{
     Fixture, MARKER, failing_after, files_in, files_with_marker, hooked, prune_all, store_at,

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     BackupError, Kept, Replaced, Store, StoreError, Version, prune, prune_logs, verify,
 };
+use cairnlog_engine::Lsn;
 
 use super::{Fixture, MARKER, failing_after, files_in, prune_all, store_at};
 

@@ -1,8 +1,8 @@
 //! Backups of streams with holes.
 
+use cairnlog_backup::{RestoreOptions, Target, verify};
 use cairnlog_engine::offline;
 use cairnlog_engine::streams::{KeyOptions, NewRecord, OptionsChange, StreamAppend};
-use cairnlog_replication::backup::{RestoreOptions, Target, verify};
 
 use super::{Fixture, prune_all, streams_in};
 

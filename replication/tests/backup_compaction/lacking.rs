@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairnlog_backup::{Kept, RestoreOptions, lacking_records, prune_logs, read_outline};
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::streams::server::LackingStream;
-use cairnlog_replication::backup::{
-    Kept, RestoreOptions, lacking_records, prune_logs, read_outline,
-};
 
 use super::{Fixture, Streams, streams_in};
 

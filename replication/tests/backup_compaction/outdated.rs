@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::{LogReader, Lsn};
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     Checkpoint, Kept, RestoreError, RestoreOptions, Restored, Verified, prune, restore, verify,
 };
+use cairnlog_engine::{LogReader, Lsn};
 
 use super::{Fixture, hooked, prune_all, streams_in};
 

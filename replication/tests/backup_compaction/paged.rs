@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::recovery::backup_extents;
-use cairnlog_replication::backup::{
+use cairnlog_backup::recovery::backup_extents;
+use cairnlog_backup::{
     Kept, LogBackup, RestoreOptions, Target, prune, prune_logs, read_manifest, read_outline,
     restore, verify,
 };
+use cairnlog_engine::Lsn;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

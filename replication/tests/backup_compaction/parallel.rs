@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::backup::{Copier, Store, verify};
+use cairnlog_backup::{Copier, Store, verify};
 use parking_lot::{Condvar, Mutex};
 
 use super::full::with_dropped_front;

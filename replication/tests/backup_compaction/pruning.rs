@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     BackupError, Copier, DirectorySource, Kept, Manifest, Source, SourceCheckpoint, SourceError,
     SourceState, prune, verify,
 };
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::LogPosition;
 
 use super::copying::erased_ahead_of_its_backup;
 use super::{Fixture, MARKER, failing_after, files_in, hooked, prune_all, store_at};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use cairnlog_replication::backup::{Replaced, Store, StoreError, Version, verify};
+use cairnlog_backup::{Replaced, Store, StoreError, Version, verify};
 
 use super::full::{used_bytes, with_dropped_front};
 use super::{Fixture, Hooked, files_in, prune_all, store_at};

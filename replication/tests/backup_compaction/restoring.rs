@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_backup::{
+    Checkpoint, Copier, DirectorySource, Kept, RestoreError, RestoreOptions, Target, prune, restore,
+};
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Lsn, offline};
 use cairnlog_format::segment::file_name;
-use cairnlog_replication::backup::{
-    Checkpoint, Copier, DirectorySource, Kept, RestoreError, RestoreOptions, Target, prune, restore,
-};
 
 use super::{Fixture, config, hooked, prune_all, store_at, streams_in};
 

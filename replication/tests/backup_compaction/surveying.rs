@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_backup::{Copier, DirectorySource, RestoreOptions, Restored, Store, Target, restore};
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::streams::{StreamReader, StreamSettings};
 use cairnlog_engine::{Log, LogReader, Lsn, offline};
-use cairnlog_replication::backup::{
-    Copier, DirectorySource, RestoreOptions, Restored, Store, Target, restore,
-};
-use cairnlog_replication::events::now_ms;
 
 use super::{Fixture, config, hooked, store_at};
 

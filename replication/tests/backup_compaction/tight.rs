@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use cairnlog_backup::{RestoreError, RestoreOptions, Restored, Target, restore};
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Config, LogReader, Lsn, offline};
-use cairnlog_replication::backup::{RestoreError, RestoreOptions, Restored, Target, restore};
 
 use super::{Fixture, config, hooked, streams_in};
 

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use cairnlog_replication::backup::{open_store, read_manifest};
-use cairnlog_replication::events::{EventKind, now_ms};
+use cairnlog_backup::{open_store, read_manifest};
+use cairnlog_datadir::wall_clock::now_ms;
+use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{Ack, NewLogs, Server, StreamAppend, StreamSettings};
 
 use super::{alone, append, backup_end, client_of, listen_to, take_reasons, url_of};

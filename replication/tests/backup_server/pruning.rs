@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_engine::Config;
-use cairnlog_engine::streams::StreamReader;
-use cairnlog_replication::backup::{
+use cairnlog_backup::{
     BackupUrl, RestoreOptions, directory_of, open_store, read_manifest, restore,
 };
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::StreamReader;
 use cairnlog_replication::{Ack, NewLogs, Server, ServerConfig, StreamAppend, StreamSettings};
 
 use super::{alone, backup_end, client_of, url_of};

@@ -5,10 +5,10 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_backup::recovery::{FolderStart, Folders};
+use cairnlog_backup::{Copier, DirectorySource, Kept, open_store, prune, verify};
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::backup::recovery::{FolderStart, Folders};
-use cairnlog_replication::backup::{Copier, DirectorySource, Kept, open_store, prune, verify};
-use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{BackupStatus, Restorability, Server};
 use serde_json::Value;
 

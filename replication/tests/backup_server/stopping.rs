@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_replication::backup::{logs_in, open_store, read_manifest};
+use cairnlog_backup::{logs_in, open_store, read_manifest};
 use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{
     Ack, AppendOptions, NewLogs, Server, ServerConfig, StreamAppend, StreamSettings,

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_backup::{open_store, read_manifest, verify};
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Config;
-use cairnlog_replication::backup::{open_store, read_manifest, verify};
-use cairnlog_replication::events::now_ms;
 
 use super::{alone, append, backup_end, client_of, url_of};
 use crate::common::clocked::clocked_tests;

@@ -12,16 +12,14 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::errors::OpenError;
-use cairnlog_replication::Role;
-use cairnlog_replication::protocol::node_id::NodeId;
-use cairnlog_replication::transport::{
+use cairnlog_client::transport::{
     ClientConnection, Endpoint, Limits, Security, TransportError, make_development_certificates,
 };
-use cairnlog_replication::wire::messages::LogRead;
-use cairnlog_replication::wire::messages::{Request, Response};
-use cairnlog_replication::wire::request::{Ack, Sequence, Visibility};
-use cairnlog_replication::{Coordination, Server, ServerConfig, ServerError};
+use cairnlog_client::wire::messages::{LogRead, Request, Response};
+use cairnlog_client::wire::request::{Ack, Sequence, Visibility};
+use cairnlog_engine::errors::OpenError;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_replication::{Coordination, Role, Server, ServerConfig, ServerError};
 
 /// Port of the next cluster of this process, below the range that the system assigns to clients.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(7400);

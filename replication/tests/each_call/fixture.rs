@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
+use cairnlog_backup::{BackupError, Copied, Copier, DirectorySource, Store, read_manifest};
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::backup::{
-    BackupError, Copied, Copier, DirectorySource, Store, read_manifest,
-};
 
 use super::content::{Content, Streams};
 use super::store::{FailingStore, MANIFEST, MANIFEST_COPY};

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairnlog_replication::backup::{MemoryStore, Replaced, Store, StoreError, Version};
+use cairnlog_backup::{MemoryStore, Replaced, Store, StoreError, Version};
 use parking_lot::Mutex;
 
 use super::sweep::Faults;

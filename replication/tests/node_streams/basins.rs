@@ -5,12 +5,12 @@ use std::path::Path;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-use cairnlog_replication::frontend::{
-    AccessPolicy, BasinConfig, BasinError, Caller, Permissions, ROOT_BASIN, Token, Tokens,
-};
-use cairnlog_replication::frontend::{NodeStreams, StreamUse};
 use cairnlog_replication::{
     Ack, Client, ClientConfig, NewLogs, Server, ServerConfig, StreamAppend, StreamSettings,
+};
+use cairnlog_server::frontend::{
+    AccessPolicy, BasinConfig, BasinError, Caller, NodeStreams, Permissions, ROOT_BASIN, StreamUse,
+    Token, Tokens,
 };
 
 use super::{append, create, describe, of, texts};

@@ -1,10 +1,9 @@
 //! Describing and reading many streams at once.
 
-use cairnlog_replication::frontend::StreamUse;
-use cairnlog_replication::frontend::{
-    ConsumerFilter, MergeStep, MergedVisitor, RecordView, TOPIC_NOTE,
-};
 use cairnlog_replication::{Ack, OptionsChange, StreamAppend, StreamSettings};
+use cairnlog_server::frontend::{
+    ConsumerFilter, MergeStep, MergedVisitor, RecordView, StreamUse, TOPIC_NOTE,
+};
 
 use super::{create, describe, of, texts};
 use crate::common::clocked::clocked_tests;

@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{NodeStreams, PrefixPosition, StreamUse};
-use cairnlog_replication::frontend::{PrefixRecord, ReadCursor};
+use cairnlog_replication::frontend::{
+    NodeStreams, PrefixPosition, PrefixRecord, ReadCursor, StreamUse,
+};
 use cairnlog_replication::{
     Ack, AppendOptions, AppendedToStreams, ClaimOptions, Client, ClientConfig, ClientError,
     NewLogs, Outcome, Server, StreamAppend, StreamError, StreamSettings,

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use cairnlog_benches::{Result, approximate};
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
 use serde_json::{Value, json};
 
 use crate::records::Random;

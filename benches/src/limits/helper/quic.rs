@@ -1,6 +1,6 @@
 //! Bare QUIC: a client and a server that only transfer bytes.
 //!
-//! All settings that affect speed are the defaults of `cairnlog_replication::transport`: TLS,
+//! All settings that affect speed are the defaults of `cairnlog_client::transport`: TLS,
 //! packets, windows, buffers and offload. The client has no certificate, which affects only the
 //! handshake. Each input line uses a new connection, and connecting does not count.
 
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use cairnlog_benches::Result;
 use cairnlog_benches::latency::{Latencies, Recorder};
 use cairnlog_benches::load::record_of;
-use cairnlog_replication::transport::Limits;
+use cairnlog_client::transport::Limits;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,

@@ -2,8 +2,8 @@
 
 use std::iter;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::streams::NewRecord;
-use cairnlog_replication::events::now_ms;
 use serde_json::json;
 
 const BODY_BYTES: usize = 100;

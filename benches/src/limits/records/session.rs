@@ -8,7 +8,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use cairnlog_benches::Result;
 use cairnlog_benches::target::{Pipeline, Target};
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
 use h2::{RecvStream, SendStream};
 use http::Request;
 use prost::Message;

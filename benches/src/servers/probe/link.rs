@@ -5,7 +5,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use cairnlog_benches::Result;
-use cairnlog_replication::internals::{Limits, bare_endpoint};
+use cairnlog_client::transport::{Limits, bare_endpoint};
 use quinn::{Endpoint, RecvStream, SendStream, VarInt};
 
 /// Longer than the default, because the probe does not reconnect.

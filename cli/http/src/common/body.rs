@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
-use cairnlog_replication::frontend::{IncomingRequest, MemoryBudget, Reservation};
+use cairnlog_server::frontend::{IncomingRequest, MemoryBudget, Reservation};
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};

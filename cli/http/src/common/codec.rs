@@ -3,7 +3,7 @@
 use axum::http::header::ACCEPT_ENCODING;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
-use cairnlog_replication::frontend::MemoryBudget;
+use cairnlog_server::frontend::MemoryBudget;
 
 use super::HttpError;
 use crate::wire::codec::{Codec, DecompressError};

@@ -3,10 +3,10 @@
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode};
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{ClientError, ErrorKind, StreamError};
+use cairnlog_server::frontend::{
     AccessError, ChunkError, MemoryExhausted, NODE_LAGS, PermissionDenied, TokenError,
 };
-use cairnlog_replication::{ClientError, ErrorKind, StreamError};
 use serde_json::{Value, json};
 
 use super::response::header_value;

@@ -13,7 +13,7 @@ pub(super) mod stable;
 use axum::body::Body;
 use axum::http::Response;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     AccessPolicy, Caller, ChunkReader, Encoder, NodeStreams, Permissions, Resources,
 };
 

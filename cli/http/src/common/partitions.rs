@@ -4,8 +4,8 @@
 //! Call a check only after the client's permission is checked: a refusal describes the topic.
 
 use cairnlog_kafka::NamedStream;
-use cairnlog_replication::frontend::{NodeStreams, Operation, StreamUse};
 use cairnlog_replication::{ClientError, Command, Envelope, StreamAppend, StreamInfo};
+use cairnlog_server::frontend::{NodeStreams, Operation, StreamUse};
 
 use super::{Context, HttpError};
 

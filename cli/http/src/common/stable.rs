@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 
 use axum::body::Body;
 use axum::http::{Response, Uri};
-use cairnlog_replication::frontend::{NodeStreams, ReadCursor, RecordView};
 use cairnlog_replication::{Lsn, StreamInfo};
+use cairnlog_server::frontend::{NodeStreams, ReadCursor, RecordView};
 
 use super::HttpError;
 use super::request::query_pairs;

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{Caller, accept_tls};
+use cairnlog_server::frontend::{Caller, accept_tls};
 use futures_util::FutureExt;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode};
 use bytes::Bytes;
-use cairnlog_replication::frontend::Caller;
+use cairnlog_server::frontend::Caller;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use hyper::body::{Body as _, Incoming};
 

@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
-use cairnlog_replication::frontend::{Caller, HandshakeFailure};
+use cairnlog_server::frontend::{Caller, HandshakeFailure};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;

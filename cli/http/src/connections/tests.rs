@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode};
-use cairnlog_replication::frontend::{Caller, HandshakeFailure};
+use cairnlog_server::frontend::{Caller, HandshakeFailure};
 use futures_util::{StreamExt, stream};
 use tokio::net::TcpListener;
 use tokio::time::sleep;

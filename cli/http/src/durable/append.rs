@@ -7,10 +7,10 @@
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, StatusCode};
-use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse};
 use cairnlog_replication::{
     Ack, AppendedToStreams, ClientError, Lsn, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
+use cairnlog_server::frontend::{NodeStreams, Permission, StreamUse};
 
 use super::headers::{self, Continuation, PRODUCER_EPOCH, PRODUCER_SEQ, Producer};
 use super::offset::Offset;

@@ -12,7 +12,7 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use axum::http::{HeaderMap, Response, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     ChunkReader, ChunkRequest, Encoder, MemoryBudget, NodeStreams, Permission, Permissions,
     ReadCursor, RecordView, StreamUse,
 };

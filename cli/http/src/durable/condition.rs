@@ -11,8 +11,8 @@
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{HeaderMap, HeaderName};
-use cairnlog_replication::frontend::{NodeStreams, StreamUse};
 use cairnlog_replication::{Lsn, StreamAppend, StreamInfo};
+use cairnlog_server::frontend::{NodeStreams, StreamUse};
 
 use super::headers::Continuation;
 use super::offset::Offset;

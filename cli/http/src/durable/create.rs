@@ -7,10 +7,10 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HOST, IF_MATCH, LOCATION};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Request, Response, StatusCode};
-use cairnlog_replication::frontend::{Caller, NodeStreams, Permission, StreamUse};
 use cairnlog_replication::{
     Ack, AppendedToStreams, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
+use cairnlog_server::frontend::{Caller, NodeStreams, Permission, StreamUse};
 
 use super::append::offset_after;
 use super::fork::Fork;

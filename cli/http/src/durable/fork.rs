@@ -7,8 +7,8 @@
 use std::ops::ControlFlow;
 
 use axum::http::{HeaderMap, StatusCode};
-use cairnlog_replication::frontend::{NodeStreams, Permission, ReadCursor, RecordView, StreamUse};
 use cairnlog_replication::{ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings};
+use cairnlog_server::frontend::{NodeStreams, Permission, ReadCursor, RecordView, StreamUse};
 
 use super::headers::{self, content_type_of};
 use super::messages::is_message;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     Chunk, ChunkReader, ChunkRequest, MemoryBudget, PollOutcome, StreamUse,
 };
 use tokio::time::Instant;

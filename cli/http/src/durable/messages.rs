@@ -5,7 +5,7 @@
 
 use axum::http::StatusCode;
 use cairnlog_replication::StreamSettings;
-use cairnlog_replication::frontend::{RecordView, decode_utf8};
+use cairnlog_server::frontend::{RecordView, decode_utf8};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 

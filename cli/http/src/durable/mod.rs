@@ -32,8 +32,8 @@ mod read;
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, StatusCode};
 use cairnlog_kafka::NamedStream;
-use cairnlog_replication::frontend::Permission;
 use cairnlog_replication::{Ack, StreamAppend};
+use cairnlog_server::frontend::Permission;
 
 pub(super) use self::producer::ProducerRequest;
 use super::common::partitions::{self, Action};

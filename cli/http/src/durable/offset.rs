@@ -14,8 +14,8 @@
 
 use std::fmt;
 
-use cairnlog_replication::frontend::{Chunk, HistoryPosition, NodeStreams};
 use cairnlog_replication::{ClientError, Epoch, Lsn, StreamInfo};
+use cairnlog_server::frontend::{Chunk, HistoryPosition, NodeStreams};
 
 use crate::common::{HttpError, stable};
 

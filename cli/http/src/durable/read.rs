@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse};
+use cairnlog_server::frontend::{NodeStreams, Permission, StreamUse};
 use chrono::{DateTime, SecondsFormat};
 use futures_util::stream;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairnlog_kafka::operator::Operator;
 use cairnlog_kafka::operator::groups::{GroupRow, ListGroups};
-use cairnlog_replication::frontend::{Permission, Permissions};
+use cairnlog_server::frontend::{Permission, Permissions};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 

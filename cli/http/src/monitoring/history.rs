@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairnlog_health::{Growth, highest, replicas_of};
 use cairnlog_replication::Status;
-use cairnlog_replication::frontend::now_ms;
+use cairnlog_server::frontend::now_ms;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

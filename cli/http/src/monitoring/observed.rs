@@ -1,7 +1,7 @@
 //! A snapshot of a node's state, from which probes, status and metrics are rendered.
 
 use cairnlog_replication::Status;
-use cairnlog_replication::frontend::NodeMonitor;
+use cairnlog_server::frontend::NodeMonitor;
 use serde_json::{Value, json};
 
 /// A snapshot of a node's state.
@@ -56,7 +56,7 @@ impl NodeSnapshot {
 #[cfg(test)]
 mod tests {
     use cairnlog_health::{NodeHealth, samples};
-    use cairnlog_replication::frontend::Permissions;
+    use cairnlog_server::frontend::Permissions;
 
     use super::*;
 

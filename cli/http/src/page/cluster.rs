@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_health::{ClusterHealth, Outlook, SilentServer, Verdict, replicas_of};
-use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
 use cairnlog_replication::{EventKind, Status};
+use cairnlog_server::frontend::{Permission, Permissions, now_ms};
 use serde_json::{Value, json};
 
 use crate::monitoring::Monitor;

@@ -1,7 +1,7 @@
 //! `/page/api/disk`: what fills the disks of all nodes, for `disk.js`.
 
 use axum::http::Uri;
-use cairnlog_replication::frontend::Permissions;
+use cairnlog_server::frontend::Permissions;
 use serde_json::{Value, json};
 
 use super::operator::parameter;

@@ -10,7 +10,7 @@ use cairnlog_kafka::operator::{Operator, OperatorError, OperatorErrorKind, Reque
 use cairnlog_kafka::{
     NamedStream, RESTORING_TYPE, Topic, partition_for_key, stream_of_partition, topic_stream,
 };
-use cairnlog_replication::frontend::{Permission, StreamUse, now_ms};
+use cairnlog_server::frontend::{Permission, StreamUse, now_ms};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

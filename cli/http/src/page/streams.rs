@@ -5,9 +5,7 @@
 use axum::http::Uri;
 use cairnlog_kafka::operator::Operator;
 use cairnlog_kafka::{partition_of_stream, topic_of_stream};
-use cairnlog_replication::frontend::{
-    ConsumerFilter, ConsumerQuery, Permission, StreamUse, TOPIC_NOTE,
-};
+use cairnlog_server::frontend::{ConsumerFilter, ConsumerQuery, Permission, StreamUse, TOPIC_NOTE};
 use serde_json::{Value, json};
 
 use super::operator::{find_topic, log_limits, parameter};

@@ -4,7 +4,7 @@
 
 use axum::http::Uri;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{ConsumerFilter, TreeEntry};
+use cairnlog_server::frontend::{ConsumerFilter, TreeEntry};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 
 use axum::body::Body;
 use axum::http::{Method, Request, Response, StatusCode, Uri};
-use cairnlog_replication::frontend::{BasinConfig, BasinError, BasinInfo};
+use cairnlog_server::frontend::{BasinConfig, BasinError, BasinInfo};
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny};
 use serde_json::{Value, json};

@@ -7,10 +7,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use bytes::Bytes;
-use cairnlog_replication::frontend::{
-    MemoryBudget, ReadCursor, RecordView, Reservation, StreamUse,
-};
 use cairnlog_replication::{Claim, ClaimOptions};
+use cairnlog_server::frontend::{MemoryBudget, ReadCursor, RecordView, Reservation, StreamUse};
 use serde::Deserialize;
 use serde_json::json;
 

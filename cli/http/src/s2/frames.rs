@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use bytes::Bytes;
-use cairnlog_replication::frontend::{IncomingRequest, MemoryBudget};
+use cairnlog_server::frontend::{IncomingRequest, MemoryBudget};
 use futures_util::{Stream, StreamExt};
 use tokio::time::timeout;
 

@@ -4,7 +4,7 @@
 //! uses, or the HTTP status of the error.
 
 use axum::http::Uri;
-use cairnlog_replication::frontend::StreamConfig;
+use cairnlog_server::frontend::StreamConfig;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

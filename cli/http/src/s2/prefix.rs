@@ -13,7 +13,7 @@ use axum::http::{Request, Response, StatusCode};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     MemoryBudget, NodeStreams, Permission, Permissions, PrefixBatch, PrefixPosition, PrefixReader,
     PrefixRecord, Reservation, UnstableRecord, now_ms,
 };

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, Response, StatusCode};
 use cairnlog_replication::StreamAppend;
-use cairnlog_replication::frontend::{Encoder, Permissions, RecordView};
+use cairnlog_server::frontend::{Encoder, Permissions, RecordView};
 use prost::Message;
 use prost::encoding::{self, WireType};
 

@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 use base64::Engine;
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
-use cairnlog_replication::frontend::{Encoder, RecordView};
+use cairnlog_server::frontend::{Encoder, RecordView};
 use serde::{Serialize, Serializer as _};
 use serde_json::json;
 

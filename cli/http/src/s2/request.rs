@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use axum::body::Body;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
-use cairnlog_replication::frontend::ROOT_BASIN;
+use cairnlog_server::frontend::ROOT_BASIN;
 use serde::de::DeserializeOwned;
 
 use super::frames::SESSION;

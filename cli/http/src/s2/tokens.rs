@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode, Uri};
-use cairnlog_replication::frontend::{IssuedToken, Scope, TokenRequest};
+use cairnlog_server::frontend::{IssuedToken, Scope, TokenRequest};
 use chrono::DateTime;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -17,8 +17,8 @@
 
 use std::borrow::Cow;
 
-use cairnlog_replication::frontend::{Operation, Permissions, RecordView};
 use cairnlog_replication::{Command, Envelope, NewRecord, StreamAppend};
+use cairnlog_server::frontend::{Operation, Permissions, RecordView};
 
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::common::HttpError;

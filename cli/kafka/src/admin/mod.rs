@@ -5,7 +5,7 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairnlog_replication::frontend::{Permission, StreamUse};
+use cairnlog_server::frontend::{Permission, StreamUse};
 
 pub(super) use self::settings::{alter_configs, describe_configs, incremental_alter_configs};
 use super::broker::Client;

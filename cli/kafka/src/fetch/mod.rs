@@ -25,7 +25,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Permission, Reservation};
+use cairnlog_server::frontend::{Permission, Reservation};
 use tokio::time::{Instant, sleep_until};
 
 use self::ahead::Filler;

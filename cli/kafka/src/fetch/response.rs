@@ -12,10 +12,10 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
+use cairnlog_server::frontend::{
     MemoryBudget, MergeStep, MergedVisitor, RecordView, Reservation, keep_heap_for_append,
 };
-use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
 use tokio::task::spawn_blocking;
 
 use super::pace::{Pace, Scarcity};

@@ -9,8 +9,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::{LastLook, Permission, Reservation, StreamUse, StreamWatch};
 use cairnlog_replication::{Lsn, StreamInfo};
+use cairnlog_server::frontend::{LastLook, Permission, Reservation, StreamUse, StreamWatch};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::{InTransaction, now_ms};
 use cairnlog_replication::{Ack, ClientError, Epoch};
+use cairnlog_server::frontend::{InTransaction, now_ms};
 use futures_util::future::join_all;
 
 use super::label::Committed;

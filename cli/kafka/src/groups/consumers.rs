@@ -4,7 +4,7 @@
 //! The request is checked, and passed to the coordinator. The response, which may have a new
 //! assignment, waits until the change of the group is stored.
 
-use cairnlog_replication::frontend::Permission;
+use cairnlog_server::frontend::Permission;
 
 use super::Groups;
 use super::members::report_invalid_name;

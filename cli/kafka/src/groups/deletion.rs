@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairnlog_replication::frontend::Permission;
+use cairnlog_server::frontend::Permission;
 
 use super::positions::{
     GroupStreams, code_for_group, has_offsets, move_consumer, partitions_of, store, topic_partition,

@@ -13,8 +13,8 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::frontend::{ConsumerFilter, StreamUse};
 use cairnlog_replication::{ConsumerInfo, StreamAppend, StreamInfo};
+use cairnlog_server::frontend::{ConsumerFilter, StreamUse};
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::label::Committed;

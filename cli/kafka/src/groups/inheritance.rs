@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::future::pending;
 
-use cairnlog_replication::frontend::TransactionQuery;
 use cairnlog_replication::{Epoch, Lsn};
+use cairnlog_server::frontend::TransactionQuery;
 use tokio::time::sleep;
 
 use super::{Groups, TICK_INTERVAL};

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{LeaderNotes, NodeStreams};
 use cairnlog_replication::{ClientError, Epoch};
+use cairnlog_server::frontend::{LeaderNotes, NodeStreams};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::slots::Slots;

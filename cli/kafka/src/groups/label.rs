@@ -4,7 +4,7 @@
 //! cannot express is in a label before the metadata: `[cairnlog.kafka evictable offset=-2]`.
 
 use cairnlog_replication::ConsumerInfo;
-use cairnlog_replication::frontend::KAFKA_LABEL;
+use cairnlog_server::frontend::KAFKA_LABEL;
 
 use crate::names::signed;
 

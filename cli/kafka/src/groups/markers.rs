@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::frontend::{MergeStep, MergedVisitor, RecordView};
 use cairnlog_replication::{Command, StreamInfo};
+use cairnlog_server::frontend::{MergeStep, MergedVisitor, RecordView};
 
 use crate::broker::Client;
 

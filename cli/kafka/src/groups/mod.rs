@@ -39,7 +39,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_replication::Epoch;
-use cairnlog_replication::frontend::ClientConnection;
+use cairnlog_server::frontend::ClientConnection;
 use parking_lot::Mutex;
 use tokio::sync::{
     Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, Semaphore, oneshot, watch,

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::identity;
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{Ack, ConsumerInfo, StreamAppend, StreamInfo};
+use cairnlog_server::frontend::{
     ConsumedStreams, ConsumerFilter, Permission, Requester, StreamUse, TOPIC_NOTE,
 };
-use cairnlog_replication::{Ack, ConsumerInfo, StreamAppend, StreamInfo};
 
 use crate::broker::Client;
 use crate::names::{partition_of_stream, stream_of, topic_of_stream};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::StreamUse;
+use cairnlog_server::frontend::StreamUse;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

@@ -1,6 +1,6 @@
 //! Lists the clients of all front ends, on all nodes.
 
-use cairnlog_replication::frontend::{ClientList, Permission, Permissions};
+use cairnlog_server::frontend::{ClientList, Permission, Permissions};
 use serde::{Deserialize, Serialize};
 
 use super::{Operator, OperatorError, OperatorErrorKind, Request};

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{Frontend, NodeMonitor, Permission, Permissions};
+use cairnlog_server::frontend::{Frontend, NodeMonitor, Permission, Permissions};
 use serde::Serialize;
 use serde_json::{Value, from_value};
 use tokio::runtime::Handle;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use std::time::Instant;
 
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{ClientError, Lsn, StreamInfo};
+use cairnlog_server::frontend::{
     ConsumerFilter, Permission, ReadCursor, RecordView, StreamUse, now_ms,
 };
-use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 use serde::{Deserialize, Serialize};
 
 use super::groups::report::groups_assigned_to;

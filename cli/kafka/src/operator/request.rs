@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use cairnlog_replication::ClientError;
-use cairnlog_replication::frontend::Token;
+use cairnlog_server::frontend::Token;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

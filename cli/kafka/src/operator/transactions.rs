@@ -3,11 +3,11 @@
 //! A client sees the ids that it may use. One that may read all streams sees all ids, as it does in
 //! the status and in the events.
 
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{ClientError, Epoch, Lsn, Outcome, StreamAppend, StreamError};
+use cairnlog_server::frontend::{
     Permission, Permissions, TransactionFault, TransactionInfo, TransactionQuery,
     TransactionRequest, now_ms,
 };
-use cairnlog_replication::{ClientError, Epoch, Lsn, Outcome, StreamAppend, StreamError};
 use serde::{Deserialize, Serialize};
 
 use super::request::Call;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::Reservation;
+use cairnlog_server::frontend::Reservation;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{Reservation, StreamUse};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamError, StreamInfo, TimestampMode,
 };
+use cairnlog_server::frontend::{Reservation, StreamUse};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;

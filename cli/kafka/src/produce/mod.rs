@@ -26,7 +26,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_replication::frontend::{Permission, Reservation, now_ms};
+use cairnlog_server::frontend::{Permission, Reservation, now_ms};
 use futures_util::FutureExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::unconstrained;

@@ -15,8 +15,8 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::LogList;
 use cairnlog_replication::{Ack, ClientError, ErrorKind, Outcome, StreamError};
+use cairnlog_server::frontend::LogList;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::Reservation;
+use cairnlog_server::frontend::Reservation;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 

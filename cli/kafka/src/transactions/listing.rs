@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{Lsn, StreamInfo};
+use cairnlog_server::frontend::{
     Permission, StreamUse, TransactionInfo, TransactionOutcome, TransactionQuery,
 };
-use cairnlog_replication::{Lsn, StreamInfo};
 
 use crate::broker::Client;
 use crate::names::{signed, stream_of};

@@ -13,11 +13,11 @@
 
 mod listing;
 
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{ClientError, Epoch, StreamAppend, StreamError};
+use cairnlog_server::frontend::{
     InTransaction, Permission, ProducerEpoch, StreamUse, TransactionFault, TransactionOutcome,
     TransactionQuery, TransactionRequest,
 };
-use cairnlog_replication::{ClientError, Epoch, StreamAppend, StreamError};
 
 pub(super) use self::listing::{describe_producers, list_transactions};
 use super::broker::Client;

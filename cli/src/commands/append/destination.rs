@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_kafka::{AmbiguousName, Topic, partition_for_key, topic_stream};
-use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{
     Ack, Client, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };

@@ -13,7 +13,7 @@ use std::fmt;
 use std::io::{self, Read};
 use std::ops::ControlFlow;
 
-use cairnlog_replication::internals::{decode_stream, decode_utf8};
+use cairnlog_client::text_file::{decode_stream, decode_utf8};
 use serde::de::IgnoredAny;
 
 use super::encoding;

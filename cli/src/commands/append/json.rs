@@ -11,7 +11,7 @@ use std::fmt;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cairnlog_replication::internals::decode_utf8;
+use cairnlog_client::text_file::decode_utf8;
 use cairnlog_replication::{Envelope, EnvelopeError, NewRecord};
 use serde::de::{Error, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};

@@ -5,10 +5,10 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Instant;
 
+use cairnlog_client::APPENDS_IN_FLIGHT_MAX;
 use cairnlog_engine::RECORD_BYTES_MAX;
 use cairnlog_replication::{
-    APPENDS_IN_FLIGHT_MAX, Ack, AppendOptions, Appender, Client, ClientConfig, StreamAppend,
-    StreamSettings,
+    Ack, AppendOptions, Appender, Client, ClientConfig, StreamAppend, StreamSettings,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::{AbortHandle, JoinHandle, spawn_blocking};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::internals::{CompactionStart, CompactionState, NodeCompaction};
 use cairnlog_replication::{Client, ClientError};
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};

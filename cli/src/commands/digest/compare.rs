@@ -9,7 +9,7 @@ mod retention;
 
 use std::ops::Range;
 
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
 use chrono::SecondsFormat;
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use cairnlog_replication::internals::decode_text;
+use cairnlog_client::text_file::decode_text;
 use chrono::{DateTime, Utc};
 use ring::digest::SHA256;
 

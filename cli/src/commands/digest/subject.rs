@@ -7,12 +7,12 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::{DirectorySource, Source, SourceError, log_source};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_format::stream_runs::RecordOrigin;
 use cairnlog_format::version::LEVEL_STREAMS;
 use cairnlog_health::replicas_of;
-use cairnlog_replication::backup::{DirectorySource, Source, SourceError, log_source};
 use cairnlog_replication::{Status, StreamInfo};
 
 use super::file::{DigestFile, Version};

@@ -7,10 +7,9 @@
 use std::fs::canonicalize;
 use std::sync::Arc;
 
+use cairnlog_backup as backup;
+use cairnlog_backup::{BackupErasure, BackupError, BackupUrl, LogStore, Source, Store};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::{
-    self, BackupErasure, BackupError, BackupUrl, LogStore, Source, Store,
-};
 use cairnlog_replication::{ErasureProgress, ErasureState};
 
 use super::quoted;

@@ -7,13 +7,13 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use cairnlog_backup::{DirectorySource, directories};
+use cairnlog_datadir::dates_ahead::NotedDates;
+use cairnlog_datadir::lineage::only_member_of;
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::KeySearch;
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader};
-use cairnlog_replication::backup::{DirectorySource, directories};
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::internals::NotedDates;
-use cairnlog_replication::lineage::only_member_of;
 use cairnlog_replication::{
     ClientError, NodeId, Server, ServerConfig, ServerError, make_development_certificates,
 };

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::log_source;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::KeySearch;
-use cairnlog_replication::backup::log_source;
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, LogErasure,
     StreamAppend, StreamInfo,

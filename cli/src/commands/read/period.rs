@@ -4,11 +4,11 @@
 //! it arrived, and a period may wrongly begin or end at it. The read then fails, and does not print
 //! a wrong selection.
 
-use cairnlog_replication::backup::directories;
-use cairnlog_replication::events::utc;
-use cairnlog_replication::frontend::is_dated_ahead;
-use cairnlog_replication::internals::{DatesAhead, NotedDates};
+use cairnlog_backup::directories;
+use cairnlog_datadir::dates_ahead::{DatesAhead, NotedDates};
+use cairnlog_datadir::wall_clock::utc;
 use cairnlog_replication::{NotedPeriod, Status};
+use cairnlog_server::frontend::is_dated_ahead;
 
 use super::format::OutputRecord;
 use crate::args::{BY_ARRIVAL, Location, ReadArgs};

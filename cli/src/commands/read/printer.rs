@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
 
 use super::format::{OutputRecord, RecordWriter};
 use super::period::Period;

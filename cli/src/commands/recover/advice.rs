@@ -1,6 +1,6 @@
 //! Names the next step if `recover` cannot restore from the backup.
 
-use cairnlog_replication::backup::{BackupUrl, RestoreError};
+use cairnlog_backup::{BackupUrl, RestoreError};
 
 use crate::commands::restore::restore_failure;
 use crate::exit::Failure;

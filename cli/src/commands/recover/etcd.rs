@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use cairnlog_backup::recovery::Survivor;
 use cairnlog_replication::Coordination;
-use cairnlog_replication::backup::recovery::Survivor;
-use cairnlog_replication::coordination::{ConfigStore, Outcome, Register, Versioned};
+use cairnlog_server::coordination::{ConfigStore, Outcome, Register, Versioned};
 
 use crate::args::ServeArgs;
 use crate::commands::connecting;

@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use cairnlog_replication::backup::recovery::Relation;
+use cairnlog_backup::recovery::Relation;
 
 /// The end of a log without records.
 const EMPTY_LSN: u64 = 1;

@@ -11,12 +11,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use cairnlog_engine::disk::{LOGS_DIRECTORY, sync_directory};
-use cairnlog_replication::NodeId;
-use cairnlog_replication::backup::recovery::{move_logs_back, parked_logs_path};
-use cairnlog_replication::backup::{
+use cairnlog_backup::recovery::{move_logs_back, parked_logs_path};
+use cairnlog_backup::{
     RestoreOptions, Restored, directories, directory_of, has_unfinished_restore, logs_in, restore,
 };
+use cairnlog_engine::disk::{LOGS_DIRECTORY, sync_directory};
+use cairnlog_replication::NodeId;
 
 use super::advice::recovery_failure;
 use super::plan::{Plan, Source};

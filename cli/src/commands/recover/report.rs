@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use cairnlog_replication::backup::recovery::Relation;
+use cairnlog_backup::recovery::Relation;
 use serde_json::{Value, json};
 
 use super::plan::{Facts, InDirectory, LogFacts, Peer, PeerState, Plan, Source};

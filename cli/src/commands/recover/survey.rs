@@ -8,16 +8,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairnlog_backup::recovery::{
+    BackupExtent, Folders, Relation, Survivor, backup_extents, parked_logs_path,
+};
+use cairnlog_backup::{
+    BackupError, BackupPlace, BackupUrl, RestoreError, Store, Target, directory_of,
+};
+use cairnlog_datadir::lineage::go_on_alone;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::offline::leaves_directory_empty;
-use cairnlog_replication::backup::recovery::{
-    BackupExtent, Folders, Relation, Survivor, backup_extents, parked_logs_path,
-};
-use cairnlog_replication::backup::{
-    BackupError, BackupPlace, BackupUrl, RestoreError, Store, Target, directory_of,
-};
-use cairnlog_replication::lineage::go_on_alone;
 
 use super::advice::recovery_failure;
 use super::etcd::EtcdKey;

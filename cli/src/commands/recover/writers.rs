@@ -3,8 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::backup::recovery::{Folders, LastWrite};
-use cairnlog_replication::events::now_ms;
+use cairnlog_backup::recovery::{Folders, LastWrite};
+use cairnlog_datadir::wall_clock::now_ms;
 
 use crate::output::print_message;
 

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::{LogStore, RestoreError, Store, log_source, read_outline};
 use cairnlog_engine::streams::server::{Fate, Generation};
 use cairnlog_health::replicas_of;
 use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
-use cairnlog_replication::backup::{LogStore, RestoreError, Store, log_source, read_outline};
 use cairnlog_replication::{Client, ClientError, StreamError};
 use tokio::runtime::{Builder, Runtime};
 

@@ -9,8 +9,8 @@
 
 use std::io;
 
+use cairnlog_backup::{LogBackup, RestoreError, Target};
 use cairnlog_engine::streams::StreamRecord;
-use cairnlog_replication::backup::{LogBackup, RestoreError, Target};
 
 use super::generations::{self, Choice};
 use super::losses::Losses;

@@ -6,10 +6,10 @@
 //!      Test: `each_printed_point_selects_its_generation`.
 //!  GENERATIONS-2. A printed flag restores every record of its generation. Same test.
 
+use cairnlog_backup::Target;
 use cairnlog_engine::streams::RESERVED_PREFIX;
 use cairnlog_engine::streams::server::{Fate, Generation};
 use cairnlog_kafka::{RESTORING_TYPE, Topic};
-use cairnlog_replication::backup::Target;
 
 use super::losses::Losses;
 use super::search::{Found, Search};

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use cairnlog_backup::Target;
 use cairnlog_engine::LsnRange;
 use cairnlog_engine::streams::server::{AbsentRecords, Fate, Unseen, UnseenCause};
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::backup::Target;
 
 use super::generations::{Choice, flag_for, time_of};
 use super::search::{Found, Search, SearchedLog};

@@ -2,7 +2,7 @@
 //!
 //! Bounds: memory for [`BYTES_MAX`] of records, and one more record.
 
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, ErrorKind, OptionsChange, StreamAppend, StreamInfo,
     StreamOptions, StreamSettings,

@@ -3,10 +3,10 @@
 
 use std::ops::Range;
 
+use cairnlog_backup::directories;
 use cairnlog_engine::streams::server::{AbsentRecords, UnseenCause, list_deletions};
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamReader};
 use cairnlog_engine::{LogReader, Lsn};
-use cairnlog_replication::backup::directories;
 use cairnlog_replication::{StreamError, StreamInfo};
 
 use super::losses::Losses;

@@ -11,9 +11,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use cairnlog_backup::{BackupPlace, RestoreError, Target};
 use cairnlog_engine::offline::leaves_directory_empty;
 use cairnlog_engine::{LogReader, Lsn};
-use cairnlog_replication::backup::{BackupPlace, RestoreError, Target};
 
 use super::reader_if_usable;
 use crate::args::{RestoreArgs, user_folder};

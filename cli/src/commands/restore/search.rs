@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_backup::{BackupUrl, LogBackup, Replayed, RestoreError, Target};
 use cairnlog_engine::streams::RESERVED_PREFIX;
 use cairnlog_engine::streams::server::{Fate, Generation, StreamHistory};
 use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::backup::{BackupUrl, LogBackup, Replayed, RestoreError, Target};
 
 use super::restore_failure;
 use super::selection::{Wanted, perhaps_deleted};

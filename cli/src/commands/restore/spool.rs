@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use cairnlog_engine::disk::free_bytes;
 use cairnlog_engine::streams::{Envelope, StreamRecord};
 use cairnlog_format::packed::{pack_object, unpack_object, unpacked_bytes};
-use cairnlog_replication::internals::disk_id;
+use cairnlog_server::disk_id;
 use indicatif::BinaryBytes;
 use tempfile::TempDir;
 

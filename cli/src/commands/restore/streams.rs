@@ -4,8 +4,8 @@
 //! and stream times. A copy is numbered from 0, without gaps. Settings and options are copied, but
 //! not consumer positions, commands, the fencing token, or the streams below `__cairnlog/`.
 
+use cairnlog_backup::Replayed;
 use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::Replayed;
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, NewRecord, OptionsChange, StreamAppend, StreamError,
     StreamInfo,

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(feature = "etcd")]
-use cairnlog_replication::coordination::EtcdStore;
-use cairnlog_replication::frontend::ListenerTls;
 use cairnlog_replication::{Coordination, ServerConfig};
+#[cfg(feature = "etcd")]
+use cairnlog_server::coordination::EtcdStore;
+use cairnlog_server::frontend::ListenerTls;
 
 use super::address::resolve_loopback;
 use crate::args::{self, ServeArgs, Switch, add_variables_note};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairnlog_http::HttpServerConfig;
 use cairnlog_kafka::{BrokerConfig, Listener, PROTOCOL, Retention, Running};
 use cairnlog_replication::ServerConfig;
-use cairnlog_replication::frontend::{ListenerTls, NodeMonitor, NodeStreams};
+use cairnlog_server::frontend::{ListenerTls, NodeMonitor, NodeStreams};
 use tokio::runtime::Handle;
 
 use super::log::EventLog;

@@ -22,11 +22,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use cairnlog_datadir::wall_clock::{now_ms, utc};
 use cairnlog_replication::NodeId;
-use cairnlog_replication::events::queue::queue;
-use cairnlog_replication::events::{
-    Entry, Event, EventKind, EventSender, Level, Value, now_ms, utc,
-};
+use cairnlog_server::events::queue::queue;
+use cairnlog_server::events::{Entry, Event, EventKind, EventSender, Level, Value};
 use parking_lot::Mutex;
 use serde_json::json;
 

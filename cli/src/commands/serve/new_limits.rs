@@ -13,8 +13,8 @@ use cairnlog_engine::disk::sync_directory;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::events::EventSender;
-use cairnlog_replication::frontend::NodeMonitor;
+use cairnlog_server::events::EventSender;
+use cairnlog_server::frontend::NodeMonitor;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

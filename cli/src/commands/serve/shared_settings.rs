@@ -6,8 +6,8 @@
 #[cfg(test)]
 mod tests;
 
-use cairnlog_replication::frontend::NodeMonitor;
-use cairnlog_replication::internals::SharedSettings;
+use cairnlog_client::status::settings::SharedSettings;
+use cairnlog_server::frontend::NodeMonitor;
 
 use crate::args::{Coordination, ServeArgs};
 

@@ -14,8 +14,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairnlog_health::{ClusterHealth, Kind, format_estimate};
-use cairnlog_replication::frontend::IN_SYNC_MS;
 use cairnlog_replication::{Status, Survival};
+use cairnlog_server::frontend::IN_SYNC_MS;
 
 use super::{Response, catch_up, print_failures, query_each, query_other_members, statuses};
 use crate::args::CanStopArgs;

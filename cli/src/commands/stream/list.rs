@@ -8,8 +8,8 @@
 
 use std::path::Path;
 
+use cairnlog_backup::directories;
 use cairnlog_health::{format_log_numbers, replicas_of};
-use cairnlog_replication::backup::directories;
 use cairnlog_replication::{Client, StreamInfo};
 use futures_util::future::join_all;
 use tokio::time::timeout;

@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::path::Path;
 
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_engine::{Config, Lsn};
 use cairnlog_health::format_log_numbers;
-use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{Client, StreamAppend, StreamInfo};
 use tokio::runtime::Runtime;
 

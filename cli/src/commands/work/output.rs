@@ -7,7 +7,8 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-use cairnlog_replication::internals::{FRAME_BYTES_MAX, RECORDS_MAX};
+use cairnlog_client::wire::frame::FRAME_BYTES_MAX;
+use cairnlog_client::wire::request::RECORDS_MAX;
 use rustix::io::Errno;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::timeout;

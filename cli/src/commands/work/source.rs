@@ -3,8 +3,8 @@
 //! A topic can grow, and a stream can become one. So the worker finds its source again and again.
 
 use cairnlog_kafka::{NamedStream, Topic, partition_of_stream, stream_of_partition, topic_stream};
-use cairnlog_replication::frontend::TOPIC_NOTE;
 use cairnlog_replication::{ClaimOptions, Client};
+use cairnlog_server::frontend::TOPIC_NOTE;
 
 use crate::args::WorkArgs;
 use crate::commands::partitions::{describe_on_servers, resolve_on_servers, unknown_topic};

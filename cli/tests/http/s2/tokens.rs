@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
-use cairnlog_replication::events::now_ms;
+use cairnlog_datadir::wall_clock::now_ms;
 use chrono::DateTime;
 use serde_json::{Value, json};
 

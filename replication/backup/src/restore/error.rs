@@ -73,7 +73,6 @@ pub enum RestoreError {
 
 impl RestoreError {
     /// Whether the store has failed in a way that says nothing about the backup.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_pass(&self) -> bool {
         matches!(self, RestoreError::Backup(BackupError::Store(error)) if error.may_pass())

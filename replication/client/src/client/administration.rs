@@ -7,13 +7,14 @@ use super::retry::Idempotence;
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::Request;
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
 impl Client {
     /// Passes `body` to the handler of any server, and returns its response.
     ///
     /// # Errors
     /// No server has responded. A request whose outcome is
     /// unknown is not repeated.
-    #[doc(hidden)]
     pub async fn administer(&self, body: String) -> Result<String, ClientError> {
         let request = Request::json(JsonRequest::Administer { body, needs_leader: false });
         let mut route = self.cluster.route_from_last_server();

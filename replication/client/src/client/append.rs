@@ -20,7 +20,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::members::commit_quorum;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -29,13 +33,10 @@ use super::net::Lane;
 use super::options::{Ack, Numbering};
 use super::producers::{OwnProducer, UncommittedEnd};
 use super::retry::Idempotence;
-use crate::protocol::members::commit_quorum;
-use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
 use crate::wire::messages::Response;
 use crate::wire::request::{Outcome, RECORDS_MAX, Reason, Sequence};
 use crate::wire::request_codec::{COUNT_BYTES, append_frame_bytes, encode_append};
-use crate::{Epoch, Lsn, LsnRange};
 
 /// The result of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -14,7 +15,6 @@ use super::error::ClientError;
 use super::handle::Client;
 use super::retry::Idempotence;
 use super::stream_reader::{StreamReadOptions, StreamRecord};
-use crate::Epoch;
 use crate::wire::claims::{ClaimsPage, HeldClaim, PassClaims, RenewClaim, TakeClaim};
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{Request, Response};
@@ -116,6 +116,77 @@ impl Client {
         }
     }
 
+    async fn claim_in_this_log(
+        &self,
+        wanted: &ClaimOptions,
+        wait: Duration,
+    ) -> Result<Option<Claim>, ClientError> {
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        let request = JsonRequest::TakeClaim(TakeClaim::new(wanted, wait_ms));
+        let held: Option<HeldClaim> = self.request_about_claims(&request).await?;
+        match held.map(Claim::from) {
+            Some(claim) if wanted.partitions.is_some() && !wanted.selects(&claim.stream) => {
+                // If the release fails, the claim expires.
+                let _ = self.keep_claim_in_this_log(&claim, 0).await;
+                Err(ClientError::retryable(format!(
+                    "cannot claim the records of a topic: the leader runs a version that takes the \
+                     stream {:?} for a partition. Upgrade all nodes",
+                    claim.stream
+                )))
+            }
+            claim => Ok(claim),
+        }
+    }
+
+    async fn read_claimed(&self, claim: &Claim) -> Result<Vec<StreamRecord>, ClientError> {
+        let mut options = StreamReadOptions::default().with_from(claim.first).with_to(claim.to);
+        options.min_lsn = Some(claim.last_lsn.next());
+        // The leader has found these records stable, and a follower may not know that yet.
+        options.stable = false;
+        let mut reader = self.read_stream(&claim.stream, options).await?;
+        let mut records = Vec::new();
+        while let Some(record) = reader.next_record().await? {
+            if record.record.envelope().command().is_none() {
+                records.push(record);
+            }
+        }
+        if reader.next_sequence() != Some(claim.to) {
+            return Err(ClientError::retryable(
+                "the claimed records were deleted before they could be read",
+            ));
+        }
+        Ok(records)
+    }
+
+    /// Renews a claim for `seconds` from now on. 0 releases the records, which does not count as a
+    /// failed attempt. Returns false if the records were committed, or another worker has claimed
+    /// them since.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
+        claim.check_lengths().map_err(ClientError::Stream)?;
+        match self.logs {
+            Some(_) => {
+                self.of_stream(&claim.stream).await?.keep_claim_in_this_log(claim, seconds).await
+            }
+            None => self.keep_claim_in_this_log(claim, seconds).await,
+        }
+    }
+
+    async fn request_about_claims<T: DeserializeOwned>(
+        &self,
+        request: &JsonRequest,
+    ) -> Result<T, ClientError> {
+        let idempotence = Idempotence::of_json(request);
+        let request = Request::json(request.clone());
+        self.cluster.request_from_leader(&request, idempotence, decode).await
+    }
+}
+
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
+impl Client {
     /// The records of a claim. `None` if the claim has gained a hole, and must be taken again.
     pub async fn read_or_release(
         &self,
@@ -188,64 +259,6 @@ impl Client {
         }
     }
 
-    async fn claim_in_this_log(
-        &self,
-        wanted: &ClaimOptions,
-        wait: Duration,
-    ) -> Result<Option<Claim>, ClientError> {
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let request = JsonRequest::TakeClaim(TakeClaim::new(wanted, wait_ms));
-        let held: Option<HeldClaim> = self.request_about_claims(&request).await?;
-        match held.map(Claim::from) {
-            Some(claim) if wanted.partitions.is_some() && !wanted.selects(&claim.stream) => {
-                // If the release fails, the claim expires.
-                let _ = self.keep_claim_in_this_log(&claim, 0).await;
-                Err(ClientError::retryable(format!(
-                    "cannot claim the records of a topic: the leader runs a version that takes the \
-                     stream {:?} for a partition. Upgrade all nodes",
-                    claim.stream
-                )))
-            }
-            claim => Ok(claim),
-        }
-    }
-
-    async fn read_claimed(&self, claim: &Claim) -> Result<Vec<StreamRecord>, ClientError> {
-        let mut options = StreamReadOptions::default().with_from(claim.first).with_to(claim.to);
-        options.min_lsn = Some(claim.last_lsn.next());
-        // The leader has found these records stable, and a follower may not know that yet.
-        options.stable = false;
-        let mut reader = self.read_stream(&claim.stream, options).await?;
-        let mut records = Vec::new();
-        while let Some(record) = reader.next_record().await? {
-            if record.record.envelope().command().is_none() {
-                records.push(record);
-            }
-        }
-        if reader.next_sequence() != Some(claim.to) {
-            return Err(ClientError::retryable(
-                "the claimed records were deleted before they could be read",
-            ));
-        }
-        Ok(records)
-    }
-
-    /// Renews a claim for `seconds` from now on. 0 releases the records, which does not count as a
-    /// failed attempt. Returns false if the records were committed, or another worker has claimed
-    /// them since.
-    ///
-    /// # Errors
-    /// No leader was found before the deadline.
-    pub async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
-        claim.check_lengths().map_err(ClientError::Stream)?;
-        match self.logs {
-            Some(_) => {
-                self.of_stream(&claim.stream).await?.keep_claim_in_this_log(claim, seconds).await
-            }
-            None => self.keep_claim_in_this_log(claim, seconds).await,
-        }
-    }
-
     /// Renews or releases a claim in the log of this client.
     pub async fn keep_claim_in_this_log(
         &self,
@@ -267,15 +280,6 @@ impl Client {
         let request =
             Request::json(JsonRequest::PassClaims(PassClaims { epoch: epoch.get(), skip }));
         self.cluster.request_from_server(address, &request).await.and_then(decode)
-    }
-
-    async fn request_about_claims<T: DeserializeOwned>(
-        &self,
-        request: &JsonRequest,
-    ) -> Result<T, ClientError> {
-        let idempotence = Idempotence::of_json(request);
-        let request = Request::json(request.clone());
-        self.cluster.request_from_leader(&request, idempotence, decode).await
     }
 }
 

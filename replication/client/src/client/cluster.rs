@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep};
 
 use self::connections::ConnectLock;
 pub(super) use self::requests::{check_response, decode_and_check, explain_old_version};
+use cairnlog_engine::answers::Epoch;
+
 use super::error::ClientError;
 use super::leader_watch::{LeaderChange, watch_leaders};
 use super::lineages::KnownLogs;
@@ -30,7 +32,6 @@ use super::options::ClientConfig;
 use super::producers::Producers;
 use super::retry::Route;
 use super::suspension::Suspensions;
-use crate::Epoch;
 
 /// If a DNS name resolves to several nodes, the minimum time between two switches to another of
 /// them. It avoids constant reconnecting while the cluster has no leader.

@@ -1,18 +1,20 @@
 //! The requests of `cairnlog compact --server`, which are not covered by semantic versioning.
 
+use cairnlog_engine::Lsn;
+
 use super::error::ClientError;
 use super::handle::Client;
-use crate::Lsn;
 use crate::wire::compaction::{CompactionStart, NodeCompaction};
 use crate::wire::json::JsonRequest;
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
 impl Client {
     /// Turns compaction on for this client's log, if its backup has reached `backup_lsn`. `None`
     /// stands for the start of the newest segment.
     ///
     /// # Errors
     /// There is no leader, or a node may not support compaction.
-    #[doc(hidden)]
     pub async fn start_compaction(
         &self,
         backup_lsn: Option<Lsn>,
@@ -25,7 +27,6 @@ impl Client {
     ///
     /// # Errors
     /// There is no leader.
-    #[doc(hidden)]
     pub async fn continue_compaction(
         &self,
         end_lsn: Lsn,

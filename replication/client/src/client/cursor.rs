@@ -15,11 +15,13 @@
 //!
 //! Bounds: none; a cursor holds no records.
 
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::{Lsn, LsnRange};
+
 use super::options::{ReadOptions, Visibility};
 use super::record::Record;
 use crate::wire::messages::LogRead;
 use crate::wire::request::Reason;
-use crate::{Epoch, Lsn, LsnRange};
 
 /// Which records a reader has returned, and which it still has to return.
 #[derive(Debug)]

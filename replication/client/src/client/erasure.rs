@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::KeySearch;
 use serde::de::DeserializeOwned;
 
 use super::error::ClientError;
 use super::handle::Client;
 use super::streams::decode_json;
-use crate::Lsn;
 use crate::wire::erasure::{Copies, LogErasure, NodeErasure};
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::Request;
@@ -82,12 +82,15 @@ impl Client {
     pub async fn branches_keeping_any(&self) -> Result<Vec<String>, ClientError> {
         self.request_about_streams(&JsonRequest::BranchesKeeping { stream: None }).await
     }
+}
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
+impl Client {
     /// Lets the leader of a stream's log take one step in finding or removing the records of a key.
     ///
     /// # Errors
     /// A record with the key has to stay, or there is no leader.
-    #[doc(hidden)]
     pub async fn search_key(
         &self,
         search: &KeySearch,

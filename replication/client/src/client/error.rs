@@ -6,19 +6,18 @@
 //! `handle` check that.
 
 use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::node_id::NodeId;
 
-use crate::protocol::node_id::NodeId;
 use crate::wire::history::resume_point;
 use crate::wire::request::{Failure, Outcome, Reason, UPGRADE_ADVICE};
 use crate::wire::streams::StreamRefusal;
-use crate::{Lsn, LsnRange};
 
 /// The cause of an error: see [`ClientError::kind`] and the error's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Why {
     /// What the server reported, or what the client found itself: an invalid request, a missed
     /// deadline, or another leader. `None` for other failures of the client or the network.
-    #[doc(hidden)]
     pub reason: Option<Reason>,
     /// The message.
     pub text: String,
@@ -159,7 +158,6 @@ impl ClientError {
     }
 
     /// What the server reported. Prefer [`ClientError::kind`], whose type may gain variants.
-    #[doc(hidden)]
     #[must_use]
     pub fn reason(&self) -> Option<&Reason> {
         match self {

@@ -4,6 +4,9 @@
 
 use std::sync::Arc;
 
+use cairnlog_engine::Lsn;
+use cairnlog_protocol::members::MembershipChange;
+
 use super::append::{AppendHeader, Appended, append_at_leader, decode_appended};
 use super::appender::Appender;
 use super::cluster::Cluster;
@@ -15,8 +18,6 @@ use super::options::{Ack, AppendOptions, ClientConfig, ReadOptions};
 use super::reader::Reader;
 use super::retry::Idempotence;
 use super::{address, time_search};
-use crate::Lsn;
-use crate::protocol::members::MembershipChange;
 use crate::transport::{Caller, Endpoint, Limits, Security};
 use crate::wire::messages::{Request, Response};
 
@@ -62,28 +63,6 @@ impl Client {
         let client = Client::connect_with_dialer(config, Box::new(dial)).await?;
         let logs = Some(Arc::new(Logs::new(endpoint, &client.cluster)));
         Ok(Client { logs, ..client })
-    }
-
-    /// A client that uses the endpoint of a server, and connects when it is first used. With
-    /// [`LeaderSource::OwnNode`], the server must call [`Client::record_leader`] for each leader.
-    pub fn of_endpoint(
-        config: ClientConfig,
-        endpoint: Endpoint,
-        leader_source: LeaderSource,
-    ) -> Client {
-        let tls_folder = config.tls_folder.clone();
-        let endpoint = endpoint.calling_as(Caller::Node);
-        let cluster = Cluster::new(config, Box::new(Quic { endpoint, tls_folder }));
-        if leader_source == LeaderSource::OwnNode {
-            cluster.disable_leader_watch();
-        }
-        Client { cluster: Arc::new(cluster), logs: None }
-    }
-
-    /// Records the new leader, and redirects requests that are waiting for an earlier leader.
-    pub fn record_leader(&self, leader: LeaderChange) {
-        self.cluster.record_leader(&leader.address, leader.epoch);
-        self.cluster.handle_leader_change(leader);
     }
 
     pub(super) async fn connect_with_dialer(
@@ -221,6 +200,38 @@ impl Client {
         self.cluster.request_from_server(server, request).await.and_then(decode_json_text)
     }
 
+    /// Closes the connections and waits briefly for the servers to notice. Other clones of this
+    /// client, its appenders and its readers fail from then on.
+    pub async fn close(self) {
+        self.cluster.close().await;
+    }
+}
+
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
+impl Client {
+    /// A client that uses the endpoint of a server, and connects when it is first used. With
+    /// [`LeaderSource::OwnNode`], the server must call [`Client::record_leader`] for each leader.
+    pub fn of_endpoint(
+        config: ClientConfig,
+        endpoint: Endpoint,
+        leader_source: LeaderSource,
+    ) -> Client {
+        let tls_folder = config.tls_folder.clone();
+        let endpoint = endpoint.calling_as(Caller::Node);
+        let cluster = Cluster::new(config, Box::new(Quic { endpoint, tls_folder }));
+        if leader_source == LeaderSource::OwnNode {
+            cluster.disable_leader_watch();
+        }
+        Client { cluster: Arc::new(cluster), logs: None }
+    }
+
+    /// Records the new leader, and redirects requests that are waiting for an earlier leader.
+    pub fn record_leader(&self, leader: LeaderChange) {
+        self.cluster.record_leader(&leader.address, leader.epoch);
+        self.cluster.handle_leader_change(leader);
+    }
+
     /// Requests a membership change from the leader, and retries until it is done.
     pub async fn request_membership_change(
         &self,
@@ -228,12 +239,6 @@ impl Client {
     ) -> Result<String, ClientError> {
         let request = Request::ChangeMember(change);
         self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json_text).await
-    }
-
-    /// Closes the connections and waits briefly for the servers to notice. Other clones of this
-    /// client, its appenders and its readers fail from then on.
-    pub async fn close(self) {
-        self.cluster.close().await;
     }
 }
 

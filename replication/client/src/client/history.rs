@@ -6,6 +6,9 @@
 
 use std::sync::Arc;
 
+use cairnlog_engine::Lsn;
+use cairnlog_protocol::epoch_list::EpochList;
+use cairnlog_protocol::history::History;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -13,9 +16,6 @@ use super::error::ClientError;
 use super::handle::Client;
 use super::retry::Idempotence;
 use super::streams::decode_json;
-use crate::Lsn;
-use crate::protocol::epoch_list::EpochList;
-use crate::protocol::history::History;
 use crate::wire::history::ResumeOffset;
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::Request;
@@ -77,6 +77,8 @@ impl Cluster {
     }
 }
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
 impl Client {
     /// The history of the log on the leader.
     pub async fn history(&self) -> Result<History, ClientError> {

@@ -15,12 +15,12 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, decode_and_check};
 use super::error::{ClientError, Why};
-use crate::Epoch;
-use crate::protocol::node_id::NodeId;
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::Reason;
 

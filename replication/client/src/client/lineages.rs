@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::lineages::Lineages;
+use cairnlog_protocol::lineages::Lineages;
 
 /// Maximum number of logs.
 const LOGS_MAX: usize = 16;

@@ -26,6 +26,8 @@ pub struct LogParts {
     has_searched_leader: bool,
 }
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
 impl Client {
     /// Begins to copy the log. Any node can serve it, but the leader is tried first: others may
     /// lack the newest records. The calls of the result block, and need a running Tokio runtime:

@@ -117,19 +117,6 @@ impl Client {
         }
     }
 
-    /// The client of the log that has a stream.
-    ///
-    /// # Errors
-    /// As for [`stream_info`](Self::stream_info).
-    #[doc(hidden)]
-    pub async fn of_stream(&self, stream: &str) -> Result<Client, ClientError> {
-        self.in_log_of_stream(stream, |client| async move {
-            client.stream_info_in_this_log(stream).await?;
-            Ok(client)
-        })
-        .await
-    }
-
     /// The clients of all logs that can have streams below a prefix, starting with a random one. If
     /// the program has chosen a log, only the client of that log.
     pub(super) async fn clients_for_prefix(&self, prefix: &str) -> Vec<Client> {
@@ -144,14 +131,6 @@ impl Client {
         let first = Cluster::random() % numbers.len() as u64;
         numbers.rotate_left(usize::try_from(first).unwrap_or(0));
         numbers.into_iter().map(|log| self.for_log(logs, log)).collect()
-    }
-
-    /// The list of logs, according to the leader.
-    #[doc(hidden)]
-    pub async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
-        let (list, _is_newest): (LogList, bool) =
-            self.request_about_streams(&JsonRequest::Logs).await?;
-        Ok(list)
     }
 
     /// The numbers of all logs, according to the leader.
@@ -170,42 +149,6 @@ impl Client {
     /// Log 1, which has the list of logs, had no leader before the deadline.
     pub async fn logs_for_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
         Ok(log_numbers_for_prefix(&self.fetch_log_list().await?, prefix))
-    }
-
-    /// Waits up to `wait` until a log that can have streams with this prefix has another commit LSN
-    /// than in `seen`, and updates `seen`. Returns false only if all their leaders have confirmed
-    /// that nothing has changed.
-    #[doc(hidden)]
-    pub async fn wait_for_commit(
-        &self,
-        prefix: &str,
-        seen: &mut BTreeMap<u32, Lsn>,
-        wait: Duration,
-    ) -> bool {
-        let Ok(mut silent_logs) = self.logs_for_prefix(prefix).await else { return true };
-        let deadline = Instant::now() + wait;
-        let (sender, mut reports) = mpsc::unbounded_channel();
-        let mut watches = JoinSet::new();
-        for &log in &silent_logs {
-            let client = self.of_log(log);
-            let sender = sender.clone();
-            watches.spawn(async move {
-                // The send fails only after the wait has ended.
-                client.watch_commits(|committed| _ = sender.send((log, committed.lsn))).await
-            });
-        }
-        loop {
-            tokio::select! {
-                Some((log, lsn)) = reports.recv() => {
-                    if seen.insert(log, lsn) != Some(lsn) {
-                        return true;
-                    }
-                    silent_logs.retain(|silent| *silent != log);
-                }
-                _ = watches.join_next() => return true,
-                () = sleep_until(deadline) => return !silent_logs.is_empty(),
-            }
-        }
     }
 
     /// As [`list_streams`](Self::list_streams), for one log. It works while other logs are down.
@@ -263,6 +206,64 @@ impl Client {
     pub(super) fn redirect_target(&self, error: &ClientError) -> Option<Arc<Cluster>> {
         let ClientError::Stream(StreamError::InLog { log, .. }) = error else { return None };
         Some(self.logs.as_ref()?.cluster(*log, &self.cluster))
+    }
+}
+
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
+impl Client {
+    /// The client of the log that has a stream.
+    ///
+    /// # Errors
+    /// As for [`stream_info`](Self::stream_info).
+    pub async fn of_stream(&self, stream: &str) -> Result<Client, ClientError> {
+        self.in_log_of_stream(stream, |client| async move {
+            client.stream_info_in_this_log(stream).await?;
+            Ok(client)
+        })
+        .await
+    }
+
+    /// The list of logs, according to the leader.
+    pub async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
+        let (list, _is_newest): (LogList, bool) =
+            self.request_about_streams(&JsonRequest::Logs).await?;
+        Ok(list)
+    }
+
+    /// Waits up to `wait` until a log that can have streams with this prefix has another commit LSN
+    /// than in `seen`, and updates `seen`. Returns false only if all their leaders have confirmed
+    /// that nothing has changed.
+    pub async fn wait_for_commit(
+        &self,
+        prefix: &str,
+        seen: &mut BTreeMap<u32, Lsn>,
+        wait: Duration,
+    ) -> bool {
+        let Ok(mut silent_logs) = self.logs_for_prefix(prefix).await else { return true };
+        let deadline = Instant::now() + wait;
+        let (sender, mut reports) = mpsc::unbounded_channel();
+        let mut watches = JoinSet::new();
+        for &log in &silent_logs {
+            let client = self.of_log(log);
+            let sender = sender.clone();
+            watches.spawn(async move {
+                // The send fails only after the wait has ended.
+                client.watch_commits(|committed| _ = sender.send((log, committed.lsn))).await
+            });
+        }
+        loop {
+            tokio::select! {
+                Some((log, lsn)) = reports.recv() => {
+                    if seen.insert(log, lsn) != Some(lsn) {
+                        return true;
+                    }
+                    silent_logs.retain(|silent| *silent != log);
+                }
+                _ = watches.join_next() => return true,
+                () = sleep_until(deadline) => return !silent_logs.is_empty(),
+            }
+        }
     }
 }
 

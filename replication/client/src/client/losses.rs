@@ -80,9 +80,12 @@ impl Client {
         }
         Ok(lost)
     }
+}
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
+impl Client {
     /// The client of the log that has this idempotent append.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_append(&self, appended: &Appended) -> Client {
         appended.origin.map_or_else(|| self.clone(), |origin| self.of_log(origin.log))

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::{Lsn, setters};
+
 use super::error::ClientError;
 use super::slow_connect::SlowConnect;
-use crate::Lsn;
-use crate::setters::setters;
 use crate::transport::Caller;
 use crate::wire::request::{self, Sequence};
 
@@ -125,7 +125,6 @@ impl ClientConfig {
     }
 
     /// Lets the client use the few connections that servers reserve for operators' commands.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_operator(mut self) -> ClientConfig {
         self.caller = Caller::Operator;

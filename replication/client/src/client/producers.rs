@@ -12,12 +12,13 @@
 //! Bounds: [`IDLE_MAX`] idle producers.
 
 use bytes::Bytes;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::{Lsn, LsnRange};
 use parking_lot::Mutex;
 
 use super::error::ClientError;
 use super::options::{Ack, Numbering};
 use crate::wire::request::Sequence;
-use crate::{Epoch, Lsn, LsnRange};
 
 /// Number of idle producers kept: 64 bytes each, 256 KiB in total. The pool is large because the
 /// servers remember a limited number of producers: each new one may evict an old one, whose retries

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
+use cairnlog_protocol::epoch_list::EpochList;
+use cairnlog_protocol::history::History;
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, decode_and_check};
 use super::error::ClientError;
 use super::net::Lane;
 use super::retry::Route;
-use crate::protocol::epoch_list::EpochList;
-use crate::protocol::history::History;
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::Outcome;
 

@@ -31,14 +31,15 @@ use super::history::server_lacks_history;
 use super::options::{ReadOptions, Visibility};
 use super::read_lane::{AtEnd, ReadLane};
 pub use super::record::Record;
+use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::history::History;
+
 use super::seen_epochs::SeenEpochs;
 use crate::boxed::BoxFuture;
-use crate::protocol::history::History;
 use crate::wire::gaps::gap_of;
 use crate::wire::history::{failed_over_message, log_changed_message};
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::{Outcome, Reason, WireRecord};
-use crate::{Lsn, LsnRange};
 
 /// Reads records in order. Continues at another server if the connection breaks.
 ///

@@ -3,12 +3,13 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::Envelope;
 
 use super::error::ClientError;
 use crate::wire::envelopes::RecordForm;
 use crate::wire::request::WireRecord;
-use crate::{Epoch, Lsn};
 
 /// A record that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -213,8 +213,9 @@ impl Route {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_protocol::node_id::NodeId;
+
     use super::*;
-    use crate::protocol::node_id::NodeId;
 
     fn backoff() -> Backoff {
         Backoff { min: Duration::from_millis(20), max: Duration::from_secs(2) }

@@ -8,14 +8,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::epoch_list::EpochList;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
 use super::error::ClientError;
 use super::history::server_lacks_history;
 use super::record::Record;
-use crate::protocol::epoch_list::EpochList;
-use crate::{Epoch, Lsn, LsnRange};
 
 /// A waiting reader asks for the epochs this often. After a truncation, the log may stay too short
 /// to have a further record for it.

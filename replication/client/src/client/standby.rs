@@ -20,10 +20,11 @@ struct Query {
     max: usize,
 }
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
 impl Client {
     /// As [`list_streams`](Self::list_streams), from what a standby has received. `None` unless one
     /// of the servers is a standby that has lost its leader.
-    #[doc(hidden)]
     pub async fn list_streams_at_standby(
         &self,
         prefix: &str,

@@ -15,6 +15,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairnlog_engine::streams::{StreamError, StreamInfo};
+use cairnlog_engine::{Lsn, setters};
+use cairnlog_protocol::history::History;
 use tokio::time::Instant;
 
 use super::error::{ClientError, ErrorKind};
@@ -24,10 +26,7 @@ use super::read_lane::{AtEnd, ReadLane};
 use super::reader::Record;
 use super::retry::Idempotence;
 use super::streams::decode_json;
-use crate::Lsn;
 use crate::boxed::BoxFuture;
-use crate::protocol::history::History;
-use crate::setters::setters;
 use crate::wire::gaps::{ReadWithHoles, hole_of};
 use crate::wire::history::{ReadOpening, ResumeOffset, stream_changed_message};
 use crate::wire::json::JsonRequest;
@@ -119,7 +118,11 @@ impl Client {
         })
         .await
     }
+}
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
+impl Client {
     /// Searches the stream of `info`, which is in the log of this client, up to the end in `info`.
     pub async fn sequence_at_timestamp_in(
         &self,
@@ -198,7 +201,6 @@ impl StreamReadOptions {
     }
 
     /// Makes the server wait until it has the record at `last_lsn` before it serves the read.
-    #[doc(hidden)]
     #[must_use]
     pub fn after(mut self, last_lsn: Lsn) -> StreamReadOptions {
         self.min_lsn = Some(last_lsn.next());

@@ -24,7 +24,10 @@ use super::options::{Ack, AppendOptions, Numbering};
 use super::producers::UncommittedEnd;
 use super::retry::Idempotence;
 pub use super::stream_reader::{StreamReadOptions, StreamReader, StreamRecord};
-use crate::protocol::node_id::NodeId;
+use cairnlog_engine::LsnRange;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::node_id::NodeId;
+
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{Request, Response, StreamsAppend};
@@ -33,7 +36,6 @@ use crate::wire::request::{RECORDS_MAX, Sequence};
 use crate::wire::request_codec::streams_append_frame_bytes;
 use crate::wire::streams::{Committed, LISTED_MAX, StreamPart};
 use crate::wire::timed::TimedAppended;
-use crate::{Epoch, LsnRange};
 
 /// An append to streams uses one sequence number of its producer, however many records it has.
 const SEQUENCES_PER_APPEND: usize = 1;
@@ -52,7 +54,6 @@ pub struct AppendedToStreams {
     /// The replicas that have the records: see [`Appended::replicas`](crate::Appended::replicas).
     pub replicas: Vec<NodeId>,
     /// The log that has the streams, for programs in the process of a node. 0 means log 1.
-    #[doc(hidden)]
     pub log: u32,
     /// When the records were appended, in milliseconds since 1970, if the leader has reported it.
     /// `PartialEq` and `Debug` ignore it.
@@ -251,6 +252,76 @@ impl Client {
         .await
     }
 
+    /// Describes a stream. A degraded leader includes the records that it has acknowledged alone.
+    /// Conditions see them, but readers do not get them yet.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if the stream does not exist. Other errors: no leader was found
+    /// before the deadline.
+    pub async fn stream_info(&self, stream: &str) -> Result<StreamInfo, ClientError> {
+        self.in_log_of_stream(stream, |client| async move {
+            client.stream_info_in_this_log(stream).await
+        })
+        .await
+    }
+
+    pub(super) async fn stream_info_in_this_log(
+        &self,
+        stream: &str,
+    ) -> Result<StreamInfo, ClientError> {
+        self.request_about_streams(&JsonRequest::Info { stream: stream.to_owned() }).await
+    }
+
+    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
+    /// ones, pass the last name as `after`. A call returns at most 10,000. A list of more than
+    /// 2 MiB takes several requests, so it is not a snapshot of one moment.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn list_streams(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, ClientError> {
+        let max = max.min(LISTED_MAX);
+        let own_log = self.cluster.config.log;
+        let logs = if self.logs.is_some() && own_log == 1 {
+            self.logs_for_prefix(prefix).await?
+        } else {
+            // The program has chosen a log.
+            vec![own_log]
+        };
+
+        let mut streams = Vec::new();
+        for log in logs {
+            streams.extend(self.list_streams_in_log(log, prefix, after, max).await?);
+        }
+        Ok(first_by_name(streams, max))
+    }
+
+    /// The consumers that read the log as a whole. A stream's consumers are in
+    /// [`stream_info`](Self::stream_info).
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn log_consumers(&self) -> Result<Vec<ConsumerInfo>, ClientError> {
+        self.request_about_streams(&JsonRequest::LogConsumers).await
+    }
+
+    /// Whether expiry of streams and their records is enabled. After a restore it is suspended
+    /// until [`StreamAppend::resuming_expiry`].
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn streams_expire(&self) -> Result<bool, ClientError> {
+        self.request_about_streams(&JsonRequest::Expires).await
+    }
+}
+
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
+impl Client {
     /// Calls `append` with a sequence number that no other call uses. The calls come from unrelated
     /// writers, so the loss of one append does not fail the next.
     pub async fn with_own_sequence<T, F: Future<Output = Result<Completed<T>, ClientError>>>(
@@ -304,21 +375,7 @@ impl Client {
         self.request_about_streams(&JsonRequest::Look { stream: stream.to_owned(), kind }).await
     }
 
-    /// Describes a stream. A degraded leader includes the records that it has acknowledged alone.
-    /// Conditions see them, but readers do not get them yet.
-    ///
-    /// # Errors
-    /// [`ClientError::Stream`] if the stream does not exist. Other errors: no leader was found
-    /// before the deadline.
-    pub async fn stream_info(&self, stream: &str) -> Result<StreamInfo, ClientError> {
-        self.in_log_of_stream(stream, |client| async move {
-            client.stream_info_in_this_log(stream).await
-        })
-        .await
-    }
-
     /// Like [`stream_info`](Self::stream_info), with only the records that readers can get.
-    #[doc(hidden)]
     pub async fn readable_stream_info(&self, stream: &str) -> Result<StreamInfo, ClientError> {
         self.in_log_of_stream(stream, |client| async move {
             let mut info = client.describe_and_touch_stream(stream, StreamUse::Look).await?;
@@ -326,41 +383,6 @@ impl Client {
             Ok(info)
         })
         .await
-    }
-
-    pub(super) async fn stream_info_in_this_log(
-        &self,
-        stream: &str,
-    ) -> Result<StreamInfo, ClientError> {
-        self.request_about_streams(&JsonRequest::Info { stream: stream.to_owned() }).await
-    }
-
-    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
-    /// ones, pass the last name as `after`. A call returns at most 10,000. A list of more than
-    /// 2 MiB takes several requests, so it is not a snapshot of one moment.
-    ///
-    /// # Errors
-    /// No leader was found before the deadline.
-    pub async fn list_streams(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        max: usize,
-    ) -> Result<Vec<StreamInfo>, ClientError> {
-        let max = max.min(LISTED_MAX);
-        let own_log = self.cluster.config.log;
-        let logs = if self.logs.is_some() && own_log == 1 {
-            self.logs_for_prefix(prefix).await?
-        } else {
-            // The program has chosen a log.
-            vec![own_log]
-        };
-
-        let mut streams = Vec::new();
-        for log in logs {
-            streams.extend(self.list_streams_in_log(log, prefix, after, max).await?);
-        }
-        Ok(first_by_name(streams, max))
     }
 
     /// Requests the beginning of a list from the leader of this client's log.
@@ -371,24 +393,6 @@ impl Client {
         max: usize,
     ) -> Result<StreamPage, ClientError> {
         self.request_about_streams(&JsonRequest::ListPage { prefix, after, max }).await
-    }
-
-    /// The consumers that read the log as a whole. A stream's consumers are in
-    /// [`stream_info`](Self::stream_info).
-    ///
-    /// # Errors
-    /// No leader was found before the deadline.
-    pub async fn log_consumers(&self) -> Result<Vec<ConsumerInfo>, ClientError> {
-        self.request_about_streams(&JsonRequest::LogConsumers).await
-    }
-
-    /// Whether expiry of streams and their records is enabled. After a restore it is suspended
-    /// until [`StreamAppend::resuming_expiry`].
-    ///
-    /// # Errors
-    /// No leader was found before the deadline.
-    pub async fn streams_expire(&self) -> Result<bool, ClientError> {
-        self.request_about_streams(&JsonRequest::Expires).await
     }
 
     /// Sends a request to the leader of this client's log, and decodes the JSON in the response.
@@ -519,8 +523,9 @@ pub fn appended_from_response(response: Response) -> Result<AppendedToStreams, C
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_engine::Lsn;
+
     use super::*;
-    use crate::Lsn;
 
     #[test]
     fn the_time_of_an_append_is_neither_compared_nor_shown() {

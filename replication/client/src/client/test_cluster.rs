@@ -6,20 +6,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::{Notify, mpsc};
 
 use super::leader_watch::LeaderChange;
 use super::net::{Cause, ConnectError, Dial, Lane, Link, ResponseSender};
 use crate::boxed::BoxFuture;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::node_id::NodeId;
 use crate::status::report::Status;
 use crate::wire::envelopes::RecordForm;
 use crate::wire::frame::LENGTH_BYTES;
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{LogRead, Request, Response};
 use crate::wire::request::{Failure, Outcome, Reason, Sequence, WireRecord};
-use crate::{Epoch, Lsn, LsnRange};
 
 /// A name with several nodes.
 pub(super) const NAME: &str = "any";

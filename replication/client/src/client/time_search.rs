@@ -15,6 +15,7 @@
 //!
 //! Bounds: O(log n) requests for n records. Each request has the time limit of a call.
 
+use cairnlog_engine::{Lsn, LsnRange};
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -24,7 +25,6 @@ use super::status::parse_status;
 use crate::status::report::Status;
 use crate::wire::messages::{LogRead, Request, Response};
 use crate::wire::request::{Outcome, Reason, Visibility};
-use crate::{Lsn, LsnRange};
 
 struct RecordTime {
     lsn: Lsn,

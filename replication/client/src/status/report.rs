@@ -21,8 +21,8 @@ use serde_json::Value;
 use super::kafka_groups::KafkaGroups;
 use super::settings::SettingDifference;
 use super::streams::{CompactionProgress, StreamsStatus};
-pub use crate::protocol::view::RoleKind as Role;
 use crate::transport::{CertificateStatus, PeerLink};
+pub use cairnlog_protocol::view::RoleKind as Role;
 
 /// The version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use cairnlog_engine::disk::sync_directory;
+use cairnlog_protocol::node_id::NodeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -26,7 +27,6 @@ use super::error::{TransportError, crypto_error, file_error};
 use super::pem::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use super::permitted::node_name;
 use super::security::OWN_AUTHORITY_NAME;
-use crate::protocol::node_id::NodeId;
 use crate::text_file::decode_text;
 
 /// The name in certificates of clients.

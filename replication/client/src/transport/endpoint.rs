@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use cairnlog_protocol::node_id::NodeId;
 use parking_lot::Mutex as SyncMutex;
 use quinn::{ClientConfig, EndpointConfig, ServerConfig, TokioRuntime, VarInt};
 use tokio::runtime::Handle;
@@ -48,7 +49,6 @@ use super::settings::{
 };
 use super::slots::{Caller, ConnectionSlots, RefusalHandler, semaphore};
 use super::udp;
-use crate::protocol::node_id::NodeId;
 
 /// How long [`Endpoint::close`] waits for the other sides to notice the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
+use cairnlog_protocol::node_id::NodeId;
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 use rustls::{AlertDescription, CertificateError, OtherError};
 
-use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
 use crate::wire::version::NODE_UPGRADE_STEP;
 

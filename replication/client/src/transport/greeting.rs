@@ -19,6 +19,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use cairnlog_protocol::layout::{Decoder, encode};
+use cairnlog_protocol::node_id::NodeId;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, Incoming, ReadExactError, RecvStream, VarInt};
 use tokio::sync::OwnedSemaphorePermit;
@@ -32,8 +34,6 @@ use super::login::{Entrance, SentLogin};
 use super::peer::PeerConnection;
 use super::security::{LOGIN_PROTOCOL, PEER_PROTOCOL, split_protocol};
 use super::slots::{Caller, Certified, ConnectionSlots};
-use crate::layout::{Decoder, encode};
-use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
 use crate::wire::version::{VERSION, VERSION_MIN};
 

@@ -1,9 +1,9 @@
 //! The frames of a data stream. Each is a [`Message::Batches`], whose bytes may be compressed.
 
 use bytes::Bytes;
+use cairnlog_protocol::message::Message;
 
 use super::frames::Frame;
-use crate::protocol::message::Message;
 use crate::wire::compressed::{Part, compress, decompress_log_data};
 use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 

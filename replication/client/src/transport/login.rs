@@ -22,6 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_engine::offline::SECRET_FILE_NAME;
+use cairnlog_protocol::layout::Layout;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, ReadToEndError, VarInt};
 use tokio::task::spawn_blocking;
@@ -32,7 +33,6 @@ use super::secret::Secret;
 use super::security::LOGIN_PROTOCOL;
 use super::slots::Caller;
 use super::socket_users::SocketUsers;
-use crate::layout::Layout;
 use crate::wire::frame::{self, Fault};
 use crate::wire::login::{self, Challenge, Credential, LOGIN_BYTES_MAX, Login};
 

@@ -20,6 +20,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStream, VarInt};
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
@@ -32,8 +34,6 @@ use super::trust::Grant;
 use super::validity::CertificateStatus;
 use super::writer::{ONLY_FLOW, Writer};
 use super::{greeting, log_data};
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 use crate::wire::compressed::{Compression, Part};
 use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 

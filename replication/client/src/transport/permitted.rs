@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
+use cairnlog_protocol::node_id::NodeId;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::json;
@@ -17,7 +18,6 @@ use serde_json::json;
 use super::error::{TransportError, file_error};
 use super::pem::read_file;
 use super::subject::{CertificateName, Subject};
-use crate::protocol::node_id::NodeId;
 use crate::text_file::{decode_text, describe_toml_error};
 
 pub(super) const NAMES_FILE: &str = "names.toml";

@@ -15,13 +15,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use cairnlog_protocol::node_id::NodeId;
+
 use super::error::{TransportError, file_error};
 use super::hosts::check_hosts;
 use super::permitted::{NAMES_FILE, PermittedNames};
 use super::security::Security;
 use super::trust::Grant;
 use super::validity::{CertificateStatus, check_dates};
-use crate::protocol::node_id::NodeId;
 
 /// What a server needs of its files.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +48,6 @@ pub(super) struct Reloaded {
 
 /// A draft of `names.toml` for the node `own` and its `peers`, if its CAs in `folder` need a list
 /// that it lacks.
-#[doc(hidden)]
 #[must_use]
 pub fn draft_of_names(folder: &Path, own: NodeId, peers: &[NodeId]) -> Option<String> {
     // The file may be empty, because the draft is being written to it.

@@ -19,6 +19,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairnlog_protocol::node_id::NodeId;
 use ring::hmac;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -40,7 +41,6 @@ use super::permitted::{Holder, NAMES_FILE, PermittedNames, short_digest};
 use super::subject::{CertificateName, Subject};
 use super::trust::{CertificatePath, Trust};
 use super::validity::CertificateStatus;
-use crate::protocol::node_id::NodeId;
 
 /// The CommonName of a CA that `certificates` has made, and which signs for one cluster only.
 pub(super) const OWN_AUTHORITY_NAME: &str = "Cairnlog development authority";

@@ -13,10 +13,10 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairnlog_engine::replica::PackedPart;
+use cairnlog_protocol::layout::{Decoder, encode};
 use zstd::zstd_safe::DCtx;
 
 use super::frame::{FRAME_BYTES_MAX, Fault};
-use crate::layout::{Decoder, encode};
 
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;

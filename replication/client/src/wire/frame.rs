@@ -1,7 +1,7 @@
 //! Encodes and decodes the frames of messages between nodes.
 //!
 //! A frame consists of a length prefix (4 bytes), the message kind (4 bytes), and the message's
-//! fields, as [`Message`](crate::protocol::message::Message) declares them. `layout` defines the
+//! fields, as [`Message`](cairnlog_protocol::message::Message) declares them. `layout` defines the
 //! encoding of each field type.
 //!
 //! Invariants
@@ -14,12 +14,11 @@
 //! Bounds: [`FRAME_BYTES_MAX`].
 
 use cairnlog_format::layout::unknown;
+use cairnlog_protocol::layout::{Decoder, Layout};
+use cairnlog_protocol::message::Message;
 
-use crate::layout::{Decoder, Layout};
-use crate::protocol::message::Message;
-
-pub use crate::layout::Malformed as Fault;
-pub use crate::protocol::members::MEMBERS_MAX;
+pub use cairnlog_protocol::layout::Malformed as Fault;
+pub use cairnlog_protocol::members::MEMBERS_MAX;
 
 /// The size of the length prefix, in bytes.
 pub const LENGTH_BYTES: usize = 4;

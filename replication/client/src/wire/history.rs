@@ -5,10 +5,10 @@
 //! Released clients could not decode a [`Reason`](super::request::Reason) of its own.
 
 use cairnlog_engine::Lsn;
+use cairnlog_protocol::history::History;
 use serde::{Deserialize, Serialize};
 
 use super::streams::StreamReadBegins;
-use crate::protocol::history::History;
 
 const HISTORY_CHANGED: &str =
     "a restore, a rollback or a forced promotion has changed the history of the log";
@@ -72,10 +72,10 @@ pub(crate) fn resume_point(message: &str) -> Option<u64> {
 mod tests {
     use cairnlog_engine::answers::{Epoch, EpochEntry};
     use cairnlog_format::batch::EpochStart;
+    use cairnlog_protocol::epoch_list::EpochList;
 
     use super::*;
     use crate::golden_tests::assert_kept;
-    use crate::protocol::epoch_list::EpochList;
     use crate::wire::json::JsonRequest;
 
     fn opening() -> ReadOpening {

@@ -7,6 +7,7 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::{KeySearch, StreamUse, UsageQuery};
+use cairnlog_protocol::layout::{Decoder, Layout, Malformed, Sink, Text};
 use serde::{Deserialize, Serialize};
 
 use super::claims::{PassClaims, RenewClaim, TakeClaim};
@@ -17,7 +18,6 @@ use super::prefix::Scan;
 use super::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
 use super::streams::{LogLimits, NewLogs};
 use super::version::{is_retired_json, old_client_refusal};
-use crate::layout::{Decoder, Layout, Malformed, Sink, Text};
 
 /// Precedes the parse error in the refusal of unsupported JSON.
 pub(crate) const UNSUPPORTED_PREFIX: &str = "this version does not know the request: ";

@@ -7,8 +7,9 @@
 //!
 //! Bounds: [`LOGIN_BYTES_MAX`].
 
+use cairnlog_protocol::layout::{Decoder, Layout, Text, layout};
+
 use super::frame::{self, Fault};
-use crate::layout::{Decoder, Layout, Text, layout};
 
 /// The longest frame of a login, with its length prefix.
 pub(crate) const LOGIN_BYTES_MAX: usize = 4 << 10;

@@ -38,6 +38,10 @@ use bytes::Bytes;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamPlace;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::layout::{Checked, Decoder, Text, UpTo, layout};
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::members::MembershipChange;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::frame::{Fault, begin, check_kind, finish};
 use super::json::{JsonBody, JsonRequest};
@@ -46,10 +50,6 @@ use super::request::{
     WireRecord,
 };
 use super::streams::StreamPart;
-use crate::layout::{Checked, Decoder, Text, UpTo, layout};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::members::MembershipChange;
-use crate::protocol::node_id::NodeId;
 
 /// Higher kinds select the format of all responses on a lane, so only its first request has one.
 const SUBSEQUENT_KIND_MAX: u32 = 43;

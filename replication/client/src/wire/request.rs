@@ -7,12 +7,12 @@ use bytes::Bytes;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::layout::{Checked, Text, layout};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::frame::FRAME_BYTES_MAX;
-use crate::layout::{Checked, Text, layout};
-use crate::protocol::node_id::NodeId;
 
-pub use crate::protocol::message::{ADDRESS_BYTES_MAX, APPENDS_IN_FLIGHT_MAX};
+pub use cairnlog_protocol::message::{ADDRESS_BYTES_MAX, APPENDS_IN_FLIGHT_MAX};
 
 /// Maximum number of records in a request or response.
 pub const RECORDS_MAX: usize = 65_536;

@@ -6,13 +6,13 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamAppend;
+use cairnlog_protocol::layout::{Checked, Layout, put, put_count};
 
 use super::envelopes::RecordForm;
 use super::frame::{LENGTH_BYTES, begin, finish};
 use super::messages::{Request, Response, StreamsAppend};
 use super::request::{Ack, Sequence};
 use super::streams::StreamPart;
-use crate::layout::{Checked, Layout, put, put_count};
 
 /// The size of the message kind, which follows the length prefix.
 const KIND_BYTES: usize = 4;

@@ -4,14 +4,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamAppend, StreamError};
+use cairnlog_engine::{Lsn, setters};
+use cairnlog_protocol::layout::{Checked, Text, UpTo, layout};
 use serde::{Deserialize, Serialize};
 
 use super::envelopes::RecordForm;
 use super::request::{JSON_BYTES_MAX, RECORDS_MAX};
-use crate::layout::{Checked, Text, UpTo, layout};
-use crate::setters::setters;
 
 /// Maximum number of streams in one response.
 pub const LISTED_MAX: usize = 10_000;
@@ -210,7 +209,6 @@ pub struct Claim {
     #[serde(skip_serializing)]
     pub holder: Option<String>,
     /// A replica needs this LSN to return the records, and no others.
-    #[doc(hidden)]
     pub last_lsn: Lsn,
 }
 

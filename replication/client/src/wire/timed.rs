@@ -10,11 +10,11 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamPlace;
 use cairnlog_engine::streams::server::StreamTime;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::node_id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Request, Response};
 use super::request::Ack;
-use crate::protocol::node_id::NodeId;
 
 /// Whether the responses to the appends of a lane include the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

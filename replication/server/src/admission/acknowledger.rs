@@ -19,18 +19,18 @@
 
 use std::collections::VecDeque;
 
+use cairnlog_client::wire::request::Ack;
+use cairnlog_datadir::producers::Admitted;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::streams::StreamPlace;
 use cairnlog_engine::{Lsn, LsnRange, OrderedAppender, Ticket};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::append::{Basis, Effect, PendingAppend, Write};
 use super::level::{AckTarget, ReachedLevel};
 use super::rejection::Rejection;
 use crate::driver::ack_progress::AckProgress;
-use crate::producers::Admitted;
-use crate::protocol::node_id::NodeId;
-use crate::wire::request::Ack;
 
 /// The number of ack levels.
 const LEVELS: usize = Ack::All as usize + 1;

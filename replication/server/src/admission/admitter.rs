@@ -17,21 +17,21 @@
 //!
 //! Threads: the server keeps the admitter under one lock.
 
+use cairnlog_client::wire::request::{Ack, Sequence};
+use cairnlog_datadir::producers::{Admitted, Deduplicator, ProducerTable, Run, Verdict};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::{Prerequisite, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 use cairnlog_engine::{Log, Lsn, LsnRange, OrderedAppender, Ticket};
+use cairnlog_protocol::drain::Intake;
 
 use super::acknowledger::FinishedWrite;
 use super::append::{Append, Basis, Content, Effect, PendingAppend, Write};
 use super::level::AckTarget;
 use super::rejection::Rejection;
 use crate::driver::weak_acks::WeakAcks;
-use crate::producers::{Admitted, Deduplicator, ProducerTable, Run, Verdict};
-use crate::protocol::drain::Intake;
-use crate::wire::request::{Ack, Sequence};
 
 /// The log to which an append is admitted.
 pub(crate) struct LeaderLog<'a> {

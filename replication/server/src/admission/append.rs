@@ -1,12 +1,12 @@
 //! An append as a client requests it, and as it waits for its response after admission.
 
+use cairnlog_client::wire::request::{Ack, Sequence};
+use cairnlog_datadir::producers::Admitted;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamPlace};
 use cairnlog_engine::{Lsn, OrderedAppender, Ticket};
 
 use super::level::AckTarget;
-use crate::producers::Admitted;
-use crate::wire::request::{Ack, Sequence};
 
 /// The request to append records atomically.
 #[derive(Clone, Copy)]

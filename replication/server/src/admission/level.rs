@@ -7,13 +7,13 @@
 //!  LEVEL-3. The level in a response is lower than the requested level only while the leader runs
 //!      in degraded mode.
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::rejection::Rejection;
 use crate::driver::ack_progress::AckProgress;
-use crate::protocol::node_id::NodeId;
-use crate::wire::request::Ack;
 
 /// What a response waits for: all records before `lsns.end` must reach a level in an epoch.
 #[derive(Clone, Debug)]

@@ -4,11 +4,10 @@
 //! attempt has stored nothing. If there is any doubt, the outcome is `Unknown`. Test:
 //! `no_promise_is_broken`.
 
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::streams::StreamError;
-
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// Why a leader does not acknowledge an append.
 #[derive(Debug)]

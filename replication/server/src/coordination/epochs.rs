@@ -2,10 +2,10 @@
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, Promise};
+use cairnlog_protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
+use cairnlog_protocol::members::Members;
 
 use super::register::{ConfigStore, Outcome, Register, StoreError};
-use crate::protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
-use crate::protocol::members::Members;
 
 /// Requests an epoch for this process.
 ///

@@ -38,6 +38,8 @@ use std::{fmt, io};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cairnlog_client::text_file::decode_text;
+use cairnlog_client::transport::{Names, Security, TransportError};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Request, StatusCode, Uri};
@@ -54,8 +56,6 @@ use tokio_rustls::TlsConnector;
 
 use super::register::{Answer, ConfigStore, Outcome, Register, StoreError, Versioned};
 use crate::coordination::{register_from_json, register_to_json};
-use crate::text_file::decode_text;
-use crate::transport::{Names, Security, TransportError};
 
 /// Maximum number of URLs: more than any etcd cluster has members.
 const ENDPOINTS_MAX: usize = 16;

@@ -13,7 +13,6 @@ mod epochs;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod memory;
-#[doc(hidden)]
 pub mod quorum;
 mod register;
 

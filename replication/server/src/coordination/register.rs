@@ -8,8 +8,8 @@ mod json_tests;
 use std::fmt::Debug;
 use std::pin::Pin;
 
-use crate::protocol::members::Members;
-pub use crate::protocol::register::Register;
+use cairnlog_protocol::members::Members;
+pub use cairnlog_protocol::register::Register;
 pub use json::{register_from_json, register_to_json};
 
 /// The content of a register at one version.

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::node_id::NodeId;
 
 /// How far the log is durable and committed. An append is acknowledged only while the node still
 /// leads the epoch in which it accepted the append.
@@ -25,7 +24,7 @@ pub(crate) struct AckProgress {
     /// When the leader sent the newest heartbeat to which a commit quorum responded; see
     /// [`Node::confirmed_ms`].
     ///
-    /// [`Node::confirmed_ms`]: crate::protocol::node::Node::confirmed_ms
+    /// [`Node::confirmed_ms`]: cairnlog_protocol::node::Node::confirmed_ms
     pub(crate) confirmed_ms: Option<u64>,
     /// Whether appends at the levels `quorum` and `all` are acknowledged at level `local`, because
     /// too few followers keep up and the configuration allows it.

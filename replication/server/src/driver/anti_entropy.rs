@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::replica::{CheckpointRepair, LogPosition, SegmentRepair, SegmentRepairError};
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
+use cairnlog_protocol::anti_entropy::repair::RepairStep;
+use cairnlog_protocol::anti_entropy::{
+    Job, PART_BYTES_MAX, RANGE_BYTES, RANGE_BYTES_MAX, RangeRequest,
+};
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk_thread::RETRY_PAUSE;
 use super::event::Event;
 use super::snapshot_sender::{Purpose, SnapshotSender};
 use super::storage::Storage;
-use crate::protocol::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
-use crate::protocol::anti_entropy::repair::RepairStep;
-use crate::protocol::anti_entropy::{
-    Job, PART_BYTES_MAX, RANGE_BYTES, RANGE_BYTES_MAX, RangeRequest,
-};
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 /// While checkpoints are open, the thread looks for abandoned ones at least this often.
 const ABANDONED_CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -15,6 +15,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use cairnlog_datadir::lineage_file;
+use cairnlog_protocol::action::{Lookup, ReadRequest};
+use cairnlog_protocol::snapshot_install::CHUNK_BYTES_MAX;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk_thread::RETRY_PAUSE;
@@ -23,9 +26,6 @@ use super::lookup::run_lookup;
 use super::shared_throttle::SharedThrottle;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
-use crate::lineage_file;
-use crate::protocol::action::{Lookup, ReadRequest};
-use crate::protocol::snapshot_install::CHUNK_BYTES_MAX;
 
 /// Open segments are released after this time without requests.
 const IDLE: Duration = Duration::from_secs(5);

@@ -14,8 +14,8 @@
 
 use std::collections::VecDeque;
 
-use crate::protocol::action::{ReadRequest, SentPiece};
-use crate::protocol::segment_offset::SegmentOffset;
+use cairnlog_protocol::action::{ReadRequest, SentPiece};
+use cairnlog_protocol::segment_offset::SegmentOffset;
 
 /// Lets the leader read and send while the replica writes and flushes.
 const WINDOW_BYTES_MIN: u64 = 512 << 10;
@@ -121,9 +121,9 @@ impl CatchUpWindow {
 mod tests {
     use cairnlog_engine::Lsn;
     use cairnlog_engine::replica::LogPosition;
+    use cairnlog_protocol::node_id::NodeId;
 
     use super::*;
-    use crate::protocol::node_id::NodeId;
 
     const SLICE_BYTES: u64 = 128 << 10;
     const LOWEST_RATE: Option<u64> = Some(32 << 20);

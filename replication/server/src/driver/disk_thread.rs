@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use cairnlog_datadir::storage_error::StorageError;
+use cairnlog_protocol::action::Operation;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::event::Event;
-use super::storage::{Done, Storage, StorageError};
-use crate::protocol::action::Operation;
+use super::storage::{Done, Storage};
 
 /// Queued appends are combined into one write up to this size.
 const GATHER_BYTES: usize = 1 << 20;

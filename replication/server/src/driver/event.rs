@@ -1,21 +1,22 @@
 //! The events that the event loop receives, and the link through which it sends messages to a peer.
 
+use cairnlog_client::wire::compressed::Part;
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_protocol::action::ReadRequest;
+use cairnlog_protocol::anti_entropy::repair::RepairStep;
+use cairnlog_protocol::grant::{ActivationResult, EpochGrant};
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::members::MembershipChange;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::priorities::Priorities;
+use cairnlog_protocol::snapshot_install::Offer;
 use tokio::sync::oneshot;
 
-use super::storage::{Done, Slice, StorageError};
-use crate::protocol::action::ReadRequest;
-use crate::protocol::anti_entropy::repair::RepairStep;
-use crate::protocol::grant::{ActivationResult, EpochGrant};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::members::MembershipChange;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::priorities::Priorities;
-use crate::protocol::snapshot_install::Offer;
-use crate::wire::compressed::Part;
+use super::storage::{Done, Slice};
 
 /// The sending half of a connection to a peer.
 pub(crate) trait Link: Send {

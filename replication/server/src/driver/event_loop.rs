@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use cairnlog_datadir::lineage_file;
+use cairnlog_datadir::storage_error::StorageError;
+use cairnlog_protocol::lineages::Lineages;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -25,9 +28,6 @@ use super::node_loop::{NodeLoop, Outputs};
 use super::register_client::StoreClient;
 use super::setup::Setup;
 use super::shared_throttle::SharedThrottle;
-use super::storage::StorageError;
-use crate::lineage_file;
-use crate::protocol::lineages::Lineages;
 
 /// Maximum number of events that the loop handles before it publishes its progress again.
 const EVENTS_MAX: usize = 64;

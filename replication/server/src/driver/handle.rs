@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::pacing::SUSPENSION_MS;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
@@ -13,8 +15,6 @@ use super::clock::Clock;
 use super::event::Event;
 use super::log_wakeup::LogWakeup;
 use super::node_status::NodeStatus;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::pacing::SUSPENSION_MS;
 
 /// A handle to a running event loop. Clones control the same loop.
 #[derive(Clone)]

@@ -6,9 +6,8 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
+use cairnlog_client::wire::compressed::{Compression, SharedLz4};
 use cairnlog_engine::replica::LogPosition;
-
-use crate::wire::compressed::{Compression, SharedLz4};
 
 /// A shorter write would gain less than its two trips to other threads cost, so a lone append of
 /// the usual size is sent at once. A longer one would delay its first packet for too long.
@@ -78,9 +77,9 @@ impl LargeWrites {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use cairnlog_client::wire::compressed::{Part, compress};
 
     use super::*;
-    use crate::wire::compressed::{Part, compress};
 
     const BYTES: usize = 100 << 10;
 

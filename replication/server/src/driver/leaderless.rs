@@ -3,10 +3,11 @@
 //! Every error or event about a missing leader includes this explanation, which lists the nodes
 //! that are needed and the operator's next step.
 
+use cairnlog_protocol::action::Reason;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::quorum::{commit_quorum, vote_quorum};
+
 use super::node_status::{NodeStatus, list_of};
-use crate::protocol::action::Reason;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::quorum::{commit_quorum, vote_quorum};
 
 impl NodeStatus {
     /// The members that are not connected to this node, whose number is `own`.
@@ -172,9 +173,10 @@ pub(super) fn explain_failed_campaign(reason: Reason, absent: &[NodeId]) -> Stri
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_protocol::lineages::Conflict;
+
     use super::*;
     use crate::driver::node_status::RegisterState;
-    use crate::protocol::lineages::Conflict;
 
     fn node(number: u64) -> NodeId {
         NodeId::new(number).expect("not 0")

@@ -3,13 +3,13 @@
 
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::{LogPosition, Replica};
+use cairnlog_protocol::action::{Lookup, ReadRequest};
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::segment_offset::SegmentOffset;
 
 use super::event::Event;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
-use crate::protocol::action::{Lookup, ReadRequest};
-use crate::protocol::node_id::NodeId;
-use crate::protocol::segment_offset::SegmentOffset;
 
 /// The event that reports a read error for a lookup. `None` for lookups that report their
 /// failures in another way.

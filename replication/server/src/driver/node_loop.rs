@@ -31,10 +31,23 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_protocol::action::{Action, Lookup, Operation};
+use cairnlog_protocol::anti_entropy::AntiEntropy;
+use cairnlog_protocol::bootstrap;
+use cairnlog_protocol::divergence::Summary;
+use cairnlog_protocol::drain::Intake;
+use cairnlog_protocol::failover::Failover;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::manual_election::ManualElection;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node::Node;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -50,21 +63,9 @@ use super::log_wakeup::LogWakeup;
 use super::node_status::NodeStatus;
 use super::setup::Setup;
 use super::status_source::StatusSource;
-use super::storage::{Done, Storage, StorageError};
+use super::storage::{Done, Storage};
 use super::watcher::Watcher;
 use crate::events::queue::EventSink;
-use crate::protocol::action::{Action, Lookup, Operation};
-use crate::protocol::anti_entropy::AntiEntropy;
-use crate::protocol::bootstrap;
-use crate::protocol::divergence::Summary;
-use crate::protocol::drain::Intake;
-use crate::protocol::failover::Failover;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::manual_election::ManualElection;
-use crate::protocol::message::Message;
-use crate::protocol::node::Node;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
 
 pub(crate) use self::outputs::Outputs;
 

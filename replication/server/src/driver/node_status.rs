@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use cairnlog_client::status::report::FollowerStatus;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::anti_entropy::Mismatch;
+use cairnlog_protocol::lineages::Conflict;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::view::RoleKind;
 
 use super::voters::{SecondCopy, Voters};
-use crate::protocol::anti_entropy::Mismatch;
-use crate::protocol::lineages::Conflict;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
-use crate::status::report::FollowerStatus;
 
 /// After this many missed heartbeats, the leader counts as lost.
 pub(crate) const MISSED_HEARTBEATS: u32 = 25;

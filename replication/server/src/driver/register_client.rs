@@ -10,6 +10,11 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, Promise};
+use cairnlog_protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node::Node;
+use cairnlog_protocol::timeouts::register_ms_for;
+use cairnlog_protocol::view::RoleKind;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -20,11 +25,6 @@ use crate::coordination::{ConfigStore, StoreError, acquire, activate, check_regi
 use crate::events;
 use crate::events::EventKind;
 use crate::events::queue::EventSink;
-use crate::protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
-use crate::protocol::members::Members;
-use crate::protocol::node::Node;
-use crate::protocol::timeouts::register_ms_for;
-use crate::protocol::view::RoleKind;
 
 /// The time between two checks of the register.
 const CHECK_INTERVAL_MS: u64 = 10_000;

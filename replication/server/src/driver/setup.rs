@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cairnlog_engine::replica::SegmentLengths;
+use cairnlog_protocol::node::Settings;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::storage::Storage;
 use crate::coordination::ConfigStore;
 use crate::events::queue::EventSink;
-use crate::protocol::node::Settings;
-use crate::protocol::node_id::NodeId;
 
 /// The parameters of [`start`](super::event_loop::start).
 pub(crate) struct Setup {

@@ -15,13 +15,14 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::partial_checkpoint::RESUME_WITHIN_MS;
+use cairnlog_protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 
-use super::storage::{Storage, StorageError};
-use crate::protocol::node_id::NodeId;
-use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
-use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
+use super::storage::Storage;
 
 /// The checkpoints that are being sent, one for each peer.
 #[derive(Debug, Default)]

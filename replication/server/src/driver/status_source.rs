@@ -8,20 +8,20 @@ mod voting;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use cairnlog_client::status::report::FollowerStatus;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LogPosition, SegmentLengths};
+use cairnlog_protocol::node::Node;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::segment_offset::SegmentOffset;
+use cairnlog_protocol::view::{PeerView, RoleKind};
 
 use self::voting::Shared;
 use super::ack_progress::AckProgress;
 use super::degradation::Degradation;
 use super::lag::Lag;
 use super::node_status::NodeStatus;
-use crate::protocol::node::Node;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::segment_offset::SegmentOffset;
-use crate::protocol::view::{PeerView, RoleKind};
-use crate::status::report::FollowerStatus;
 
 /// The loop updates the status at least every 600 ms, even in an idle log. After a longer gap than
 /// this, the process was suspended.

@@ -11,26 +11,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairnlog_backup::{SentCheckpoints, ServedLog};
+use cairnlog_datadir::cluster_state;
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::answers::{CheckpointReader, Truncated};
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::replica::{Identity, LogPosition, Missing, Promise, Replica, TransferWriter};
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::action::Outcome;
+use cairnlog_protocol::divergence::{EPOCHS_MAX, Summary};
+use cairnlog_protocol::drain::Intake;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
+use cairnlog_protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::reading::Reader;
 use super::weak_acks::WeakAcks;
-use crate::backup::{SentCheckpoints, ServedLog};
-use crate::cluster_state;
-use crate::protocol::action::Outcome;
-use crate::protocol::divergence::{EPOCHS_MAX, Summary};
-use crate::protocol::drain::Intake;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
-use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 
 pub(crate) use self::reading::Slice;
-pub(crate) use crate::storage_error::{StorageError, is_final};
 
 /// Maximum number of [`Discarded`] values that wait for [`Storage::take_discarded`]. Older ones are
 /// dropped.

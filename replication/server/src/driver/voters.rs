@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::node_id::NodeId;
 
 /// The voters of a log, and the timeouts after which the others continue without one.
 #[derive(Clone, Debug)]

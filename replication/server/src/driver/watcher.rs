@@ -16,21 +16,22 @@ mod flap;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use cairnlog_client::status::report::FollowerStatus;
+use cairnlog_datadir::wall_clock::utc;
 use cairnlog_engine::answers::{Dropped, Epoch};
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_protocol::action::{Notice, Reason};
+use cairnlog_protocol::anti_entropy::Mismatch;
+use cairnlog_protocol::node::Settings;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::segment_offset::SegmentOffset;
+use cairnlog_protocol::view::RoleKind;
 
 use self::flap::{Flap, FlapReport};
 use super::leaderless::explain_failed_campaign;
 use super::node_status::{MISSED_HEARTBEATS, NodeStatus};
 use super::storage::Discarded;
-use crate::events::{Event, EventKind, utc};
-use crate::protocol::action::{Notice, Reason};
-use crate::protocol::anti_entropy::Mismatch;
-use crate::protocol::node::Settings;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::segment_offset::SegmentOffset;
-use crate::protocol::view::RoleKind;
-use crate::status::report::FollowerStatus;
+use crate::events::{Event, EventKind};
 
 /// A handover request within this time of the previous request is a retry, and is not reported.
 const HANDOVER_REPORT_GAP_MS: u64 = 600_000;

@@ -15,8 +15,7 @@ use std::fmt;
 
 use cairnlog_engine::LsnRange;
 use cairnlog_engine::answers::Epoch;
-
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::node_id::NodeId;
 
 /// The severity of an event, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -8,5 +8,3 @@ pub mod queue;
 
 pub use kind::{Event, EventKind, Level, Value};
 pub use queue::{Entry, EventReceiver, EventSender};
-
-pub use crate::wall_clock::{now_ms, utc};

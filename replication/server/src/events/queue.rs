@@ -17,10 +17,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairnlog_datadir::wall_clock::now_ms;
 use parking_lot::{Condvar, Mutex};
 
 use super::kind::{Event, EventKind, KINDS, Level};
-use super::now_ms;
 
 /// An event, with its time.
 #[derive(Clone, Debug, PartialEq, Eq)]

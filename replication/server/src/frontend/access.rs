@@ -15,13 +15,13 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_client::transport::ClientCertificate;
 use thiserror::Error;
 
 use super::network::TrustedNetwork;
 use super::permissions::Permissions;
 use super::tokens::issued::IssuedToken;
 use super::tokens::{TokenFile, TokenFileError, TokenHandle};
-use crate::transport::ClientCertificate;
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,6 @@ impl Caller {
     }
 
     /// The address from which the client has connected.
-    #[doc(hidden)]
     #[must_use]
     pub fn client_address(self) -> IpAddr {
         self.peer
@@ -184,7 +183,6 @@ impl AccessPolicy {
     ///
     /// # Errors
     /// There is no such entry, or there are several.
-    #[doc(hidden)]
     pub fn authorize_certificate(
         &self,
         certificate: &ClientCertificate,

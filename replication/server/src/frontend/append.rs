@@ -13,6 +13,12 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::boxed::BoxFuture;
+use cairnlog_client::client::append::{AppendAttempt, Completed, SequenceUse};
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::Ack;
+use cairnlog_client::client::streams::{AppendedToStreams, appended_from_response};
+use cairnlog_client::wire::request::{Outcome, Sequence};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamAppend;
 use tokio::time::timeout;
@@ -22,15 +28,9 @@ use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
 use super::route::{LocalRetry, Need, OPERATION_TIMEOUT, Route, route};
 use crate::admission::{Append, Content};
-use crate::boxed::BoxFuture;
-use crate::client::append::{AppendAttempt, Completed, SequenceUse};
-use crate::client::error::ClientError;
-use crate::client::options::Ack;
-use crate::client::streams::{AppendedToStreams, appended_from_response};
 use crate::node::LocalNode;
 use crate::node::append::TimedResponse;
 use crate::traffic::changes::StreamChanges;
-use crate::wire::request::{Outcome, Sequence};
 
 impl NodeStreams {
     /// Appends to streams of one log atomically, and waits for the ack level. A part can also

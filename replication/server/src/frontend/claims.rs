@@ -13,6 +13,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::client::claims::ClaimSource;
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::handle::Client;
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::request::{Outcome, Reason};
+use cairnlog_client::wire::streams::{Claim, ClaimOptions};
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::streams::server::StreamUse;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -20,17 +27,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::log_handle::{LogHandle, request_permit};
 use super::route::{LocalRetry, Need, OPERATION_TIMEOUT, Route, route, with_time_limit};
 use super::{NodeStreams, OwnedRecord, ReadCursor};
-use crate::client::claims::ClaimSource;
-use crate::client::error::ClientError;
-use crate::client::handle::Client;
-use crate::events::now_ms;
 use crate::node::failure;
 use crate::node::work::{CopiedRecords, Grant, RecordCopies};
-use crate::wire::json::JsonRequest;
-use crate::wire::request::{Outcome, Reason};
-use crate::wire::streams::{Claim, ClaimOptions};
 
-/// The [text](crate::Why::text) of the retryable error with which
+/// The [text](cairnlog_client::Why::text) of the retryable error with which
 /// [`NodeStreams::claim_with_records`] reports that this node lags behind the leader.
 pub const NODE_LAGS: &str = "this node does not have the records yet";
 
@@ -358,11 +358,12 @@ impl LogHandle {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::{
-        Ack, ClientConfig, KeyOptions, NewRecord, OptionsChange, Server, ServerConfig,
-        StreamAppend, StreamSettings,
+    use cairnlog_client::{
+        Ack, ClientConfig, KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamSettings,
     };
+
+    use super::*;
+    use crate::{Server, ServerConfig};
 
     async fn start_with_stream(folder: &std::path::Path) -> (Server, Client) {
         let mut config = ServerConfig::new(folder.join("log"));

@@ -9,14 +9,12 @@ use crate::traffic::{ClientList, ConnectionMeter, Frontend, Requester, Traffic};
 
 impl NodeStreams {
     /// Where all front ends count their clients. `None` if the server no longer exists.
-    #[doc(hidden)]
     #[must_use]
     pub fn traffic(&self) -> Option<Arc<Traffic>> {
         Some(Arc::clone(&self.process().ok()?.traffic))
     }
 
     /// The `max` noisiest clients of this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn own_clients(&self, max: usize) -> ClientList {
         let Ok(process) = self.process() else { return ClientList::default() };

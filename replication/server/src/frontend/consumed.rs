@@ -2,14 +2,14 @@
 //!
 //! Bounds: one page of descriptions, about 2 MiB.
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::streams::server::ConsumerFilter;
 
 use super::NodeStreams;
 use super::route::{Need, local_log, with_time_limit};
-use crate::client::error::ClientError;
-use crate::client::logs::log_numbers_for_prefix;
 
 /// One step through the leader's list of all streams describes this many.
 const LISTED_PER_STEP: usize = 1000;
@@ -39,7 +39,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// As for [`list`](Self::list).
-    #[doc(hidden)]
     pub async fn consumed_streams(
         &self,
         consumers: ConsumerFilter,

@@ -7,14 +7,14 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{ConsumerPage, ConsumerQuery};
 
 use super::log_handle::{LogHandle, shutting_down};
 use super::route::{Need, local_log, with_time_limit};
 use super::{NodeStreams, Permissions};
-use crate::client::error::ClientError;
-use crate::client::logs::log_numbers_for_prefix;
 
 impl NodeStreams {
     /// Returns a page of the consumers of all streams that `permissions` allow to read, with the

@@ -6,13 +6,13 @@
 
 use std::ops::{ControlFlow, Range};
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_datadir::dates_ahead::is_dated_ahead;
 use cairnlog_engine::streams::StreamInfo;
 
 use super::NodeStreams;
 use super::read::{ReadCursor, RecordView, look_up};
 use super::route::{Need, local_log};
-use crate::client::error::ClientError;
-use crate::dates_ahead::is_dated_ahead;
 
 /// The result of reading records only to count them.
 struct Counted {
@@ -81,7 +81,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// As for [`read_records`](Self::read_records).
-    #[doc(hidden)]
     pub async fn trim_point_before(
         &self,
         info: &StreamInfo,
@@ -101,7 +100,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// This node does not have the stream's log.
-    #[doc(hidden)]
     pub fn doubts_arrival(
         &self,
         info: &StreamInfo,

@@ -10,6 +10,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairnlog_client::boxed::BoxFuture;
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::{ConsumerFilter, StreamPage, StreamUse, is_server_stream};
 use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, StreamError, StreamInfo};
@@ -20,9 +23,6 @@ use super::route::{
     LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit,
 };
 use super::{NameSet, NodeStreams, Permissions};
-use crate::boxed::BoxFuture;
-use crate::client::error::ClientError;
-use crate::client::logs::log_numbers_for_prefix;
 use crate::node::error::RequestError;
 use crate::node::{LocalNode, Log};
 
@@ -87,7 +87,6 @@ impl NodeStreams {
 
     /// Those descriptions whose streams may have another timestamp mode by now, or a later trim.
     /// Only the leader can rule that out. This is cheap enough for every append.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_doubtful_start_or_mode<'a>(&self, infos: &[&'a StreamInfo]) -> Vec<&'a StreamInfo> {
         let mut doubtful = Vec::new();
@@ -116,7 +115,6 @@ impl NodeStreams {
     }
 
     /// The list of logs as this node knows it, without asking a leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn known_logs(&self) -> Arc<LogList> {
         self.process().map(|process| process.logs.list()).unwrap_or_default()

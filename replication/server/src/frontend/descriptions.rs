@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use cairnlog_client::client::error::ClientError;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::streams::server::{
@@ -19,7 +20,6 @@ use super::NodeStreams;
 use super::log_handle::request_permit;
 use super::node_streams::search_log_of;
 use super::route::{Need, local_log, with_time_limit};
-use crate::client::error::ClientError;
 
 /// Lets [`NodeStreams::look_at_changed`] leave out unchanged streams. The default leaves out none.
 #[derive(Debug, Default)]
@@ -103,7 +103,6 @@ impl NodeStreams {
 
     /// Like [`look_many`](Self::look_many), but may leave out the streams that have not changed
     /// since the `last` look at the same names. Each result has the index of its name.
-    #[doc(hidden)]
     pub async fn look_at_changed<T: Send + 'static>(
         &self,
         names: Arc<Vec<String>>,

@@ -5,25 +5,24 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::history::server_lacks_history;
+use cairnlog_client::client::options::Ack;
+use cairnlog_client::client::streams::AppendedToStreams;
+use cairnlog_client::wire::history::ResumeOffset;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamInfo;
+use cairnlog_protocol::history::{History, HistoryPosition};
 
 use super::NodeStreams;
 use super::log_handle::{LeaderHistory, LogHandle};
 use super::route::{Need, Route, local_log, route, with_time_limit};
-use crate::client::error::ClientError;
-use crate::client::history::server_lacks_history;
-use crate::client::options::Ack;
-use crate::client::streams::AppendedToStreams;
-use crate::protocol::history::{History, HistoryPosition};
-use crate::wire::history::ResumeOffset;
 
 impl NodeStreams {
     /// The position before `next_lsn` in the history of a log. On a node without a replica, its
     /// lineage is unknown before the first [`look`](Self::look) at a stream of that log, or
     /// [`learn_history`](Self::learn_history).
-    #[doc(hidden)]
     #[must_use]
     pub fn position_before(&self, log: u32, next_lsn: Lsn) -> HistoryPosition {
         self.known_history(log).position(next_lsn)
@@ -33,7 +32,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// No leader was found before the deadline.
-    #[doc(hidden)]
     pub async fn learn_history(&self, log: u32) -> Result<(), ClientError> {
         self.log(log)?.history().await.map(drop)
     }
@@ -44,7 +42,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// No leader was found before the deadline, or this node cannot serve the reader.
-    #[doc(hidden)]
     pub async fn resume_offset(
         &self,
         info: &StreamInfo,
@@ -56,7 +53,6 @@ impl NodeStreams {
     }
 
     /// Whether an acknowledged append is known to be committed, so that no failover can remove it.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_committed(&self, appended: &AppendedToStreams) -> bool {
         if appended.ack >= Ack::Quorum {
@@ -74,7 +70,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// No leader was found before the deadline.
-    #[doc(hidden)]
     pub async fn resume_offset_if_lost(
         &self,
         info: &StreamInfo,

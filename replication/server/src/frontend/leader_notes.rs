@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_client::client::error::ClientError;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::ConsumerFilter;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamError, StreamSettings};
@@ -16,13 +17,11 @@ use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::notes::{Notes, TEXT};
 use super::route::with_time_limit;
-use crate::client::error::ClientError;
 
 const PAGE_NOTES: usize = 1000;
 
 /// The notes of one folder, for the leader of one epoch. A text has at most 4 KiB. Changes have no
 /// time limit.
-#[doc(hidden)]
 pub struct LeaderNotes<'a> {
     log: &'a LogHandle,
     notes: Notes<'a>,
@@ -31,14 +30,12 @@ pub struct LeaderNotes<'a> {
 
 impl NodeStreams {
     /// The notes below `__cairnlog/FOLDER/`, while this node leads log 1 in `epoch`.
-    #[doc(hidden)]
     #[must_use]
     pub fn leader_notes(&self, folder: &str, epoch: Epoch) -> LeaderNotes<'_> {
         LeaderNotes { log: self.first_log(), notes: self.notes(folder), epoch }
     }
 
     /// Whether the replica of this node has the note `__cairnlog/FOLDER/NAME`. It asks no leader.
-    #[doc(hidden)]
     pub async fn has_leader_note(&self, folder: &str, name: &str) -> bool {
         let stream = self.notes(folder).stream_name(name);
         let Ok(node) = self.first_log().node() else { return false };
@@ -49,7 +46,6 @@ impl NodeStreams {
     }
 
     /// Waits for the next change of the leader of log 1. Never returns if that log is not open.
-    #[doc(hidden)]
     pub async fn leader_changed(&self) {
         let leaders = self.first_log().node().ok().and_then(|node| Some(node.log()?.leaders()));
         if let Some(mut leaders) = leaders {

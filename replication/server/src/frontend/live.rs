@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
 use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::streams::server::StreamUse;
 use tokio::time::{Instant, timeout_at};
@@ -18,7 +19,6 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Encoder, NodeStreams, Operation, Permissions,
 };
-use crate::client::error::ClientError;
 
 /// The upper bound of [`renewal_interval`].
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(15);

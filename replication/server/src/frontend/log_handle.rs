@@ -13,9 +13,16 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::handle::Client;
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::request::Visibility;
+use cairnlog_client::wire::streams::Committed;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::streams::server::StreamUse;
+use cairnlog_protocol::history::History;
+use cairnlog_protocol::node_id::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
@@ -24,15 +31,8 @@ use tokio::time::sleep;
 use super::known_ends::KnownEnds;
 use super::log_limits::{AppendState, WaitingWorkers};
 use super::route::{Need, Route, route};
-use crate::client::error::ClientError;
-use crate::client::handle::Client;
 use crate::node::read::watch::{PrefixWatch, StreamWatch, StreamWatches};
 use crate::node::{LocalNode, Log};
-use crate::protocol::history::History;
-use crate::protocol::node_id::NodeId;
-use crate::wire::json::JsonRequest;
-use crate::wire::request::Visibility;
-use crate::wire::streams::Committed;
 
 /// The maximum number of concurrent reads of one log.
 const READS_MAX: usize = 16;

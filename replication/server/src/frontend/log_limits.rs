@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::client::error::ClientError;
 use crate::node::Log;
 use crate::node::append::Responder;
 use crate::node::work::locks::WorkerLocks;

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::{
     ConsumerFilter, MergeStep, ReplicaStreams, StreamUse, TOPIC_NOTE, is_server_stream,
@@ -19,8 +21,6 @@ use super::node_streams::search_log_of;
 use super::read::{RemoteRead, read_remotely};
 use super::route::{Need, local_log, with_time_limit};
 use super::{NodeStreams, RecordView};
-use crate::client::error::ClientError;
-use crate::client::logs::log_numbers_for_prefix;
 use crate::node::read::replays::ReplayPermit;
 
 /// One step of a list of topics describes this many.
@@ -32,17 +32,14 @@ pub trait MergedVisitor: Send + 'static {
     fn visit(&mut self, index: usize, record: RecordView<'_>) -> MergeStep;
 
     /// Decides whether the read continues with another stored batch of this stream.
-    #[doc(hidden)]
     fn end_batch(&mut self, _index: usize) -> MergeStep {
         MergeStep::Continue
     }
 
     /// Reports that no record of this stream is left before its end, besides the visited ones.
-    #[doc(hidden)]
     fn reach_end(&mut self, _index: usize) {}
 
     /// Whether a replay may end after any stored batch, to let other replays read.
-    #[doc(hidden)]
     fn may_end_early(&self) -> bool {
         false
     }
@@ -148,7 +145,6 @@ impl NodeStreams {
 
     /// What `select` returns for the topics in this node's replicas, without asking a leader. So
     /// topics may be missing, or deleted already.
-    #[doc(hidden)]
     pub async fn select_topics_in_copy<T>(
         &self,
         select: impl Fn(StreamInfo) -> Option<T>,
@@ -178,7 +174,6 @@ impl NodeStreams {
 
     /// The logs of these streams in which this node has no replica, or one that has lagged behind
     /// the leader for seconds. The lag counts from the first call that sees it.
-    #[doc(hidden)]
     #[must_use]
     pub fn lagging_logs<'a>(&self, names: impl Iterator<Item = &'a String>) -> BTreeSet<u32> {
         let Ok(process) = self.process() else { return BTreeSet::new() };

@@ -74,7 +74,6 @@ impl MemoryBudget {
 
     /// A clone for the responses to a reader with a backlog, or to a slow one, if `has_backlog`.
     /// Otherwise one for any other purpose.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_reader(&self, has_backlog: bool) -> MemoryBudget {
         MemoryBudget { is_for_backlogs: has_backlog, ..self.clone() }
@@ -181,7 +180,6 @@ impl MemoryBudget {
     }
 
     /// Whether readers with a backlog are about to use up their share.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_very_scarce(&self) -> bool {
         self.free.available_permits() < self.capacity_bytes / 8 * 3

@@ -1,118 +1,18 @@
-//! The API for front ends: programs that serve the streams of a cluster in a protocol of their own,
-//! in the process of a node. The HTTP server of `cairnlog serve` is such a front end.
+//! The operations for front ends: programs that serve the streams of a cluster in a protocol of
+//! their own, in the process of a node. The HTTP server of `cairnlog serve` is such a front end.
 //!
-//! Start a node with [`Server::start`](crate::Server::start), and get its [`NodeStreams`] with
-//! [`Server::streams`](crate::Server::streams). A front end can run on every node, and on any Tokio
-//! runtime of the process. It need not know which node leads, or which log contains a stream (a
-//! cluster can shard its streams over several logs).
-//!
-//! # Guarantees
-//!
-//! - **Every node serves every operation.** A node uses its own replica of the log if it can: for
-//!   appends and claims if it leads, and for reads if it has the records. Otherwise it forwards the
-//!   operation to another node. An operation is retried for 10 s while the leader changes. Only
-//!   [`rank_consumers`] is never forwarded.
-//! - **An append is atomic and is stored once,** even if the leader changes in the meantime. If it
-//!   fails, [`ClientError::outcome`](crate::ClientError::outcome) reports whether it may have been
-//!   stored.
-//! - **Reads are linearizable.** The description (metadata) of a stream, a list of streams, or a
-//!   read of all streams with a prefix includes every record that was acknowledged at `quorum`
-//!   before it began, on any node. Without a leader it fails. The exception is
-//!   [`NodeStreams::look_in_copy`].
-//! - **A description identifies one stream.** An operation that is given a
-//!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
-//!   committed deletion or trim makes it fail.
-//! - **The server's own state is hidden.** No name, list, prefix, claim or branch reaches the
-//!   streams below `__cairnlog/` that hold basins, tokens and Kafka's groups.
-//! - **A waiting reader is woken only by its own stream.**
-//! - **A node that shuts down finishes the operations in flight,** and refuses new ones as
-//!   retryable.
-//!
-//! # Main types
-//!
-//! | task | methods of [`NodeStreams`] | types |
-//! | --- | --- | --- |
-//! | append, create, delete | [`append_with_receipt`], [`append`] | [`Receipt`] |
-//! | describe streams | [`look`], [`look_again`], [`list`] | [`StreamUse`] |
-//! | list one level of the tree of prefixes | [`list_tree`] | [`TreeEntry`] |
-//! | list consumers by their lag | [`rank_consumers`] | [`ConsumerQuery`], [`ConsumerPage`] |
-//! | keep defaults for a prefix | [`create_basin`], [`basin_of_stream`] | [`BasinConfig`] |
-//! | read a stream | [`read_records`] | [`ReadCursor`], [`RecordView`] |
-//! | use many streams at once | [`look_many`], [`read_many`] | [`MergedVisitor`] |
-//! | wait for records | [`wait_for_records`], [`watch`] | [`StreamWatch`] |
-//! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
-//! | share records among workers | [`claim_with_records`], [`keep_claim`] | [`ClaimedRecords`] |
-//!
-//! For health checks and metrics, [`Server::monitor`](crate::Server::monitor) returns a
-//! [`NodeMonitor`]. A [`ReplicatedState`] keeps a state machine on every node.
-//!
-//! A front end for clients that it does not trust also needs the following. All front ends of a
-//! process share one [`AccessPolicy`] and one [`Resources`].
+//! The module `frontend` of `cairnlog-replication` exports a part of this one, and has the
+//! guarantees, the main types and an example. Cairnlog's own front ends also use these:
 //!
 //! | task | types |
 //! | --- | --- |
-//! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`], [`TrustedNetwork`] |
-//! | let clients issue tokens | [`NodeStreams::issue_token`], [`Scope`], [`Operation`] |
-//! | limit the memory of all connections | [`Resources`], [`MemoryBudget`], [`IncomingRequest`] |
-//! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
+//! | receive a request within the memory for clients | [`IncomingRequest`] |
 //! | store pipelined appends in order | [`OrderedWriter`], [`Piece`] |
-//! | serve a long poll | [`ChunkReader::long_poll`], [`PollOutcome`] |
 //! | serve a streaming read with limits and heartbeats | [`ReadSession`], [`SessionStep`] |
+//! | count clients and requests | [`Traffic`] |
 //!
-//! # Example
-//!
-//! ```
-//! use std::ops::ControlFlow;
-//!
-//! use cairnlog_replication::frontend::{ReadCursor, StreamUse};
-//! use cairnlog_replication::{Ack, Server, ServerConfig, StreamAppend, StreamSettings};
-//!
-//! #[tokio::main]
-//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let directory = std::env::temp_dir().join(format!("frontend-{}", std::process::id()));
-//!     let config = ServerConfig::new(&directory).with_listen("127.0.0.1:0".parse()?);
-//!     let server = Server::start(config).await?;
-//!     let streams = server.streams();
-//!
-//!     let order = StreamAppend::to("orders").creating(StreamSettings::default()).record("a pear");
-//!     let receipt = streams.append_with_receipt(&[order], Ack::Quorum).await?;
-//!     assert_eq!(receipt.parts[0].sequences, 0..1);
-//!
-//!     let info = streams.look("orders", StreamUse::Read).await?;
-//!     let mut cursor = ReadCursor::at(0);
-//!     let read = streams.read_records(&info, &mut cursor, Vec::new(), |times, record| {
-//!         times.push(Some(record.time_ms));
-//!         ControlFlow::Continue(())
-//!     });
-//!     let (times, progress) = read.await?;
-//!     assert_eq!(times, [receipt.time_ms]);
-//!     assert!(progress.is_at_end);
-//!
-//!     server.shutdown().await?;
-//!     std::fs::remove_dir_all(directory)?;
-//!     Ok(())
-//! }
-//! ```
-//!
-//! `examples/frontend.rs` is a complete front end with a small protocol of its own.
-//!
-//! [`append`]: NodeStreams::append
-//! [`append_with_receipt`]: NodeStreams::append_with_receipt
-//! [`basin_of_stream`]: NodeStreams::basin_of_stream
-//! [`claim_with_records`]: NodeStreams::claim_with_records
-//! [`create_basin`]: NodeStreams::create_basin
-//! [`keep_claim`]: NodeStreams::keep_claim
-//! [`list`]: NodeStreams::list
-//! [`list_tree`]: NodeStreams::list_tree
-//! [`look`]: NodeStreams::look
-//! [`look_again`]: NodeStreams::look_again
-//! [`look_many`]: NodeStreams::look_many
-//! [`read_many`]: NodeStreams::read_many
-//! [`open_prefix`]: NodeStreams::open_prefix
-//! [`rank_consumers`]: NodeStreams::rank_consumers
-//! [`read_records`]: NodeStreams::read_records
-//! [`wait_for_records`]: NodeStreams::wait_for_records
-//! [`watch`]: NodeStreams::watch
+//! A [`StreamInfo`](cairnlog_client::StreamInfo) never refers to a later stream of the same name,
+//! except in [`OrderedWriter::following_name`].
 
 mod access;
 mod append;
@@ -154,57 +54,43 @@ mod tokens;
 mod transactions;
 mod tree;
 
-#[doc(hidden)]
 pub use cairnlog_engine::disk::keep_heap_for_append;
-#[doc(hidden)]
-pub use cairnlog_engine::streams::LogList;
-pub use cairnlog_engine::streams::server::StreamUse;
-#[doc(hidden)]
 pub use cairnlog_engine::streams::server::{
-    ClientConnection, InTransaction, KAFKA_LABEL, OpenTransaction, ProducerEpoch, TransactionFault,
-    TransactionInfo, TransactionOutcome, TransactionQuery, TransactionRequest,
+    ClientConnection, ConsumerFilter, InTransaction, KAFKA_LABEL, MergeStep, OpenTransaction,
+    ProducerEpoch, StreamUse, TOPIC_NOTE, TransactionFault, TransactionInfo, TransactionOutcome,
+    TransactionQuery, TransactionRequest,
 };
-pub use cairnlog_engine::streams::server::{ConsumerFilter, MergeStep, TOPIC_NOTE};
-pub use cairnlog_engine::streams::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
+pub use cairnlog_engine::streams::{
+    ConsumerPage, ConsumerQuery, ConsumerRank, LogList, RankedConsumer,
+};
 
-#[doc(inline)]
-pub use crate::dates_ahead::is_dated_ahead;
-#[doc(hidden)]
 pub use crate::driver::node_status::IN_SYNC_MS;
-#[doc(inline)]
-pub use crate::events::now_ms;
 pub use crate::node::read::watch::StreamWatch;
 pub use crate::node::work::OwnedRecord;
-#[doc(hidden)]
-pub use crate::protocol::history::HistoryPosition;
-#[doc(hidden)]
-pub use crate::status::kafka_groups::KafkaGroups;
-#[doc(hidden)]
-pub use crate::text_file::decode_utf8;
-#[doc(hidden)]
 pub use crate::traffic::{
     ClientAccount, ClientList, ClientReport, ConnectionMeter, FailedHandshakes, Frontend,
     FrontendCounts, LATENCY_BOUNDS, ListenerKind, RequestCounts, RequestKind, Requester,
     StartedRequests, Traffic,
 };
-#[doc(inline)]
-pub use crate::transport::https_settings;
-#[doc(hidden)]
-pub use crate::transport::{ClientCertificate, HandshakeFailure, HandshakeFault, ListenerTls};
 pub use access::{AccessError, AccessPolicy, Caller};
 pub use basins::{BasinConfig, BasinError, BasinInfo, ReconfiguredBasin, StreamConfig};
+pub use cairnlog_client::status::kafka_groups::KafkaGroups;
+pub use cairnlog_client::text_file::decode_utf8;
+pub use cairnlog_client::transport::{
+    ClientCertificate, HandshakeFailure, HandshakeFault, ListenerTls, https_settings,
+};
+pub use cairnlog_datadir::dates_ahead::is_dated_ahead;
+pub use cairnlog_datadir::wall_clock::now_ms;
+pub use cairnlog_protocol::history::HistoryPosition;
 pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
     Resources,
 };
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
-#[doc(hidden)]
 pub use consumed::ConsumedStreams;
-#[doc(hidden)]
 pub use descriptions::LastLook;
 pub use incoming::IncomingRequest;
 pub use issued::TokenError;
-#[doc(hidden)]
 pub use leader_notes::LeaderNotes;
 pub use live::PollOutcome;
 pub use many::MergedVisitor;

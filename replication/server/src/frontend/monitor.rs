@@ -5,21 +5,21 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::status::kafka_groups::KafkaGroups;
+use cairnlog_client::status::report::Status;
+use cairnlog_client::status::settings::SharedSettings;
+use cairnlog_client::status::streams::StreamsStatus;
+use cairnlog_client::wire::usage::DiskUsage;
 use cairnlog_engine::streams::server::UsageQuery;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinHandle;
 
 use super::{AccessPolicy, Permission, Permissions};
-use crate::client::error::ClientError;
 use crate::events::{Event, EventKind};
-use crate::protocol::node_id::NodeId;
 use crate::server::handle::Server;
 use crate::server::{LoadedTokens, Process};
-use crate::status::kafka_groups::KafkaGroups;
-use crate::status::report::Status;
-use crate::status::settings::SharedSettings;
-use crate::status::streams::StreamsStatus;
 use crate::traffic::{Traffic, shorten};
-use crate::wire::usage::DiskUsage;
 
 /// The event `tokens_removed` has at most this many names.
 const REMOVED_NAMES_MAX: usize = 50;
@@ -65,7 +65,6 @@ impl NodeMonitor {
     }
 
     /// What the front ends have counted. `None` if the server no longer exists.
-    #[doc(hidden)]
     #[must_use]
     pub fn traffic(&self) -> Option<Arc<Traffic>> {
         Some(Arc::clone(&self.process.upgrade()?.traffic))
@@ -86,7 +85,6 @@ impl NodeMonitor {
     }
 
     /// Logs and counts an event of a front end.
-    #[doc(hidden)]
     pub fn emit(&self, event: Event) {
         if let Some(process) = self.process.upgrade() {
             process.node.context.event_sink.emit(event);
@@ -94,7 +92,6 @@ impl NodeMonitor {
     }
 
     /// Adds or replaces settings of the front ends that must be the same on all nodes.
-    #[doc(hidden)]
     pub fn share_settings(&self, settings: Vec<(&'static str, String)>) {
         if let Some(process) = self.process.upgrade() {
             process.node.context.peers.share_settings(settings);
@@ -102,7 +99,6 @@ impl NodeMonitor {
     }
 
     /// Sets the status field `kafka_groups`.
-    #[doc(hidden)]
     pub fn report_kafka_groups(&self, groups: KafkaGroups) {
         if let Some(process) = self.process.upgrade() {
             *process.kafka_groups.lock() = groups;
@@ -111,7 +107,6 @@ impl NodeMonitor {
 
     /// Puts the present tokens of `policy` into the status, compares them with those of the other
     /// nodes, and logs an event if they have changed.
-    #[doc(hidden)]
     pub fn report_tokens(&self, policy: &AccessPolicy) {
         let Some(process) = self.process.upgrade() else { return };
         let Some(file) = policy.token_file() else { return };
@@ -142,7 +137,6 @@ impl NodeMonitor {
     /// Registers the handler for `Client::administer`, unless there is one. It gets the body, the
     /// sender's address and, unless that is a node, `cert:` and the name in its certificate. It
     /// starts the task that responds.
-    #[doc(hidden)]
     pub fn serve_administration(
         &self,
         handler: impl Fn(String, SocketAddr, Option<String>) -> JoinHandle<String>
@@ -159,7 +153,6 @@ impl NodeMonitor {
     ///
     /// # Errors
     /// There is no leader.
-    #[doc(hidden)]
     pub async fn administer_leader(&self, body: String) -> Result<String, ClientError> {
         let client = self.process.upgrade().map(|process| process.node.client().clone());
         let client = client.ok_or_else(|| ClientError::retryable("this node is shutting down"))?;
@@ -167,7 +160,6 @@ impl NodeMonitor {
     }
 
     /// Passes `body` to the handler of each other node that stores records.
-    #[doc(hidden)]
     pub async fn administer_peers(
         &self,
         body: &str,
@@ -181,7 +173,6 @@ impl NodeMonitor {
 
     /// What fills the disks of all nodes, with the `max` largest entries below `prefix`. It names
     /// only streams that `permissions` allow to read. Empty if the server no longer exists.
-    #[doc(hidden)]
     pub async fn disk_usage(
         &self,
         permissions: &Permissions,

@@ -13,6 +13,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::{LogSearch, log_numbers_for_prefix};
+use cairnlog_client::client::status::parse_status;
+use cairnlog_client::status::report::Status;
+use cairnlog_client::wire::prefix::Scan;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::ConsumerFilter;
@@ -25,17 +30,12 @@ use super::StreamWatch;
 use super::log_handle::{LogHandle, shutting_down};
 use super::route::{Need, Route, local_log, route, with_time_limit};
 use super::tokens::cache::TokenCache;
-use crate::client::error::ClientError;
-use crate::client::logs::{LogSearch, log_numbers_for_prefix};
-use crate::client::status::parse_status;
 use crate::node::LocalNode;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
-use crate::status::report::Status;
 use crate::traffic::Requester;
 use crate::traffic::changes::{Change, PendingChanges};
-use crate::wire::prefix::Scan;
 
 /// The streams of a cluster, for a front end in the process of a node. [`Server::streams`] returns
 /// it, and the [module](super) describes what it guarantees.
@@ -106,7 +106,6 @@ impl NodeStreams {
 
     /// A clone that logs each change that sets a limit, trims or deletes, with this client. An
     /// append with records is searched only for trims.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_requester(&self, requester: Option<Requester>) -> NodeStreams {
         let consumers = self.consumers.clone();

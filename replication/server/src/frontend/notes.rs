@@ -11,6 +11,8 @@
 //!
 //! Bounds: a folder has at most 100,000 notes, and a text at most 4 KiB.
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::Ack;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::{ConsumerFilter, is_server_stream};
 use cairnlog_engine::streams::{
@@ -20,8 +22,6 @@ use cairnlog_engine::streams::{
 use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::route::with_time_limit;
-use crate::client::error::ClientError;
-use crate::client::options::Ack;
 
 /// The names of the two notes of a stream in which a [`Note`] is stored.
 pub(super) const TEXT: &str = "text";

@@ -18,13 +18,13 @@ use std::fmt;
 use std::ops::Range;
 use std::pin::Pin;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::Ack;
+use cairnlog_client::wire::request::Outcome;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{Envelope, StreamAppend, StreamInfo};
 
 use super::{MemoryBudget, MemoryExhausted, NodeStreams, PartReceipt, Reservation, Tail};
-use crate::client::error::ClientError;
-use crate::client::options::Ack;
-use crate::wire::request::Outcome;
 
 const GROUP_BYTES_MAX: usize = 2 << 20;
 

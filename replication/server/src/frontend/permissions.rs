@@ -108,7 +108,6 @@ impl Permissions {
 
     /// What [`allows`](Self::allows) grants at present, for one request to another node. It has no
     /// hash of a secret. `None` stands for everything.
-    #[doc(hidden)]
     #[must_use]
     pub fn to_forwarded(&self) -> Option<Token> {
         let token = Arc::unwrap_or_clone(self.file_token().unwrap_or_default());
@@ -116,7 +115,6 @@ impl Permissions {
     }
 
     /// The reverse of [`to_forwarded`](Self::to_forwarded).
-    #[doc(hidden)]
     #[must_use]
     pub fn of_forwarded(token: Option<Token>) -> Permissions {
         Permissions(token.map_or(Grant::Everything, |token| Grant::Forwarded(Arc::new(token))))

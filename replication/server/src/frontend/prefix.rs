@@ -18,9 +18,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::log_numbers_for_prefix;
+use cairnlog_client::wire::prefix::{Isolation, Located, Scan, Scanned};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamRecord;
 use cairnlog_engine::streams::server::FolderRecord as NamedRecord;
+use cairnlog_protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -28,12 +32,8 @@ use self::remote::scan_remotely;
 use super::NodeStreams;
 use super::read_index::ReadIndex;
 use super::route::{Need, local_log, with_time_limit};
-use crate::client::error::ClientError;
-use crate::client::logs::log_numbers_for_prefix;
 use crate::node::Log;
 use crate::node::read::watch::PrefixWatch;
-use crate::protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
-use crate::wire::prefix::{Isolation, Located, Scan, Scanned};
 
 /// The shortest time from a round without records to the next round.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
@@ -80,7 +80,7 @@ pub struct PrefixBatch {
     pub open_transaction: Option<UnstableRecord>,
 }
 
-/// A record at or after the [stable end](crate::StreamInfo::stable_end) of its stream.
+/// A record at or after the [stable end](cairnlog_client::StreamInfo::stable_end) of its stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UnstableRecord {
@@ -428,12 +428,12 @@ impl PrefixReader {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_client::Ack;
     use cairnlog_engine::sim::SimDisk;
     use cairnlog_engine::streams::{StreamAppend, StreamSettings};
     use tokio::time::timeout;
 
     use super::*;
-    use crate::Ack;
     use crate::server::handle::tests::{log, start_on};
 
     async fn create_with_record(streams: &NodeStreams, name: &str) {

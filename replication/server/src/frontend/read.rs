@@ -12,6 +12,11 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use cairnlog_client::boxed::BoxFuture;
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::handle::Client;
+use cairnlog_client::client::streams::StreamReadOptions;
+use cairnlog_client::wire::request::Visibility;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse};
 use cairnlog_engine::streams::{Envelope, StreamError, StreamInfo};
@@ -20,14 +25,9 @@ use cairnlog_engine::{Lsn, RecordRef};
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::route::{Need, Route, local_log, missing_as_deleted, needed_lsn, route};
-use crate::boxed::BoxFuture;
-use crate::client::error::ClientError;
-use crate::client::handle::Client;
-use crate::client::streams::StreamReadOptions;
 use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::node::read::cursor::{ReadAttempt, ReadEnd, RecordCursor, Visit, check_id};
-use crate::wire::request::Visibility;
 
 /// A record of a stream, as a read passes it to its visitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -492,11 +492,12 @@ pub(super) async fn look_up<T: Send + 'static>(
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::*;
-    use crate::{
-        Ack, ClientConfig, KeyOptions, NewRecord, OptionsChange, Server, ServerConfig,
-        StreamAppend, StreamSettings,
+    use cairnlog_client::{
+        Ack, ClientConfig, KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamSettings,
     };
+
+    use super::*;
+    use crate::{Server, ServerConfig};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_pass_moves_the_present_end() {

@@ -9,16 +9,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairnlog_client::boxed::BoxFuture;
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::log_numbers_for_prefix;
+use cairnlog_client::wire::json::JsonRequest;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::LogList;
 
 use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::route::{LocalRetry, Need, Route, local_log, route, with_time_limit};
-use crate::boxed::BoxFuture;
-use crate::client::error::ClientError;
-use crate::client::logs::log_numbers_for_prefix;
-use crate::wire::json::JsonRequest;
 
 /// The end of the records that were acknowledged before an operation began, for each log that can
 /// contain streams with the operation's prefix.

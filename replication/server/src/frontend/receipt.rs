@@ -15,6 +15,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use cairnlog_client::boxed::BoxFuture;
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::{Ack, ReadOptions};
+use cairnlog_client::client::streams::AppendedToStreams;
+use cairnlog_client::wire::request::Visibility;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{Envelope, StreamAppend, StreamPlace};
@@ -24,12 +29,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::route::{Need, Route, local_log, route};
-use crate::boxed::BoxFuture;
-use crate::client::error::ClientError;
-use crate::client::options::{Ack, ReadOptions};
-use crate::client::streams::AppendedToStreams;
 use crate::node::read::cursor::{RecordCursor, Visit};
-use crate::wire::request::Visibility;
 
 /// A follower waits this long for its replica to receive an acknowledged append. Then it reads the
 /// append on another node.
@@ -186,7 +186,6 @@ impl NodeStreams {
     }
 
     /// [`Receipt::ack`], for an append without a receipt.
-    #[doc(hidden)]
     #[must_use]
     pub fn reached_ack(&self, appended: &AppendedToStreams) -> Ack {
         let node = self.log(appended.log).and_then(|log| log.node_even_if_stopping());

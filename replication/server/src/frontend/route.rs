@@ -11,16 +11,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::handle::Client;
+use cairnlog_client::wire::request::Outcome;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamError, StreamInfo};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::error::ClientError;
-use crate::client::handle::Client;
 use crate::node::error::RequestError;
 use crate::node::{LocalNode, Log};
 use crate::server::node_client::DEADLINE;
-use crate::wire::request::Outcome;
 
 /// The timeout of an operation. It is longer than [`DEADLINE`], at which retries stop, so it only
 /// affects operations that are stuck waiting for the local disk or for a quorum.

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::transport::HandshakeFailure;
 use rustls::ServerConfig;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-
-use crate::transport::HandshakeFailure;
 
 /// Runs the server's side of the handshake. `config` is `None` if the server has no certificate.
 ///

@@ -2,6 +2,7 @@
 //!
 //! Each result is committed, also a refusal, and comes from the leader of the given epoch.
 
+use cairnlog_client::client::error::ClientError;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::streams::server::{TransactionInfo, TransactionQuery};
@@ -10,14 +11,12 @@ use tokio::time::timeout;
 use super::NodeStreams;
 use super::log_handle::request_permit;
 use super::route::{OPERATION_TIMEOUT, with_time_limit};
-use crate::client::error::ClientError;
 
 impl NodeStreams {
     /// Appends to log 1, if this node still leads it in `epoch`.
     ///
     /// # Errors
     /// As for [`NodeStreams::append`].
-    #[doc(hidden)]
     pub async fn append_as_leader(
         &self,
         epoch: Epoch,
@@ -34,7 +33,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// This node does not lead log 1 in `epoch`, or cannot commit.
-    #[doc(hidden)]
     pub async fn transactions(
         &self,
         epoch: Epoch,
@@ -61,7 +59,6 @@ impl NodeStreams {
     }
 
     /// Whether this node's replica of log 1 has the stream. Its creation may not be committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_log_has(&self, stream: &str) -> bool {
         self.first_log()

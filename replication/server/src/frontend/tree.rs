@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::ConsumerFilter;
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamInfo};
@@ -12,8 +14,6 @@ use cairnlog_engine::streams::{RESERVED_PREFIX, StreamInfo};
 use super::log_handle::LogHandle;
 use super::route::{Need, local_log, with_time_limit};
 use super::{NameSet, NodeStreams, Permissions};
-use crate::client::error::ClientError;
-use crate::client::logs::log_numbers_for_prefix;
 
 /// The maximum length of a stream's name.
 const NAME_BYTES_MAX: usize = 1024;

@@ -6,18 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Config;
-use cairnlog_engine::errors::OpenError;
-
-use super::ServerError;
-use crate::backup::BackupUrl;
-use crate::coordination::ConfigStore;
-use crate::events::queue::EventSender;
-use crate::protocol::node_id::NodeId;
-use crate::setters::setters;
-use crate::transport::{
+use cairnlog_backup::BackupUrl;
+use cairnlog_client::transport::{
     CongestionControl, Gate, Limits, ListenerTls, Security, ServerNeeds, TransportError,
 };
+use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::{Config, setters};
+use cairnlog_protocol::node_id::NodeId;
+
+use super::ServerError;
+use crate::coordination::ConfigStore;
+use crate::events::queue::EventSender;
 
 /// The smallest `window_bytes`.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
@@ -51,7 +50,8 @@ pub struct ServerConfig {
     /// A `names.toml` in the folder lists the permitted certificates:
     /// `admins = ["ops.example.com"]`, and below `[nodes]` lines such as `1 = "log-1.example.com"`.
     /// A server does not start without it, unless `cairnlog cert create` or
-    /// [`make_development_certificates`](crate::make_development_certificates) has made its CAs.
+    /// [`make_development_certificates`](cairnlog_client::make_development_certificates) has made
+    /// its CAs.
     pub tls_folder: Option<PathBuf>,
     /// Connections are closed after this time, or up to a quarter earlier, so that peers and
     /// clients must present valid certificates again. Default: one day.
@@ -61,8 +61,8 @@ pub struct ServerConfig {
     /// `None`.
     pub witness: Option<NodeId>,
     /// Whether this node rejoins a cluster that an operator has recovered without it (see
-    /// [`lineage`](crate::lineage)). In that case the node moves its own directory aside, and
-    /// copies the log from the other nodes. Default: false.
+    /// [`lineage`](cairnlog_datadir::lineage)). In that case the node moves its own directory
+    /// aside, and copies the log from the other nodes. Default: false.
     pub adopts: bool,
     /// Whether the directories of all nodes were restored from snapshots of their disks. The
     /// cluster then fences Kafka's transactional producers. Default: false.
@@ -73,9 +73,8 @@ pub struct ServerConfig {
     /// campaigns after 5.6 missed intervals. Default: 40 ms.
     pub heartbeat_interval: Duration,
     /// If no append was committed for this long, the leader acknowledges at
-    /// [`Ack::Local`](crate::Ack::Local) and reports that in each response, until a quorum has
-    /// caught up.
-    /// Default: `None`, to wait for the quorum.
+    /// [`Ack::Local`](cairnlog_client::Ack::Local) and reports that in each response, until a
+    /// quorum has caught up. Default: `None`, to wait for the quorum.
     pub degrade_after: Option<Duration>,
     /// Retention keeps at most this many bytes of segments for followers that still need them.
     /// Default: 1 GiB.
@@ -136,11 +135,9 @@ pub struct ServerConfig {
     /// clients here. Default: empty.
     pub advertised: BTreeMap<String, Vec<String>>,
     /// The certificates of the front ends, which the server then reloads and reports.
-    #[doc(hidden)]
     pub listener_tls: Option<Arc<ListenerTls>>,
     /// Whether clients must prove that they can read a secret in the directory, unless the server
     /// has a `tls_folder`.
-    #[doc(hidden)]
     pub demands_secret: bool,
     /// With several logs, the leaders are spread over the nodes. A node can be handed the
     /// leadership of a log once it has been fully caught up with that log for this long.
@@ -337,7 +334,6 @@ impl ServerConfig {
     }
 
     /// The warnings about the certificates that a server permits.
-    #[doc(hidden)]
     #[must_use]
     pub fn name_warnings(&self) -> Vec<String> {
         let (Some(folder), Ok(security)) = (&self.tls_folder, self.security()) else {
@@ -348,7 +344,6 @@ impl ServerConfig {
 
     /// The nodes of `peers` that `names.toml` locks out. A server starts despite them, because
     /// `peers` may still have a removed node.
-    #[doc(hidden)]
     #[must_use]
     pub fn unlisted_peers(&self) -> Vec<NodeId> {
         let Ok(security) = self.security() else { return Vec::new() };
@@ -399,8 +394,8 @@ impl ServerConfig {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum Coordination {
-    /// An operator, with [`Client::promote`](crate::Client::promote). If the leader fails, appends
-    /// wait until it returns, or until the operator promotes another node.
+    /// An operator, with [`Client::promote`](cairnlog_client::Client::promote). If the leader
+    /// fails, appends wait until it returns, or until the operator promotes another node.
     #[default]
     Manual,
     /// The nodes elect their leader by a majority. That needs three or more nodes: with two nodes,

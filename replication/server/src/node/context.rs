@@ -3,21 +3,21 @@
 
 use std::sync::{Arc, OnceLock};
 
+use cairnlog_backup::directories;
+use cairnlog_client::transport::Endpoint;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_engine::streams::LogList;
+use cairnlog_protocol::node_id::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::config::ServerConfig;
 use super::peers::Peers;
 use super::{LocalNode, failure};
-use crate::backup::directories;
 use crate::coordination::quorum::QuorumStore;
 use crate::driver::shared_throttle::SharedThrottle;
 use crate::events::queue::EventSink;
 use crate::node::states::States;
-use crate::protocol::node_id::NodeId;
-use crate::transport::Endpoint;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The error message of a node that is not the leader, and cannot say which node is.
 pub(super) const NO_LEADER: &str = "this node is not the leader, and does not know which node is";

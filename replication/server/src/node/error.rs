@@ -1,15 +1,15 @@
 //! Why a server stops, and why a request to its log fails.
 
+use cairnlog_client::transport::TransportError;
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_client::wire::streams::StreamRefusal;
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::errors::{AppendError, OpenError};
 use cairnlog_engine::streams::StreamError;
 
 use super::config::ServerConfig;
 use super::requests::json;
-use crate::driver::storage::StorageError;
-use crate::transport::TransportError;
-use crate::wire::messages::Response;
-use crate::wire::request::{Failure, Outcome, Reason};
-use crate::wire::streams::StreamRefusal;
 
 /// Why a server did not start or had to stop.
 #[derive(Debug, thiserror::Error)]

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use cairnlog_client::transport::Endpoint;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -13,7 +14,6 @@ use super::other_nodes::OtherNodes;
 use super::{Log, NodeContext};
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::transport::Endpoint;
 
 /// The placeholder size in a status for a replica that may exist, but is not open and has not been
 /// measured. It is not 0, because other nodes would conclude from 0 that the replica does not

@@ -22,9 +22,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{Jobs, Replica};
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -44,9 +47,6 @@ use crate::driver::handle::Handle;
 use crate::driver::node_status::NodeStatus;
 use crate::driver::storage::Storage;
 use crate::events::{self, EventKind};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::node_id::NodeId;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The open log of a node. It closes when the last reference is dropped.
 pub(crate) struct Log {

@@ -5,14 +5,14 @@ use std::any::Any;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use cairnlog_client::status::report::Status;
+use cairnlog_client::wire::claims::ClaimsPage;
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::request::Outcome;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamError;
 
 use super::LocalNode;
-use crate::status::report::Status;
-use crate::wire::claims::ClaimsPage;
-use crate::wire::json::JsonRequest;
-use crate::wire::request::Outcome;
 
 /// The response to a request to another node.
 pub(crate) type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, RemoteError>> + Send + 'a>>;

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::json::JsonBody;
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::streams::{Claim, ClaimOptions};
+use cairnlog_client::wire::version::{VERSION_MIN, old_client_refusal};
+use cairnlog_protocol::node_id::NodeId;
 use serde::Deserialize;
 
 use super::Log;
 use super::error::RequestError;
 use super::peers::Peers;
 use super::requests::json;
-use crate::protocol::node_id::NodeId;
-use crate::wire::json::JsonBody;
-use crate::wire::messages::Response;
-use crate::wire::streams::{Claim, ClaimOptions};
-use crate::wire::version::{VERSION_MIN, old_client_refusal};
 
 /// While a peer does not report these facts, 0.1.5 pages no backup, and omits the history from
 /// event IDs and the epoch from offsets.

@@ -4,6 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::wire::claims::HeldClaim;
+use cairnlog_client::wire::erasure::NAMES_MAX;
+use cairnlog_client::wire::request::Failure;
+use cairnlog_client::wire::streams::ClaimOptions;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::ConsumerInfo;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse};
@@ -11,10 +15,6 @@ use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse
 use super::Log;
 use super::error::RequestError;
 use super::read::cursor::check_id;
-use crate::wire::claims::HeldClaim;
-use crate::wire::erasure::NAMES_MAX;
-use crate::wire::request::Failure;
-use crate::wire::streams::ClaimOptions;
 
 pub(crate) fn json(value: &impl serde::Serialize) -> String {
     serde_json::to_string(value).expect("strings and numbers always serialize")

@@ -7,6 +7,10 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::boxed::BoxFuture;
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
+use cairnlog_client::wire::streams::StreamRefusal;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{
     ConsumerFilter, DueOperation, Prerequisite, ReplicaStreams,
@@ -17,10 +21,6 @@ use super::error::RequestError;
 use super::other_nodes::RemoteError;
 use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
-use crate::boxed::BoxFuture;
-use crate::wire::messages::Response;
-use crate::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
-use crate::wire::streams::StreamRefusal;
 
 /// An upper bound for the memory that the append of an operation needs, even of a list of logs.
 const OPERATION_BYTES_MAX: usize = 16 << 10;

@@ -6,15 +6,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::transport::ClientConnection;
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{JSON_BYTES_MAX, Outcome, Reason};
+use cairnlog_protocol::node_id::NodeId;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::{Process, metering};
 use crate::node::{LocalNode, Log, failure};
-use crate::protocol::node_id::NodeId;
-use crate::transport::ClientConnection;
-use crate::wire::messages::Response;
-use crate::wire::request::{JSON_BYTES_MAX, Outcome, Reason};
 
 /// Starts the task that responds to a request from this address. The last argument names the
 /// certificate of a sender that is not a node.

@@ -19,6 +19,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use cairnlog_client::transport::{LaneReceiver, LaneSender, TransportError};
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_client::wire::streams::StreamPart;
+use cairnlog_client::wire::timed::{ResponseFormat, TimedAppended};
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::{Config, OrderedAppender};
 use tokio::sync::mpsc::{Receiver, channel};
@@ -33,11 +38,6 @@ use crate::node::append::{SubmittedAppend, TimedResponse, no_response};
 use crate::node::{Log, failure};
 use crate::traffic::changes::{ChangeLog, PendingChanges, StreamChanges};
 use crate::traffic::{RequestKind, Requester, StartedRequests};
-use crate::transport::{LaneReceiver, LaneSender, TransportError};
-use crate::wire::messages::{Request, Response};
-use crate::wire::request::{Failure, Outcome, Reason};
-use crate::wire::streams::StreamPart;
-use crate::wire::timed::{ResponseFormat, TimedAppended};
 
 /// Maximum number of groups per lane that are waiting for their responses.
 const PENDING_GROUPS_MAX: usize = 4096;

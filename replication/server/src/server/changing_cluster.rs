@@ -1,13 +1,14 @@
 //! Serves an operator's changes of the leader, the members and the logs, and logs who made them.
 
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::Failure;
+use cairnlog_client::wire::streams::{LogChange, NewLogs};
+use cairnlog_protocol::members::MembershipChange;
+
 use super::Process;
 use super::memory::Client;
 use crate::node::Log;
-use crate::protocol::members::MembershipChange;
 use crate::traffic::changes::{Action, Change};
-use crate::wire::messages::Response;
-use crate::wire::request::Failure;
-use crate::wire::streams::{LogChange, NewLogs};
 
 impl Process {
     pub(super) async fn serve_promotion(&self, log: &Log, client: &Client) -> Response {

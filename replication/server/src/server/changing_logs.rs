@@ -15,8 +15,14 @@ mod dry_run;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::transport::LOG_MAX;
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_client::wire::streams::{LogChange, LogLimits, NewLogs};
+use cairnlog_datadir::lineage::random;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{LogEntry, LogList, RESERVED_PREFIX, StreamError};
+use cairnlog_protocol::members::MembershipChange;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,15 +30,9 @@ use super::Process;
 use super::memory::{Client, ClientMemory};
 use crate::driver::node_status::list_of;
 use crate::events::{Event, EventKind};
-use crate::lineage::random;
 use crate::node::config::Coordination;
 use crate::node::{CommittedLogs, Log, failure};
-use crate::protocol::members::MembershipChange;
 use crate::traffic::changes::{Action, Change};
-use crate::transport::LOG_MAX;
-use crate::wire::messages::Response;
-use crate::wire::request::{Failure, Outcome, Reason};
-use crate::wire::streams::{LogChange, LogLimits, NewLogs};
 
 /// Maximum number of logs in a cluster, including log 1.
 pub(super) const LOGS_MAX: u32 = 12;

@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairnlog_backup::serve_copy_request;
+use cairnlog_client::transport::{LaneSender, TransportError};
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{CopyPart, Outcome, Reason};
 use cairnlog_engine::streams::server::ReplicaStreams;
 
 use super::memory::Client;
 use super::session::respond;
-use crate::backup::serve_copy_request;
 use crate::node::{Log, failure};
 use crate::traffic::StartedRequests;
-use crate::transport::{LaneSender, TransportError};
-use crate::wire::messages::Response;
-use crate::wire::request::{CopyPart, Outcome, Reason};
 
 /// Memory reserved for a response. A response is usually about 1 MiB, and longer only if it
 /// contains a long record.

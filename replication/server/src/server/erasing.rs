@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::wire::compaction::CompactionStart;
+use cairnlog_client::wire::request::Failure;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::KeySearch;
 
@@ -11,8 +13,6 @@ use super::memory::Client;
 use crate::node::error::RequestError;
 use crate::node::{Compaction, Erasure, KeyErasure, Log};
 use crate::traffic::changes::{Action, Change, PendingChanges};
-use crate::wire::compaction::CompactionStart;
-use crate::wire::request::Failure;
 
 impl Process {
     pub(super) async fn start_compaction(

@@ -13,11 +13,10 @@
 //!
 //! Bounds: [`GROUP_BYTES_MAX`], or one longer append.
 
+use cairnlog_client::wire::messages::{Request, StreamsAppend};
+use cairnlog_client::wire::request::{Ack, Sequence};
+use cairnlog_client::wire::streams::StreamPart;
 use cairnlog_engine::{Config, Lsn};
-
-use crate::wire::messages::{Request, StreamsAppend};
-use crate::wire::request::{Ack, Sequence};
-use crate::wire::streams::StreamPart;
 
 /// Maximum total size of a group's records. A group of this size fits in a segment of the minimum
 /// size. Larger appends gain nothing from grouping.

@@ -9,6 +9,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use cairnlog_client::boxed::SyncBoxFuture;
+use cairnlog_client::status::report::{Status, VERSION};
+use cairnlog_client::transport::{Endpoint, FailureHandler, Gate, TransportError};
+use cairnlog_datadir::lineage;
 use cairnlog_engine::errors::OpenError;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
@@ -19,19 +23,15 @@ use super::node_client::NodeClient;
 use super::predecessor::retry_while_in_use;
 use super::refusals::Refusals;
 use super::{Process, logs, renewal, session};
-use crate::boxed::SyncBoxFuture;
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::lineage;
 use crate::node::ServerError;
 use crate::node::config::ServerConfig;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{Host, LocalNode};
-use crate::status::report::{Status, VERSION};
 use crate::traffic::changes::ChangeLog;
 use crate::traffic::{ListenerKind, Traffic};
-use crate::transport::{Endpoint, FailureHandler, Gate, TransportError};
 
 /// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
 /// together. The memory for clients runs out long before, so they leave lanes for nodes.

@@ -25,8 +25,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairnlog_backup::has_log;
+use cairnlog_client::status::report::{ListedLog, Role, Status};
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::streams::{LogEntry, LogList};
+use cairnlog_protocol::priorities::Priorities;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -34,15 +37,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::Process;
 use super::node_client::NodeClient;
 use super::spreading::{Goal, Spreading};
-use crate::backup::has_log;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::node::ServerError;
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};
-use crate::protocol::priorities::Priorities;
-use crate::status::report::{ListedLog, Role, Status};
 use crate::ticks;
 
 /// Interval between two checks of the logs, if there are several.

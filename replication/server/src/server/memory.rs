@@ -43,6 +43,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::transport::{
+    CLIENT_WINDOW_BYTES_MIN, Caller, ClientConnection, LOG_MAX, OPERATOR_SLOTS, TransportError,
+    poll_once,
+};
+use cairnlog_client::wire::request::RECORDS_MAX;
 use tokio::sync::watch::Receiver;
 use tokio::sync::{OwnedSemaphorePermit as Permit, Semaphore};
 use tokio::time::timeout;
@@ -52,11 +57,6 @@ use crate::events::{Event, EventKind};
 use crate::node::CommittedLogs;
 use crate::node::config::ServerConfig;
 use crate::traffic::ConnectionMeter;
-use crate::transport::{
-    CLIENT_WINDOW_BYTES_MIN, Caller, ClientConnection, LOG_MAX, OPERATOR_SLOTS, TransportError,
-    poll_once,
-};
-use crate::wire::request::RECORDS_MAX;
 
 // The division of the limit, as in the table above.
 const PARTS: usize = 32;

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cairnlog_client::transport::ClientConnection;
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::Reason;
+
 use super::Process;
 use crate::traffic::{CERTIFICATE_PREFIX, ConnectionMeter, Frontend, RequestKind};
-use crate::transport::ClientConnection;
-use crate::wire::json::JsonRequest;
-use crate::wire::messages::{Request, Response};
-use crate::wire::request::Reason;
 
 impl Process {
     /// Nodes are not listed as clients: each has counted the requests that it forwards.

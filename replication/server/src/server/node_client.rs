@@ -9,19 +9,19 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::handle::Client;
+use cairnlog_client::client::leader_watch::{LeaderChange, LeaderSource};
+use cairnlog_client::client::options::ClientConfig;
+use cairnlog_client::wire::claims::ClaimsPage;
+use cairnlog_client::wire::json::JsonRequest;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::LogList;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::client::error::ClientError;
-use crate::client::handle::Client;
-use crate::client::leader_watch::{LeaderChange, LeaderSource};
-use crate::client::options::ClientConfig;
 use crate::node::other_nodes::{OtherNodes, RemoteError, Reply};
 use crate::node::{CommittedLogs, LocalNode};
-use crate::wire::claims::ClaimsPage;
-use crate::wire::json::JsonRequest;
 
 /// The time limit for a request to other nodes, including changes of the leader.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::status::report::Status;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Process;
 use crate::node::LocalNode;
-use crate::protocol::node_id::NodeId;
-use crate::status::report::Status;
 
 impl Process {
     /// The status of each other node as JSON, or the reason why it could not be fetched within

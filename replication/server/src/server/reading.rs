@@ -17,6 +17,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairnlog_client::transport::{LaneSender, TransportError};
+use cairnlog_client::wire::envelopes::RecordForm;
+use cairnlog_client::wire::gaps::{ReadWithHoles, push_marker};
+use cairnlog_client::wire::history::{ReadOpening, stream_changed_message};
+use cairnlog_client::wire::messages::{LogRead, Response};
+use cairnlog_client::wire::request::{Failure, Outcome, Reason, Visibility};
+use cairnlog_client::wire::request_codec::RecordsFrame;
+use cairnlog_client::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 use cairnlog_engine::streams::server::{ConsumerFilter, StreamUse};
 use cairnlog_engine::streams::{StreamError, StreamInfo};
 use cairnlog_engine::{Lsn, RecordRef};
@@ -28,14 +36,6 @@ use crate::node::read::cursor::{ReadEnd, ReadStep, RecordCursor, Visit};
 use crate::node::read::visibility::{StallDetector, out_of_range};
 use crate::node::requests::json;
 use crate::node::{Log, failure};
-use crate::transport::{LaneSender, TransportError};
-use crate::wire::envelopes::RecordForm;
-use crate::wire::gaps::{ReadWithHoles, push_marker};
-use crate::wire::history::{ReadOpening, stream_changed_message};
-use crate::wire::messages::{LogRead, Response};
-use crate::wire::request::{Failure, Outcome, Reason, Visibility};
-use crate::wire::request_codec::RecordsFrame;
-use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 
 /// Maximum number of records in one response.
 const RESPONSE_RECORDS_MAX: usize = 16384;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::status::settings::SharedSettings;
+use cairnlog_client::transport::{CertificateStatus, ServerNeeds, TransportError};
 use tokio::task::spawn_blocking;
 
 use super::Process;
 use crate::events::{Event, EventKind};
 use crate::node::NodeContext;
-use crate::status::settings::SharedSettings;
-use crate::transport::{CertificateStatus, ServerNeeds, TransportError};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two warnings about the same certificate.

@@ -9,8 +9,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::transport::{
+    Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
+};
+use cairnlog_client::wire::claims::{PassClaims, RenewClaim, TakeClaim};
+use cairnlog_client::wire::envelopes::RecordForm;
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::messages::{Request, Response};
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_client::wire::streams::Committed;
+use cairnlog_client::wire::version::{is_retired_frame, old_client_refusal};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{ConsumerFilter, StreamUse};
+use cairnlog_protocol::lineages::Lineages;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -22,18 +33,7 @@ use crate::node::peers::dial::lifetime;
 use crate::node::previous_release::ResentRequest;
 use crate::node::requests::json;
 use crate::node::{Compaction, Erasure, Log, failure};
-use crate::protocol::lineages::Lineages;
 use crate::traffic::{RequestKind, StartedRequests};
-use crate::transport::{
-    Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
-};
-use crate::wire::claims::{PassClaims, RenewClaim, TakeClaim};
-use crate::wire::envelopes::RecordForm;
-use crate::wire::json::JsonRequest;
-use crate::wire::messages::{Request, Response};
-use crate::wire::request::{Failure, Outcome, Reason};
-use crate::wire::streams::Committed;
-use crate::wire::version::{is_retired_frame, old_client_refusal};
 
 /// How long a new lane may wait for memory. Later lanes of the same connection queue behind it.
 const LANE_MEMORY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,14 +7,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::boxed::SyncBoxFuture;
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::Lsn;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{timeout, timeout_at};
 
 use super::handle::{LANES_MAX, Server};
 use super::logs::NodeSlot;
-use crate::boxed::SyncBoxFuture;
-use crate::driver::storage::{Storage, StorageError};
+use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind};
 use crate::node::LastCopies;
 use crate::node::ServerError;
@@ -52,7 +53,6 @@ impl Server {
     ///
     /// # Errors
     /// As for [`shutdown`](Self::shutdown).
-    #[doc(hidden)]
     pub async fn shutdown_and_check_backup(self) -> Result<bool, ServerError> {
         self.shutdown_boxed().await
     }

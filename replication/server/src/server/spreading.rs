@@ -17,13 +17,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use cairnlog_client::status::report::FollowerStatus;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::priorities::Priorities;
 
 use crate::driver::node_status::{IN_SYNC_MS, NodeStatus};
 use crate::node::LocalNode;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::priorities::Priorities;
-use crate::status::report::FollowerStatus;
 
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// A successor fails *early* if it does so within this many of the shortest waits.
@@ -217,11 +217,10 @@ mod priority_tests;
 mod tests {
     use std::path::Path;
 
+    use cairnlog_client::{Client, ClientConfig, NewLogs, make_development_certificates};
+
     use super::*;
-    use crate::{
-        Client, ClientConfig, Coordination, NewLogs, Server, ServerConfig,
-        make_development_certificates,
-    };
+    use crate::{Coordination, Server, ServerConfig};
 
     /// Log 2 goes back to node 2 as soon as that has been complete for a minute, and later if it
     /// gave the log away.

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_client::wire::usage::{DiskUsage, ReplicaUsage};
 use cairnlog_engine::streams::server::UsageQuery;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinSet;
 
 use super::Process;
 use crate::node::{LocalNode, failure};
-use crate::protocol::node_id::NodeId;
-use crate::wire::request::{Failure, Outcome, Reason};
-use crate::wire::usage::{DiskUsage, ReplicaUsage};
 
 impl Process {
     /// Responds to a request for the usage of this node.

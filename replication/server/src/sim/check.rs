@@ -31,8 +31,8 @@ pub(super) use self::keys::{Removed, Twin};
 use self::retention::Retention;
 use super::record::RecordHeader;
 pub use super::report::Report;
-use crate::protocol::divergence::EPOCHS_MAX;
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::divergence::EPOCHS_MAX;
+use cairnlog_protocol::node_id::NodeId;
 
 /// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

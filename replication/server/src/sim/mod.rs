@@ -18,11 +18,8 @@ mod transactional;
 pub mod world;
 
 pub use check::Broken;
-#[doc(hidden)]
-pub use report::LossReport;
-#[doc(hidden)]
-pub use report::SpaceReport;
 pub use report::{
-    AppendReport, CompactionReport, KeysReport, Report, RetentionReport, TransactionsReport,
+    AppendReport, CompactionReport, KeysReport, LossReport, Report, RetentionReport, SpaceReport,
+    TransactionsReport,
 };
 pub use world::{Recovery, World};

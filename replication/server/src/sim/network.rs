@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_engine::replica::EpochBoundary;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::random::Random;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 /// The quality of the network in a run.
 #[derive(Clone, Copy, Debug)]

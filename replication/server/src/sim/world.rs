@@ -73,6 +73,9 @@ use self::losses::LossRun;
 use self::machine::{LogSettings, Machine};
 use self::new_cluster::Disaster;
 pub use self::new_cluster::Recovery;
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
+
 use self::process::Process;
 use self::register::{Register, RegisterRequest};
 use self::request::Request;
@@ -83,8 +86,6 @@ use super::network::{Network, Weather};
 use super::random::Random;
 use super::report::{AppendReport, CompactionReport, Report};
 use crate::driver::event::Event as NodeEvent;
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
 
 /// The clients and the faults start at these times.
 const CLIENTS_START_MS: u64 = 500;
@@ -399,7 +400,6 @@ impl World {
     }
 
     /// Lets a leader without a quorum continue in degraded mode. Only an operator promotes nodes.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_degraded_mode(mut self) -> World {
         self.degrade_after_ms = Some(200);

@@ -24,13 +24,13 @@
 
 use std::mem::take;
 
+use cairnlog_datadir::producers::{ProducerTable, encode};
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::replica::{CheckpointSchedule, Job, Jobs};
 use cairnlog_engine::streams::server::{ReplicaStreams, SavedStreams};
 use cairnlog_engine::{Log, Lsn};
 
 use super::{NodeState, Tables};
-use crate::producers::{ProducerTable, encode};
 
 /// How long a leader waits for the records in its snapshot of the streams to be committed.
 const COMMIT_WAIT_MS: u64 = 1000;

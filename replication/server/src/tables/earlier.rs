@@ -3,12 +3,12 @@
 //! Retention may need a checkpoint at the start of a segment, while the tables of streams and
 //! producers have already advanced past that LSN. This rebuilds the tables as they were there.
 
+use cairnlog_datadir::producers::{encode, replayed_table};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{CheckpointSchedule, Job, Jobs};
 use cairnlog_engine::streams::StreamError;
 
 use super::{NodeState, Pacing};
-use crate::producers::{encode, replayed_table};
 
 /// When the next earlier checkpoint may be taken.
 pub(crate) struct EarlierCheckpoints {

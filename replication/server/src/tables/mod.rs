@@ -31,11 +31,11 @@ use cairnlog_engine::streams::server::ReplicaStreams;
 use self::checkpoints::Checkpoints;
 pub(crate) use self::checkpoints::{CheckpointStep, Pacing};
 pub(crate) use self::earlier::EarlierCheckpoints;
-use crate::driver::storage::StorageError;
-use crate::producers::{
+use cairnlog_datadir::producers::{
     ProducerTable, follow, initial_table, require_checkpoint, table_for_leader,
     wait_for_pending_writes,
 };
+use cairnlog_datadir::storage_error::StorageError;
 
 /// The node of the tables, at the time of a call.
 pub(crate) struct NodeState<'a> {

@@ -25,11 +25,12 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 pub(crate) use self::streams::{StreamChanges, key_limits};
+use cairnlog_client::wire::request::{Failure, Outcome};
+use cairnlog_protocol::node_id::NodeId;
+
 use super::{ConnectionMeter, Frontend, Identity};
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind, Value};
-use crate::protocol::node_id::NodeId;
-use crate::wire::request::{Failure, Outcome};
 
 const WINDOW: Duration = Duration::from_secs(60);
 /// The most events of one [`Action`] in one window.

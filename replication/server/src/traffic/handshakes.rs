@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::transport::{HandshakeFailure, HandshakeFault};
 use parking_lot::Mutex;
 
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::transport::{HandshakeFailure, HandshakeFault};
 
 const WINDOW: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 10;

@@ -10,7 +10,7 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Chunk, Cutoff, Encoder, RecordView};
+use cairnlog_server::frontend::{Chunk, Cutoff, Encoder, RecordView};
 
 use super::Subscription;
 use crate::durable::headers::content_type_of;

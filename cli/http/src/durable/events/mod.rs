@@ -22,7 +22,7 @@ use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderValue, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Permission, Permissions,
 };
 use futures_util::stream;

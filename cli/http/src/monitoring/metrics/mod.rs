@@ -12,9 +12,9 @@ mod traffic;
 use std::fmt::Display;
 
 use cairnlog_health::{ClusterHealth, Kind, NodeHealth, Verdict};
-use cairnlog_replication::events::{EventKind, Level};
-use cairnlog_replication::frontend::NodeMonitor;
 use cairnlog_replication::{PeerLink, Role, Status, TransactionStatus};
+use cairnlog_server::events::{EventKind, Level};
+use cairnlog_server::frontend::NodeMonitor;
 
 use self::fields::{
     CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,

@@ -1,8 +1,6 @@
 //! The metrics of the front ends. No label has a value that a client can choose.
 
-use cairnlog_replication::frontend::{
-    Frontend, HandshakeFault, LATENCY_BOUNDS, ListenerKind, Traffic,
-};
+use cairnlog_server::frontend::{Frontend, HandshakeFault, LATENCY_BOUNDS, ListenerKind, Traffic};
 
 use crate::monitoring::exposition::{Exposition, Histogram, Label};
 

@@ -4,7 +4,7 @@ use std::ops::{Bound, RangeBounds};
 
 use cairnlog_kafka::timestamp_of;
 use cairnlog_replication::Command;
-use cairnlog_replication::frontend::RecordView;
+use cairnlog_server::frontend::RecordView;
 
 use crate::common::HttpError;
 

@@ -16,8 +16,8 @@ use cairnlog_kafka::operator::Operator;
 use cairnlog_kafka::{
     PARTITIONS_MAX, start_for_timestamp, stream_of_partition, topic_of_stream, topic_stream,
 };
-use cairnlog_replication::frontend::{Permission, StreamUse};
 use cairnlog_replication::{Lsn, StreamInfo};
+use cairnlog_server::frontend::{Permission, StreamUse};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cairnlog_replication::frontend::{MergeStep, MergedVisitor, RecordView};
 use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo};
+use cairnlog_server::frontend::{MergeStep, MergedVisitor, RecordView};
 use serde::{Deserialize, Serialize};
 
 use super::filter::{Filter, label_of};

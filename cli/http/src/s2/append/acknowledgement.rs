@@ -6,7 +6,7 @@
 //! The JSON is serialized directly. A `serde_json::Value` would cost about 20 allocations for each
 //! part.
 
-use cairnlog_replication::frontend::{PartReceipt, Receipt, now_ms};
+use cairnlog_server::frontend::{PartReceipt, Receipt, now_ms};
 use serde::Serialize;
 
 use crate::s2::protobuf;

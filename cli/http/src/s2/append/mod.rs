@@ -15,8 +15,8 @@ mod session;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use cairnlog_kafka::NamedStream;
-use cairnlog_replication::frontend::{Permission, Permissions, Receipt};
 use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
+use cairnlog_server::frontend::{Permission, Permissions, Receipt};
 
 use self::batch::Batch;
 use self::input::{Part, Parts};

@@ -19,7 +19,7 @@ use axum::http::{Request, StatusCode};
 use bytes::Bytes;
 use cairnlog_kafka::NamedStream;
 use cairnlog_replication::Ack;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     MemoryBudget, NodeStreams, OrderedWriter, Permissions, Piece, PieceReceipt, StreamUse, now_ms,
 };
 use futures_util::stream::{self, BoxStream};

@@ -17,10 +17,10 @@ use std::fmt;
 
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
-use cairnlog_replication::frontend::{
+use cairnlog_replication::{ClientError, Lsn, StreamInfo};
+use cairnlog_server::frontend::{
     Chunk, Delivered, Encoder, HistoryPosition, NodeStreams, RecordView, now_ms,
 };
-use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 use futures_util::stream;
 use serde_json::json;
 

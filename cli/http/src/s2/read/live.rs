@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{
+use cairnlog_server::frontend::{
     Chunk, ChunkRequest, Delivered, Encoder, ReadSession, SessionLimits, SessionStep,
 };
 

@@ -20,7 +20,7 @@ mod tail;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use cairnlog_replication::frontend::{MemoryBudget, Operation, StreamUse};
+use cairnlog_server::frontend::{MemoryBudget, Operation, StreamUse};
 use serde_json::json;
 
 use self::query::Query;

@@ -13,7 +13,7 @@ use axum::http::header::{CONTENT_ENCODING, VARY};
 use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Encoder, Operation, StreamUse};
+use cairnlog_server::frontend::{Chunk, ChunkRequest, Cutoff, Encoder, Operation, StreamUse};
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use axum::http::Uri;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{NodeStreams, now_ms};
+use cairnlog_server::frontend::{NodeStreams, now_ms};
 
 use super::tail;
 use crate::common::HttpError;

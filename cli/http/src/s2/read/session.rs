@@ -9,7 +9,7 @@
 use axum::http::request::Parts;
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Chunk, Cutoff, Delivered, Encoder, RecordView};
+use cairnlog_server::frontend::{Chunk, Cutoff, Delivered, Encoder, RecordView};
 use futures_util::stream;
 
 use super::live::{self, LiveRead, Step};

@@ -3,7 +3,7 @@
 
 use axum::http::StatusCode;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::NodeStreams;
+use cairnlog_server::frontend::NodeStreams;
 use serde::Serialize;
 use serde_json::json;
 

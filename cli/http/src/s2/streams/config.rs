@@ -1,8 +1,8 @@
 //! Converts between the configuration of a stream in the S2 API, and its `StreamSettings` and
 //! [`StreamOptions`]. A basin's defaults for new streams have the same JSON form.
 
-use cairnlog_replication::frontend::{BasinInfo, StreamConfig};
 use cairnlog_replication::{KeyOptions, OptionsChange, StreamInfo, StreamOptions, TimestampMode};
+use cairnlog_server::frontend::{BasinInfo, StreamConfig};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};

@@ -12,11 +12,11 @@ use std::ops::Range;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, Uri};
 use cairnlog_kafka::NamedStream;
-use cairnlog_replication::frontend::{
-    BasinInfo, NodeStreams, Operation, StreamConfig, StreamUse, now_ms,
-};
 use cairnlog_replication::{
     Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamSettings,
+};
+use cairnlog_server::frontend::{
+    BasinInfo, NodeStreams, Operation, StreamConfig, StreamUse, now_ms,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -10,11 +10,11 @@
 use std::slice;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use cairnlog_replication::frontend::{BasinConfig, Operation, Receipt, StreamUse};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamOptions,
     StreamSettings,
 };
+use cairnlog_server::frontend::{BasinConfig, Operation, Receipt, StreamUse};
 
 use super::check_name_length;
 use super::config::{self, ConfigChange};

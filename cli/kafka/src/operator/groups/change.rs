@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Permission, StreamUse};
+use cairnlog_server::frontend::{Permission, StreamUse};
 
 use super::ROWS_MAX;
 use super::messages::{

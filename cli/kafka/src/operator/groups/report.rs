@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::identity;
 
-use cairnlog_replication::frontend::{ConsumerFilter, Permission, StreamUse};
 use cairnlog_replication::{Claim, ConsumerInfo, StreamInfo};
+use cairnlog_server::frontend::{ConsumerFilter, Permission, StreamUse};
 
 use super::ROWS_MAX;
 use super::messages::{

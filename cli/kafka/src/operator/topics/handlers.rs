@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Permission, Permissions, StreamUse, TOPIC_NOTE};
+use cairnlog_server::frontend::{Permission, Permissions, StreamUse, TOPIC_NOTE};
 
 use super::markers::MarkerCounter;
 use super::{

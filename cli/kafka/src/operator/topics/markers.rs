@@ -5,8 +5,8 @@
 
 use std::ops::{ControlFlow, Range};
 
-use cairnlog_replication::frontend::{NodeStreams, ReadCursor, RecordView, StreamUse};
 use cairnlog_replication::{ClientError, Command};
+use cairnlog_server::frontend::{NodeStreams, ReadCursor, RecordView, StreamUse};
 
 use super::PartitionDescription;
 

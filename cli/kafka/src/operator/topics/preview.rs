@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_replication::frontend::Permission;
+use cairnlog_server::frontend::Permission;
 
 use super::handlers::{NewSettings, create, description_of, preview_trim};
 use super::{ChangeTopic, PreviewTopic, PreviewTrim, TopicChange};

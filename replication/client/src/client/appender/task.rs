@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::grouper::{Group, Grouper};
 use super::{InFlightBudget, Permits, Submission};
-use crate::Epoch;
 use crate::boxed::BoxFuture;
 use crate::client::append::{Origin, decode_appended};
 use crate::client::cluster::{Cluster, decode_and_check, explain_old_version};

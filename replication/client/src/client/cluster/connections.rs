@@ -15,11 +15,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Cluster;
-use crate::Epoch;
 use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::net::{Cause, ConnectError, Lane, Link};

@@ -7,12 +7,13 @@ mod short_limits;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::*;
-use crate::Epoch;
 use crate::client::error::ErrorKind;
 use crate::client::test_cluster::{Fake, Fault, NAME};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::node_id::NodeId;
 use crate::wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome, Reason, WireRecord};
 
 async fn client(fake: &Fake) -> Client {

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+
 use super::*;
+use crate::Ack;
 use crate::client::retry::Idempotence::{Idempotent, NotIdempotent};
-use crate::{Ack, Epoch, Lsn};
 
 fn window(idempotence: Idempotence, appends: u8) -> Window<()> {
     let mut window = Window::new(idempotence);

@@ -1,25 +1,25 @@
 //! Every message as bytes, and any bytes as a message.
 
-use cairnlog_engine::replica::WantedCheckpoint;
-
-use super::*;
-use crate::golden_tests::assert_kept;
-use crate::protocol::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
-use crate::protocol::divergence::Summary;
-use crate::protocol::gaps::GapMessage;
-use crate::protocol::lease::LeaderLease;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::MemberHistory;
-use crate::protocol::room::{Announcement, Room, RoomReport};
-use crate::protocol::snapshot_install::Offer;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::replica::{
     EpochBoundary, LeaderId, LogPosition, LogStart, Missing, Promise, SealedDigest,
+    WantedCheckpoint,
 };
 use cairnlog_format::batch::EpochStart;
+use cairnlog_protocol::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
+use cairnlog_protocol::divergence::Summary;
+use cairnlog_protocol::gaps::GapMessage;
+use cairnlog_protocol::lease::LeaderLease;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::MemberHistory;
+use cairnlog_protocol::room::{Announcement, Room, RoomReport};
+use cairnlog_protocol::snapshot_install::Offer;
+
+use super::*;
+use crate::golden_tests::assert_kept;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

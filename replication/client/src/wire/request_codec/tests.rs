@@ -1,11 +1,14 @@
 //! Tests of the bytes of requests and responses: CODEC-1 to CODEC-3, and that a count is checked
 //! before memory is allocated for it.
 
+use bytes::Bytes;
+use cairnlog_engine::streams::StreamPlace;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::members::MembershipChange;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::*;
 use crate::golden_tests::assert_kept;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::members::MembershipChange;
-use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{Fault, length};
 use crate::wire::json::JsonBody;
 use crate::wire::messages::LogRead;
@@ -14,8 +17,6 @@ use crate::wire::request::{
     WireRecord,
 };
 use crate::wire::streams::StreamPart;
-use bytes::Bytes;
-use cairnlog_engine::streams::StreamPlace;
 
 fn requests() -> Vec<Request> {
     let records = vec![b"one".to_vec(), Vec::new(), vec![0xff; 40]];

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::{Ack, Sequence};
+use cairnlog_datadir::producers::{Limits, ProducerTable};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_protocol::drain::Intake;
 
 use super::{Admission, Admitter, Append, Content, LeaderLog, Rejection};
 use crate::driver::weak_acks::WeakAcks;
-use crate::producers::{Limits, ProducerTable};
-use crate::protocol::drain::Intake;
-use crate::wire::request::{Ack, Sequence};
 
 #[test]
 fn a_degraded_leader_reports_no_gap() {

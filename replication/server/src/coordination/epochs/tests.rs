@@ -1,10 +1,11 @@
 //! Tests of acquiring and activating epochs, with a register in memory.
 
+use cairnlog_protocol::members::Sets;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::*;
 use crate::coordination::MemoryStore;
 use crate::coordination::register::{Answer, Versioned};
-use crate::protocol::members::Sets;
-use crate::protocol::node_id::NodeId;
 
 fn leader(node: u64) -> LeaderId {
     LeaderId { node, incarnation: 5, nonce: 6 }

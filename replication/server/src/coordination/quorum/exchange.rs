@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use cairnlog_protocol::delays::Delays;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::types::{VoterRequest, VoterResponse};
 use super::voter_config::HEARTBEAT_MIN;
-use crate::protocol::delays::Delays;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 /// The maximum number of unanswered requests whose send time is remembered.
 const UNANSWERED_MAX: usize = 256;

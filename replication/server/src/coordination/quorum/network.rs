@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_protocol::node_id::NodeId;
 use openraft::error::{
     InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
 };
@@ -16,7 +17,6 @@ use openraft::raft::{
 
 use super::exchange::{Exchange, RequestError};
 use super::types::{Types, VoterRequest, VoterResponse};
-use crate::protocol::node_id::NodeId;
 
 /// Pause before the next attempt to reach a disconnected voter.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);

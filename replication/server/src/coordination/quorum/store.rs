@@ -36,6 +36,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -47,9 +50,6 @@ use super::types::{RegisterValue, VoterRequest, VoterResponse};
 use super::voter_config::VoterConfig;
 use crate::coordination::{self, ConfigStore, Outcome, Register, StoreError, Versioned};
 use crate::coordination::{register_from_json, register_to_json};
-use crate::protocol::members::Members;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 /// Maximum pause before the next attempt to find the leader of the voters.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);

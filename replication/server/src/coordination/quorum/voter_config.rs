@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
 
 /// The request timeout is this duration or four round trips, whichever is longer.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(500);

@@ -190,10 +190,11 @@ fn classify_snapshot_error(error: &io::Error) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
 
-    use crate::protocol::node_id::NodeId;
+    use cairnlog_protocol::node_id::NodeId;
+
+    use super::*;
 
     #[test]
     fn a_voter_stays_until_it_is_retired() {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LeaderId;
+use cairnlog_protocol::members::{Members, Sets};
+use cairnlog_protocol::node_id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{Register, StoreError};
-use crate::protocol::members::{Members, Sets};
-use crate::protocol::node_id::NodeId;
 
 const FORMAT_VERSION: u32 = 1;
 

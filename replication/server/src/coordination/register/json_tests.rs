@@ -2,10 +2,10 @@
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LeaderId;
+use cairnlog_protocol::failover::EpochRequest;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::*;
-use crate::protocol::failover::EpochRequest;
-use crate::protocol::node_id::NodeId;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

@@ -6,12 +6,12 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::*;
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
 
 struct Thread {
     storage: Arc<Storage>,

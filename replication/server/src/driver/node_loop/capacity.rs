@@ -5,12 +5,12 @@
 //! Followers keep the limit up to date too, so that it holds from the start of their epoch.
 
 use cairnlog_engine::replica::LeaderPlan;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::room::{Announcement, CapacityLimit, PeerCapacities, Room, RoomReport};
 
 use super::NodeLoop;
 use crate::driver::node_status::NodeStatus;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::room::{Announcement, CapacityLimit, PeerCapacities, Room, RoomReport};
 
 /// A full follower is needed for a quorum if the leader commits nothing without it for this long.
 const NEEDED_AFTER_MS: u64 = 1000;

@@ -1,10 +1,11 @@
 //! Keeps the current connection to each peer.
 
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::NodeLoop;
 use crate::driver::catch_up_window::CatchUpWindow;
 use crate::driver::event::Link;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 /// The current connection to a peer.
 pub(super) struct Connection {

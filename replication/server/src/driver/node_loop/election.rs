@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::drain::{Intake, LogEnd};
+use cairnlog_protocol::failover::ElectionTask;
+use cairnlog_protocol::grant::EpochGrant;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::view::RoleKind;
 use tokio::sync::oneshot;
 
 use super::NodeLoop;
-use crate::protocol::drain::{Intake, LogEnd};
-use crate::protocol::failover::ElectionTask;
-use crate::protocol::grant::EpochGrant;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
 
 /// Why a promotion beside a running leader has failed.
 const NOT_DRAINED: &str = "this node has not caught up with the leader in time, so the leader \

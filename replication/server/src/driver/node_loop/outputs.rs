@@ -3,12 +3,12 @@
 
 use std::sync::mpsc::Sender;
 
+use cairnlog_protocol::action::{Lookup, Notice, Operation};
+use cairnlog_protocol::anti_entropy::Job;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::driver::event::Event;
 use crate::driver::register_client::RegisterClient;
-use crate::protocol::action::{Lookup, Notice, Operation};
-use crate::protocol::anti_entropy::Job;
 
 /// Where the loop sends its requests. Their results come back as [`Event`]s.
 pub(crate) struct Outputs {

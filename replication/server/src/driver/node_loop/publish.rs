@@ -2,14 +2,14 @@
 //! records to retain.
 
 use cairnlog_engine::replica::{CompactionHolds, LogPosition};
+use cairnlog_protocol::action::Notice;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::segment_offset::SegmentOffset;
 use tokio::sync::{oneshot, watch};
 
 use super::NodeLoop;
 use crate::driver::node_status::NodeStatus;
 use crate::driver::watcher::Report;
-use crate::protocol::action::Notice;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::segment_offset::SegmentOffset;
 
 /// Minimum time between two status updates while the only events are routine replication traffic.
 /// Any other event updates the status at once.

@@ -20,9 +20,8 @@
 
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, LsnRange};
-
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 
 /// The delay of the first repeated refusal.
 const PAUSE_MS_MIN: u64 = 100;

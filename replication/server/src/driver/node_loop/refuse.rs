@@ -6,11 +6,11 @@
 //! - Both tell the watcher, which remembers the reason for the status.
 
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::NodeLoop;
 use super::refusal_pause::{FreeSpace, Refusal};
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 impl NodeLoop {
     /// If the log has refused records since the last call, reports that to the handover logic and

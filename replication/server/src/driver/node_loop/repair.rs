@@ -1,14 +1,14 @@
 //! Carries out the tasks of `protocol::anti_entropy` for the event loop. That module compares
 //! sealed segments between replicas, and repairs damaged ones.
 
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::replica::SealedDigest;
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::anti_entropy::repair::RepairStep;
+use cairnlog_protocol::anti_entropy::{DIGESTS_MAX, Job, OwnDigest, RepairTask};
+use cairnlog_protocol::message::Message;
 
 use super::{NodeLoop, thread_ended};
-use crate::driver::storage::StorageError;
-use crate::protocol::anti_entropy::repair::RepairStep;
-use crate::protocol::anti_entropy::{DIGESTS_MAX, Job, OwnDigest, RepairTask};
-use crate::protocol::message::Message;
 
 impl NodeLoop {
     /// Runs an anti-entropy task. Jobs need disk I/O, so they go to the repair thread.

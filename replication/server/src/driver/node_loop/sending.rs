@@ -1,16 +1,17 @@
 //! Sends the log to peers.
 
 use bytes::Bytes;
+use cairnlog_client::wire::compressed::{Compression, Part};
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::disk::Shared;
 use cairnlog_engine::replica::{BufferRead, BufferedPiece, LogPosition};
+use cairnlog_protocol::action::{Lookup, ReadRequest, SentPiece};
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::segment_offset::SegmentOffset;
 
 use super::NodeLoop;
-use crate::driver::storage::{Slice, StorageError};
-use crate::protocol::action::{Lookup, ReadRequest, SentPiece};
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::segment_offset::SegmentOffset;
-use crate::wire::compressed::{Compression, Part};
+use crate::driver::storage::Slice;
 
 /// Maximum size of a message with batches. A single larger batch gets its own message. Larger
 /// messages would use more of the leader's memory, without speeding up a follower.

@@ -6,10 +6,10 @@ use std::sync::mpsc::channel;
 use cairnlog_engine::Config;
 use cairnlog_engine::replica::{LeaderId, Replica, SegmentLengths};
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_protocol::node::Settings;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::*;
-use crate::protocol::node::Settings;
 
 const HEARTBEAT_MS: u64 = 40;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::replica::{EpochBoundary, LeaderId, Promise};
 use cairnlog_format::batch::EpochStart;
+use cairnlog_protocol::action::{Action, Lookup};
+use cairnlog_protocol::divergence::Summary;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node::Settings;
 
 use super::*;
-use crate::protocol::action::{Action, Lookup};
-use crate::protocol::divergence::Summary;
-use crate::protocol::message::Message;
-use crate::protocol::node::Settings;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 const OUT_OF_SERVICE_MS: u64 = 1000;

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_protocol::node::Node;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::room::PeerCapacities;
+use cairnlog_protocol::view::RoleKind;
 
 use super::StatusSource;
 use crate::driver::lag::{Lag, Sample};
 use crate::driver::node_status::NodeStatus;
 use crate::driver::voters::{SecondCopy, Voter, VoterState, Voters};
-use crate::protocol::node::Node;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::room::PeerCapacities;
-use crate::protocol::view::RoleKind;
 
 /// A follower is silent after it has ignored the heartbeats of this many leases. The connection to
 /// a killed process lasts much longer.

@@ -11,15 +11,16 @@
 
 use std::io::Write;
 
+use cairnlog_datadir::storage_error::{StorageError, is_final};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::replica::{LogPosition, LogStart, Promise, PromiseError, RawError};
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::action::{Operation, Outcome, SnapshotChunk};
+use cairnlog_protocol::segment_offset::SegmentOffset;
+use cairnlog_protocol::snapshot_install::STATE_BYTES_MAX;
 
-use super::{Done, ReceivedCheckpoint, Storage, StorageError, is_final};
-use crate::protocol::action::{Operation, Outcome, SnapshotChunk};
-use crate::protocol::segment_offset::SegmentOffset;
-use crate::protocol::snapshot_install::STATE_BYTES_MAX;
+use super::{Done, ReceivedCheckpoint, Storage};
 
 impl Storage {
     /// Runs an operation.

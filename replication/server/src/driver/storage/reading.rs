@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::{BufferRead, LogPosition, PackedPart, RawReader};
+use cairnlog_protocol::node_id::NodeId;
 use parking_lot::MutexGuard;
 
-use super::{Storage, StorageError};
-use crate::protocol::node_id::NodeId;
+use super::Storage;
 
 /// Segment headers and whole batches for another node.
 #[derive(Clone, Debug)]

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::compressed::{Compression, Part, compress, decompress_log_data};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_protocol::action::{Lookup, Operation, Outcome, SnapshotChunk};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::{Done, Slice, Storage};
 use crate::driver::event::Event;
 use crate::driver::lookup::run_lookup;
 use crate::driver::snapshot_sender::SnapshotSender;
-use crate::protocol::action::{Lookup, Operation, Outcome, SnapshotChunk};
-use crate::protocol::node_id::NodeId;
-use crate::wire::compressed::{Compression, Part, compress, decompress_log_data};
 
 #[test]
 fn committed_records_are_not_truncated() {

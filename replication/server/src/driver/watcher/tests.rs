@@ -1,12 +1,12 @@
 //! Tests which events the watcher reports, and how often.
 
+use cairnlog_client::status::report::FollowerStatus;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LeaderId;
 use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_protocol::members::Members;
 
 use super::*;
-use crate::protocol::members::Members;
-use crate::status::report::FollowerStatus;
 
 const MISSED_MS: u64 = 2500;
 

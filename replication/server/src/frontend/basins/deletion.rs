@@ -17,13 +17,13 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::Ack;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo};
 use futures_util::future::join_all;
 
 use super::{BasinConfig, BasinError, FOLDER, prefix_of};
-use crate::client::error::ClientError;
-use crate::client::options::Ack;
 use crate::frontend::log_handle::LogHandle;
 use crate::frontend::notes::Note;
 use crate::frontend::{NodeStreams, Operation, Permissions};

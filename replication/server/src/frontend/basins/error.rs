@@ -1,9 +1,9 @@
 //! Why an operation on a basin has failed.
 
+use cairnlog_client::client::error::ClientError;
 use thiserror::Error;
 
 use super::NAME_BYTES;
-use crate::client::error::ClientError;
 use crate::frontend::{PermissionDenied, ROOT_BASIN};
 
 /// An operation on a basin has failed.

@@ -23,9 +23,10 @@ use cairnlog_engine::streams::{KeyOptions, StreamError, TimestampMode};
 use serde::{Deserialize, Serialize};
 
 pub use self::error::BasinError;
+use cairnlog_client::client::error::ClientError;
+
 use super::notes::Note;
 use super::{NodeStreams, Operation, Permissions, ROOT_BASIN, now_ms};
-use crate::client::error::ClientError;
 use crate::traffic::changes::{Action, Change, Limit, key_limits};
 
 /// The folder of the notes.
@@ -40,17 +41,17 @@ const ATTEMPTS_MAX: usize = 32;
 #[serde(default)]
 #[non_exhaustive]
 pub struct StreamConfig {
-    /// As [`StreamSettings::retain_seconds`](crate::StreamSettings#structfield.retain_seconds).
+    /// As `StreamSettings::retain_seconds`.
     pub retain_seconds: Option<u64>,
-    /// As [`StreamOptions::timestamps`](crate::StreamOptions::timestamps).
+    /// As [`StreamOptions::timestamps`](cairnlog_client::StreamOptions::timestamps).
     pub timestamps: TimestampMode,
-    /// As [`StreamOptions::uncapped`](crate::StreamOptions::uncapped).
+    /// As [`StreamOptions::uncapped`](cairnlog_client::StreamOptions::uncapped).
     pub uncapped: bool,
-    /// As [`StreamOptions::delete_empty_seconds`](crate::StreamOptions::delete_empty_seconds).
+    /// As `StreamOptions::delete_empty_seconds`.
     pub delete_empty_seconds: Option<u64>,
     /// Whether S2's clients see the storage class `express`. It has no other effect.
     pub is_express: bool,
-    /// As [`StreamOptions::keys`](crate::StreamOptions::keys).
+    /// As [`StreamOptions::keys`](cairnlog_client::StreamOptions::keys).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyOptions>,
 }

@@ -2,10 +2,11 @@
 
 use std::ops::ControlFlow;
 
+use cairnlog_protocol::history::UNKNOWN_LINEAGE;
+
 use super::{Chunk, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits};
 use crate::frontend::RecordView;
 use crate::frontend::memory::{MemoryBudget, Reservation};
-use crate::protocol::history::UNKNOWN_LINEAGE;
 
 /// A chunk ends after this many bytes of skipped records, so that other reads can run in between.
 const SKIPPED_BYTES_MAX: usize = 1 << 20;
@@ -249,8 +250,8 @@ mod tests {
                     lsn,
                     time_ms: sequence,
                     bytes,
-                    envelope: crate::Envelope::default(),
-                    epoch: crate::Epoch::NONE,
+                    envelope: cairnlog_client::Envelope::default(),
+                    epoch: cairnlog_engine::answers::Epoch::NONE,
                 })
                 .is_break()
             {

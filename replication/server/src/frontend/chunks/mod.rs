@@ -17,9 +17,10 @@ use thiserror::Error;
 
 pub use self::reader::ChunkReader;
 pub use self::resources::Resources;
+use cairnlog_client::client::error::ClientError;
+
 use super::memory::{MemoryExhausted, Reservation};
 use super::{PermissionDenied, ReadProgress, RecordView, TokenError};
-use crate::client::error::ClientError;
 
 /// Writes records in the format of a protocol.
 ///
@@ -101,7 +102,7 @@ pub struct ReadLimits {
     pub metered_bytes: Option<u64>,
     /// The longest record for which a chunk grows beyond [`ChunkRequest::target_bytes`].
     pub record_bytes: Option<usize>,
-    /// Treat the [stable end](crate::StreamInfo::stable_end) as the end of the stream.
+    /// Treat the [stable end](cairnlog_client::StreamInfo::stable_end) as the end of the stream.
     pub stable: bool,
 }
 

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairnlog_client::client::error::ClientError;
 use cairnlog_engine::streams::StreamInfo;
+use cairnlog_protocol::history::UNKNOWN_LINEAGE;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::builder::{ChunkBuilder, ChunkPlan, StopReason};
 use super::shared::{ReadKey, SharedRead, SharedReads};
 use super::{Chunk, ChunkError, ChunkRequest, Cutoff, Encoder, ReadLimits};
-use crate::client::error::ClientError;
 use crate::frontend::memory::{MemoryBudget, MemoryExhausted, Reservation};
 use crate::frontend::{NodeStreams, ReadCursor, Resources, StreamWatch};
-use crate::protocol::history::UNKNOWN_LINEAGE;
 
 /// The length of one part of a split record. Each part costs another read of the whole record, but
 /// a slow client holds only this much.

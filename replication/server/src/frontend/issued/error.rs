@@ -1,8 +1,8 @@
 //! Why an issued token cannot be used, issued, listed or revoked.
 
+use cairnlog_client::client::error::ClientError;
 use thiserror::Error;
 
-use crate::client::error::ClientError;
 use crate::frontend::access::AccessError;
 use crate::frontend::tokens::RandomUnavailable;
 

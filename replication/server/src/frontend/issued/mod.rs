@@ -22,6 +22,9 @@ use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 pub use self::error::TokenError;
+use cairnlog_client::client::error::ClientError;
+use cairnlog_datadir::wall_clock::now_ms;
+
 use super::NodeStreams;
 use super::access::{AccessError, AccessPolicy, Caller};
 use super::notes::Note;
@@ -29,8 +32,6 @@ use super::permissions::Permissions;
 use super::scope::{NameSet, ROOT_BASIN};
 use super::tokens::hash_of;
 use super::tokens::issued::{IssuedToken, TokenRequest, generate_secret, id_in_secret};
-use crate::client::error::ClientError;
-use crate::events::now_ms;
 
 const FOLDER: &str = "tokens";
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);

@@ -18,19 +18,19 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::Ack;
 use cairnlog_engine::streams::server::StreamUse;
 use cairnlog_engine::streams::{StreamAppend, StreamInfo, StreamSettings};
 use cairnlog_engine::{Lsn, StateMachine};
+use cairnlog_protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
 use tokio::sync::{Mutex, OnceCell, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 
 use super::checkpoints::{Checkpoint, Checkpoints, not_readable_yet};
-use crate::client::error::ClientError;
-use crate::client::options::Ack;
 use crate::frontend::log_handle::shutting_down;
 use crate::frontend::{NodeStreams, ReadCursor, RecordView};
 use crate::node::states::StateHealth;
-use crate::protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
 
 /// Fails if the state can no longer be used. Appends call this without the lock of the state.
 pub(super) fn check_health(health: &StateHealth) -> Result<(), ClientError> {

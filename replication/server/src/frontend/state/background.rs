@@ -8,6 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::wire::request::Outcome;
 use cairnlog_engine::StateMachine;
 use cairnlog_engine::replica::Job;
 use cairnlog_engine::streams::StreamInfo;
@@ -16,10 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::applied::{LocalState, check_health};
 use super::checkpoints::Checkpoints;
 use super::takeover::Takeover;
-use crate::client::error::ClientError;
 use crate::events::{Event, EventKind};
 use crate::frontend::StreamWatch;
-use crate::wire::request::Outcome;
 
 /// The pause after a failed round doubles between these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(200);

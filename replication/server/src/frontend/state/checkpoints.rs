@@ -17,11 +17,11 @@
 
 use std::ops::ControlFlow;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::Ack;
 use cairnlog_engine::streams::server::StreamUse;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo, StreamSettings};
 
-use crate::client::error::ClientError;
-use crate::client::options::Ack;
 use crate::frontend::{NodeStreams, ReadCursor};
 
 /// The longest record of a checkpoint. Other appends wait behind one such record at most.

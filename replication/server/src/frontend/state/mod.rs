@@ -16,6 +16,8 @@ mod takeover;
 use std::fmt;
 use std::sync::Arc;
 
+use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::options::Ack;
 use cairnlog_engine::StateMachine;
 use cairnlog_engine::streams::StreamAppend;
 use tokio::task::JoinSet;
@@ -23,8 +25,6 @@ use tokio::task::JoinSet;
 use self::applied::{LocalState, check_health, failed_state};
 use self::background::Background;
 use super::NodeStreams;
-use crate::client::error::ClientError;
-use crate::client::options::Ack;
 
 /// A replicated state machine: the counterpart of [`StateLog`](cairnlog_engine::StateLog) in a
 /// program that embeds a node. Clones are cheap and share the same state.

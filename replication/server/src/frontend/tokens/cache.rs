@@ -8,12 +8,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::client::error::ClientError;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::issued::IssuedToken;
-use crate::client::error::ClientError;
 
 /// How long a token is used before it is read again.
 const FRESH_TIME: Duration = Duration::from_secs(1);

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use cairnlog_client::transport::Subject;
 use parking_lot::{Mutex, RwLock};
 use serde_json::json;
 
 use super::{Expiry, Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
-use crate::transport::Subject;
 
 /// A fingerprint covers only this many digits of each hash, so that it cannot confirm the guess of
 /// a secret that a person has chosen. It misses one in 65,536 changes of nothing but a secret.

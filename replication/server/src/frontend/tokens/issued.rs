@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use cairnlog_datadir::wall_clock::now_ms;
 use serde::{Deserialize, Serialize};
 
 use super::{RandomUnavailable, hash_of, hashes_are_equal, random_text};
-use crate::events::now_ms;
 use crate::frontend::scope::{NameSet, Scope};
 
 /// Tells such a secret from one of the token file, which never has a dot.

@@ -6,11 +6,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use cairnlog_client::text_file::{decode_text, describe_toml_error};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{Expiry, Token};
-use crate::text_file::{decode_text, describe_toml_error};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 

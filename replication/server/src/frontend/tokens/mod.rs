@@ -31,9 +31,10 @@ use toml::value::Datetime;
 
 pub(super) use self::file::{TokenFile, TokenHandle};
 pub use self::list::{InvalidTokens, TokenFileError, Tokens};
-use crate::events::now_ms;
+use cairnlog_client::transport::CertificateName;
+use cairnlog_datadir::wall_clock::now_ms;
+
 use crate::traffic::CERTIFICATE_PREFIX;
-use crate::transport::CertificateName;
 
 /// Lets people, and tools that scan for leaked secrets, recognize a secret.
 const SECRET_PREFIX: &str = "cairnlog_";
@@ -98,7 +99,6 @@ impl Token {
     ///
     /// # Errors
     /// The name can match no certificate.
-    #[doc(hidden)]
     pub fn name_for_certificate(name: &str) -> Result<String, String> {
         let name: CertificateName = name.parse()?;
         if name.is_wildcard() {

@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::Failure;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamPlace;
 
 use crate::admission::{AckTarget, Append, PendingAppend};
 use crate::node::Log;
-use crate::wire::request::Failure;
 
 impl Log {
     /// The response to the first attempt of an append to streams, whose records start at

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+
 use crate::admission::{Append, Content};
 use crate::node::{Log, failure};
-use crate::wire::request::{Failure, Outcome, Reason};
 
 const WAY_OUT: &str = "the disk is full, and the space that is reserved for this change is used \
                        up. Delete or trim one of the largest streams or topics, which `cairnlog \

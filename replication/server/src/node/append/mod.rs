@@ -45,14 +45,15 @@ use self::latencies::Latencies;
 pub(crate) use self::latencies::Quantiles;
 use self::responder::ResponseSender;
 pub(crate) use self::responder::{Responder, ResponderTask, TimedResponse, no_response};
+use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
+use cairnlog_datadir::producers::ProducerTable;
+use cairnlog_protocol::drain::Intake;
+
 use super::{Log, failure};
 use crate::admission::{
     AckTarget, Acknowledgement, Admission, Admitter, Append, Confirmation, Content, FinishedWrite,
     LeaderLog, PendingAppend, ReachedLevel, Rejection,
 };
-use crate::producers::ProducerTable;
-use crate::protocol::drain::Intake;
-use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
+
 use crate::admission::{AckTarget, ProducerState};
 use crate::node::{Log, failure};
-use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 impl Log {
     /// The next sequence number of a producer. Waits until all its records have reached `ack`.

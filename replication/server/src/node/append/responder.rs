@@ -8,14 +8,14 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use crate::admission::{Acknowledgement, Acknowledger, Caller, PendingAppend, Rejection, Reply};
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
-use crate::wire::messages::Response;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The maximum number of appends that the task receives from its queue at once.
 const RECEIVE_BATCH_MAX: usize = 256;

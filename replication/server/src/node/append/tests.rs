@@ -1,5 +1,7 @@
 //! Appends whose writes the test settles itself, on a simulated disk that is full at times.
 
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Ack, Sequence};
 use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::streams::StreamSettings;
 
@@ -7,8 +9,6 @@ use super::*;
 use crate::Server;
 use crate::admission::{Acknowledger, ProducerState};
 use crate::server::handle::tests::{RECORD_BYTES, leads, log, record, start_on};
-use crate::wire::messages::Response;
-use crate::wire::request::{Ack, Sequence};
 
 /// An append whose write has started. The admitter does not learn the result by itself.
 pub(crate) struct StartedWrite(Acknowledger<ResponseSender>);

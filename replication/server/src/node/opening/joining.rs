@@ -9,22 +9,23 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
+use cairnlog_datadir::lineage::{Adoption, Choice, random, set_aside};
+use cairnlog_datadir::lineage_file;
+use cairnlog_datadir::storage_error::StorageError;
+use cairnlog_protocol::bootstrap::{Bootstrap, Step};
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Opening;
 use super::storage::{NewLog, create, free_bytes, new_lineage_id};
-use crate::driver::storage::{Storage, StorageError};
+use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind};
-use crate::lineage::{Adoption, Choice, random, set_aside};
-use crate::lineage_file;
 use crate::node::peers::LogIdentity;
 use crate::node::peers::handler::{PeerEvent, PeerHandler};
 use crate::node::{ServerError, UNKNOWN_BYTES};
-use crate::protocol::bootstrap::{Bootstrap, Step};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 /// If no node reports a newer lineage within this time, a log other than log 1 starts in its
 /// current lineage. Log 1 waits indefinitely.

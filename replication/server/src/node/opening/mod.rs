@@ -15,13 +15,14 @@ mod storage;
 
 use std::sync::Arc;
 
+use cairnlog_datadir::storage_error::StorageError;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::peers::{clocks, dial};
 use super::{LocalNode, ServerError};
-use crate::driver::storage::{Storage, StorageError};
+use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 

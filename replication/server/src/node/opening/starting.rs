@@ -4,8 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairnlog_datadir::lineage::random;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::replica::{LeaderId, SegmentLengths};
+use cairnlog_protocol::alone::OtherReplica;
+use cairnlog_protocol::node::Settings;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 use tokio::task::JoinHandle;
 
 use super::Opening;
@@ -15,17 +20,12 @@ use crate::driver::event_loop;
 use crate::driver::handle::Handle;
 use crate::driver::setup::Setup;
 use crate::driver::storage::Storage;
-use crate::lineage::random;
 use crate::node::append::backlogs;
 use crate::node::config::{Coordination, ServerConfig, in_ms};
 use crate::node::operator::{backup, enable_compaction, job_warnings};
 use crate::node::peers::handler::PeerHandler;
 use crate::node::peers::{LogIdentity, roster};
 use crate::node::{Log, ServerError, tables, work};
-use crate::protocol::alone::OtherReplica;
-use crate::protocol::node::Settings;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
 
 /// An idle log sends a heartbeat at least this often. It is shorter than the keep-alive interval
 /// of its connections, so that these send nothing else.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cairnlog_datadir::lineage::{StoppedLog, founding_id};
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::ReplicaStreams;
@@ -11,7 +12,6 @@ use cairnlog_format::compaction_mark::with_compaction_mark;
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::lineage::{StoppedLog, founding_id};
 use crate::node::age_limit::AgeLimit;
 use crate::node::config::ServerConfig;
 use crate::node::{NodeContext, ServerError};

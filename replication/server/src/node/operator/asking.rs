@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_protocol::node_id::NodeId;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::node::{LocalNode, Log, NodeContext, failure};
-use crate::protocol::node_id::NodeId;
-use crate::wire::json::JsonRequest;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 

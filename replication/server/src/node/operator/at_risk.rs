@@ -1,8 +1,9 @@
 //! Calculates what would be lost if a leader failed now. No I/O and no clock.
 
+use cairnlog_client::status::report::{FollowerStatus, Status};
+use cairnlog_protocol::members::commit_quorum;
+
 use crate::driver::voters::SecondCopy;
-use crate::protocol::members::commit_quorum;
-use crate::status::report::{FollowerStatus, Status};
 
 /// The fields `at_risk_records`, `at_risk_bytes` and `at_risk_ms` of the status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,8 +44,9 @@ impl AtRisk {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_client::status::report::Role;
+
     use super::*;
-    use crate::status::report::Role;
 
     #[test]
     fn the_slowest_follower_of_the_fastest_quorum_decides() {

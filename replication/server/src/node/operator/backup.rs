@@ -51,17 +51,19 @@ use self::restorability::{Assessment, Observations};
 use self::source::ServerSource;
 use self::stalls::{Stalls, WatchedStore};
 pub(crate) use self::stopping::LastCopies;
+use cairnlog_backup::{
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, PeerWriters, ScrubState, Store,
+    UploadSlots, has_log, open_store, repair_known_backups, url_of_lineage,
+};
+use cairnlog_datadir::wall_clock::now_ms;
+
 use self::stopping::LastCopyRequest;
 use self::verifying::Verifier;
 use self::watching::Watcher;
 use self::writer_id::writer_id;
-use crate::backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, PeerWriters, ScrubState, Store,
-    UploadSlots, has_log, open_store, repair_known_backups, url_of_lineage,
-};
 use crate::driver::handle::Handle;
 use crate::driver::storage::Storage;
-use crate::events::{Event, EventKind, now_ms};
+use crate::events::{Event, EventKind};
 use crate::node::config::in_ms;
 use crate::node::{Log, NodeContext};
 

@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamAppend};
 use tokio::task::JoinSet;
@@ -12,9 +15,6 @@ use tokio::task::JoinSet;
 use super::asking::Survey;
 use super::due::DueAppender;
 use crate::node::{LocalNode, Log, failure};
-use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
-use crate::wire::json::JsonRequest;
-use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// An operator's request to free what was dead at `end_lsn`.
 #[derive(Clone, Copy)]

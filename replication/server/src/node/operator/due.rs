@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use cairnlog_client::wire::request::Failure;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::{AllDue, DueOperation, ReplicaStreams};
@@ -12,7 +13,6 @@ use cairnlog_engine::{Lsn, OrderedAppender};
 use crate::node::Log;
 use crate::node::append::WAIT_MAX;
 use crate::node::streams::DueAppend;
-use crate::wire::request::Failure;
 
 /// The result of [`DueAppender::enforce_all_limits`].
 pub(super) struct EnforcedLimits {

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairnlog_client::wire::request::{Ack, Failure, Outcome};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{CompactionStatus, StreamAppend};
 use parking_lot::Mutex;
@@ -15,7 +16,6 @@ use tokio::time::sleep;
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind};
 use crate::node::{Log, NodeContext};
-use crate::wire::request::{Ack, Failure, Outcome};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of equal refusals before a warning. The nodes of a cluster seldom start together.

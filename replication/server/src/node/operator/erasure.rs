@@ -14,20 +14,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_backup::{BackupPlace, StoreError};
+use cairnlog_client::wire::erasure::ErasureState::{Blocked, Waiting};
+use cairnlog_client::wire::erasure::{
+    BackupErasure, Copies, ErasureProgress, LogErasure, NodeErasure,
+};
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamAppend, StreamError};
+use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinSet;
 
 use super::asking::Survey;
 use super::due::DueAppender;
-use crate::backup::{BackupPlace, StoreError};
 use crate::node::{LocalNode, Log, NodeContext, failure};
-use crate::protocol::node_id::NodeId;
 use crate::traffic::changes::PendingChanges;
-use crate::wire::erasure::ErasureState::{Blocked, Waiting};
-use crate::wire::erasure::{BackupErasure, Copies, ErasureProgress, LogErasure, NodeErasure};
-use crate::wire::json::JsonRequest;
-use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// An operator's request to erase what was dead at `end_lsn`. Each task that asks a node has a
 /// clone.

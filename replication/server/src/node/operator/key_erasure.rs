@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{
     CleaningStep, ConsumerFilter, KeyRemoval, KeySearch, KeyStep, StreamUse,
@@ -12,7 +13,6 @@ use super::due::DueAppender;
 use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::traffic::changes::PendingChanges;
-use crate::wire::request::Ack;
 
 /// An operator's request to erase the records of one key.
 pub(crate) struct KeyErasure<'a> {

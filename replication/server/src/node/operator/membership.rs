@@ -11,6 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cairnlog_client::status::report::Role;
+use cairnlog_client::wire::frame::MEMBERS_MAX;
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_protocol::members::{MEMBERS_MIN, MembershipChange};
+use cairnlog_protocol::node_id::NodeId;
 use serde_json::json;
 
 use crate::driver::event::Event;
@@ -18,12 +24,6 @@ use crate::driver::handle::Handle;
 use crate::driver::node_status::NodeStatus;
 use crate::node::config::{Coordination, ServerConfig};
 use crate::node::{Log, NodeContext, failure};
-use crate::protocol::members::{MEMBERS_MIN, MembershipChange};
-use crate::protocol::node_id::NodeId;
-use crate::status::report::Role;
-use crate::wire::frame::MEMBERS_MAX;
-use crate::wire::messages::Response;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The longest time for which a request waits for its change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairnlog_client::status::report::{Role, Status};
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
+use cairnlog_protocol::members::vote_quorum;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -16,10 +20,6 @@ use crate::driver::event::Event;
 use crate::driver::handle::Handle;
 use crate::node::previous_release::nodes_without_drain;
 use crate::node::{NodeContext, failure};
-use crate::protocol::members::vote_quorum;
-use crate::status::report::{Role, Status};
-use crate::wire::messages::Response;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// A candidate wins or abandons its election within this time.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);

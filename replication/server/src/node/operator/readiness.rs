@@ -1,19 +1,19 @@
 //! Decides whether a node is ready, that is, able to perform its role. If the node is not ready,
 //! produces a message that gives the operator the reason and the next step.
 
+use cairnlog_client::status::report::Role;
+use cairnlog_client::transport::CertificateStatus;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::members::commit_quorum;
+use cairnlog_protocol::node_id::NodeId;
 
 use crate::coordination::Register;
 use crate::driver::node_status::{MISSED_HEARTBEATS, NodeStatus, list_of};
 use crate::node::config::{Coordination, in_ms};
 use crate::node::context::NO_LEADER;
 use crate::node::{LocalNode, Log, NodeContext, failure};
-use crate::protocol::members::commit_quorum;
-use crate::protocol::node_id::NodeId;
-use crate::status::report::Role;
-use crate::transport::CertificateStatus;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The leader according to the register. A node without a log has no other way to learn who leads.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,24 +1,24 @@
-//! Collects the status of a node. `crate::status` defines its fields, and `readiness` decides
-//! whether the node is ready.
+//! Collects the status of a node. `cairnlog_client::status` defines its fields, and `readiness`
+//! decides whether the node is ready.
 
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
-use cairnlog_engine::answers::Stats;
-use cairnlog_engine::streams::server::ReplicaStreams;
-
-use super::at_risk::AtRisk;
-use super::readiness::{Readiness, RegisteredLeader};
-use crate::dates_ahead::{DatesAhead, NotedDates};
-use crate::driver::node_status::NodeStatus;
-use crate::node::{LocalNode, Log, NodeContext};
-use crate::protocol::node_id::NodeId;
-use crate::status::report::{
+use cairnlog_client::status::report::{
     CertificateReport, FollowerStatus, MismatchStatus, NotedPeriod, Role, StandbyStatus, Status,
     VERSION,
 };
-use crate::status::streams::{CompactionProgress, StreamsStatus};
-use crate::transport::CertificateStatus;
+use cairnlog_client::status::streams::{CompactionProgress, StreamsStatus};
+use cairnlog_client::transport::CertificateStatus;
+use cairnlog_datadir::dates_ahead::{DatesAhead, NotedDates};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Stats;
+use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::node_id::NodeId;
+
+use super::at_risk::AtRisk;
+use super::readiness::{Readiness, RegisteredLeader};
+use crate::driver::node_status::NodeStatus;
+use crate::node::{LocalNode, Log, NodeContext};
 
 /// The event loop runs at least ten times a second. After this time without a run, it is stuck.
 const LOOP_STUCK_AFTER: Duration = Duration::from_secs(5);

@@ -1,9 +1,10 @@
 //! Collects what `crate::survival` needs besides the state of the event loop: the epoch
 //! store, the witness, the connections of the peers, the acknowledgements and the backup.
 
+use cairnlog_client::status::report::{Status, Survival};
+
 use crate::driver::node_status::NodeStatus;
 use crate::node::{Log, NodeContext};
-use crate::status::report::{Status, Survival};
 use crate::survival::{Cluster, EpochStore, Records, Witness};
 
 impl Log {

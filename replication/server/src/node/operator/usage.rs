@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::Failure;
 use cairnlog_engine::streams::server::{Largest, LogUsage, UsageQuery};
 use tokio::sync::Mutex;
 
 use crate::node::Log;
-use crate::wire::request::Failure;
 
 /// Lets the measurements of one log take turns.
 #[derive(Default)]

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairnlog_client::transport::{Grant, PeerConnection};
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::watch;
 
 use super::Peers;
 use super::facts::{CERTIFICATE, Facts, value_of};
 use crate::node::NodeContext;
-use crate::protocol::node_id::NodeId;
-use crate::transport::{Grant, PeerConnection};
 
 /// The digest of the present certificate of this node, and of each peer that reports one.
 pub(super) type Certificates = BTreeMap<NodeId, String>;

@@ -26,17 +26,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use cairnlog_backup::has_log;
+use cairnlog_datadir::dates_ahead::{NotedDates, SKEW_MS_MAX};
+use cairnlog_datadir::wall_clock::{now_ms as system_ms, utc};
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::backup::has_log;
-use crate::dates_ahead::{NotedDates, SKEW_MS_MAX};
 use crate::driver::clock::Clock;
-use crate::events::{Event, EventKind, now_ms as system_ms, utc};
+use crate::events::{Event, EventKind};
 use crate::node::{LocalNode, NodeContext};
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 
 const SEND_INTERVAL: Duration = Duration::from_secs(5);
 /// Two clocks agree if they differ by no more than this.

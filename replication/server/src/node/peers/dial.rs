@@ -16,14 +16,14 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::transport::{PeerConnection, TransportError};
+use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::certificates::Renewals;
 use crate::events::{Event, EventKind};
 use crate::node::NodeContext;
-use crate::protocol::node_id::NodeId;
-use crate::transport::{PeerConnection, TransportError};
 
 /// The first pause between two attempts to connect. It doubles with each attempt.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);

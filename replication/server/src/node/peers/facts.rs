@@ -2,12 +2,12 @@
 //! describe the settings and the identity of a server.
 //!
 //! This file defines the names and values in
-//! [`Message::About`](crate::protocol::message::Message::About). Those of the shared settings are
+//! [`Message::About`](cairnlog_protocol::message::Message::About). Those of the shared settings are
 //! in `settings`.
 
 use std::collections::BTreeSet;
 
-use crate::protocol::node_id::NodeId;
+use cairnlog_protocol::node_id::NodeId;
 
 /// Pairs of a name and a value.
 pub(super) type Facts = Vec<(String, String)>;

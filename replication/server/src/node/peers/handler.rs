@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::transport::PeerConnection;
+use cairnlog_client::wire::compressed::Part;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::coordination::quorum::QuorumStore;
 use crate::driver::event::{Event, Link};
 use crate::driver::handle::Handle;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::transport::PeerConnection;
-use crate::wire::compressed::Part;
 
 /// What a node receives from its peers before its event loop runs.
 pub(in crate::node) enum PeerEvent {

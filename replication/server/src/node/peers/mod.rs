@@ -34,25 +34,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::transport::{CertificateStatus, PeerConnection, PeerLink};
+use cairnlog_protocol::members::MEMBERS_MAX;
+use cairnlog_protocol::message::{FACTS_MAX, Message};
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::priorities::Priorities;
+use certificates::Certificates;
+use clocks::Clocks;
+use facts::{BACKUP, BACKUP_WRITER, BACKUPS_MAX, Facts, ServerIdentity, value_of};
+use handler::PeerHandler;
 use parking_lot::Mutex;
+use reach::Reach;
+use roster::Roster;
+use settings::KnownSettings;
 use tokio::sync::watch;
 
 use super::config::ServerConfig;
 use super::previous_release;
 use crate::events::queue::EventSink;
-use crate::protocol::members::MEMBERS_MAX;
-use crate::protocol::message::FACTS_MAX;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::priorities::Priorities;
-use crate::transport::{CertificateStatus, PeerConnection, PeerLink};
-use certificates::Certificates;
-use clocks::Clocks;
-use facts::{BACKUP, BACKUP_WRITER, BACKUPS_MAX, Facts, ServerIdentity, value_of};
-use handler::PeerHandler;
-use reach::Reach;
-use roster::Roster;
-use settings::KnownSettings;
 
 /// The other nodes of one log.
 pub(crate) struct Peers {

@@ -1,14 +1,14 @@
 //! Collects the leader priorities from the facts of the peers, and passes them to those who choose
 //! leaders: the event loop, and `server::spreading`.
 
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::priorities::Priorities;
 use tokio::sync::watch;
 
 use super::Peers;
 use super::facts::{Facts, LEADER_PRIORITY, value_of};
 use super::handler::PeerHandler;
 use crate::driver::event::Event;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::priorities::Priorities;
 
 impl Peers {
     /// Subscribes to the priorities of this node and of the peers, including those that are down.

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use cairnlog_protocol::members::MEMBERS_MAX;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::facts::{CONNECTED, Facts, node_ids_of};
 use super::{Peers, PeersState};
-use crate::protocol::members::MEMBERS_MAX;
-use crate::protocol::node_id::NodeId;
 use crate::survival::Cut;
 
 /// A node that has started connects to all others within this time.

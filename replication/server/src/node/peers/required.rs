@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairnlog_client::wire::version::VERSION;
+use cairnlog_protocol::node_id::NodeId;
+
 use crate::driver::node_status::NodeStatus;
 use crate::node::Log;
-use crate::protocol::node_id::NodeId;
-use crate::wire::version::VERSION;
 
 impl Log {
     /// The configured nodes, without those that were removed, and with the members that were added.

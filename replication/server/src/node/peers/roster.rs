@@ -12,9 +12,10 @@ pub(in crate::node) mod storing;
 
 use std::collections::BTreeSet;
 
+use cairnlog_protocol::node_id::NodeId;
+
 use self::standbys::Standbys;
 use super::facts::Facts;
-use crate::protocol::node_id::NodeId;
 
 /// This many node ids fit in the 256 bytes of a fact.
 const NODES_PER_FACT: usize = 12;

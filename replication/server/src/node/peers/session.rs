@@ -19,6 +19,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::transport::PeerConnection;
+use cairnlog_client::wire::frame::MEMBERS_MAX;
+use cairnlog_protocol::members::is_same_directory;
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::clocks::Clocks;
@@ -27,11 +32,6 @@ use super::facts::{Facts, ServerIdentity};
 use super::handler::PeerHandler;
 use super::{AdmittedPeer, Peers, PeersState, RefusedServer};
 use crate::events::{Event, EventKind};
-use crate::protocol::members::is_same_directory;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
-use crate::transport::PeerConnection;
-use crate::wire::frame::MEMBERS_MAX;
 
 /// A connected server acknowledges a packet within this time, plus a round trip.
 const SILENCE_MAX: Duration = Duration::from_millis(300);

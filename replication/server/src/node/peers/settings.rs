@@ -1,5 +1,5 @@
 //! Exchanges the shared settings as peer facts, and reports their differences as events and for the
-//! status. `crate::status::settings` compares them.
+//! status. `cairnlog_client::status::settings` compares them.
 //!
 //! All logs of a process have the same settings, so only log 1 exchanges them. The names and the
 //! spelling of the values must not change, because nodes of different versions compare them.
@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf, absolute};
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::{BackupUrl, ScrubSettings};
+use cairnlog_client::status::settings::{SettingDifference, SharedSettings};
+use cairnlog_client::transport::PeerConnection;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::facts::Facts;
 use super::{Peers, PeersState};
-use crate::backup::{BackupUrl, ScrubSettings};
 use crate::events::{Event, EventKind};
 use crate::node::config::{Coordination, ServerConfig, in_ms};
-use crate::protocol::node_id::NodeId;
-use crate::status::settings::{SettingDifference, SharedSettings};
-use crate::transport::PeerConnection;
 
 /// A message cuts a longer value off.
 const VALUE_BYTES_MAX: usize = 256;
@@ -161,7 +162,6 @@ impl Peers {
 impl ServerConfig {
     /// The settings here that must be the same on all nodes, under the names that `serve` has for
     /// them. Otherwise the cluster would behave differently after each change of its leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn shared_settings(&self) -> Vec<(&'static str, String)> {
         let coordination = match self.coordination {

@@ -11,6 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams};
 use cairnlog_engine::streams::{StreamError, StreamRecord, StreamRecords};
@@ -20,7 +21,6 @@ use super::replays::ReplayPermit;
 use super::visibility::out_of_range;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// What the visitor of a read decides about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@
 
 use std::collections::HashMap;
 
+use cairnlog_client::wire::request::Visibility;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamPage};
@@ -18,7 +19,6 @@ use cairnlog_engine::streams::{StreamError, StreamInfo};
 use super::visibility::visible_lsn;
 use crate::driver::ack_progress::AckProgress;
 use crate::node::Log;
-use crate::wire::request::Visibility;
 
 impl Log {
     /// Whether this leader acknowledges records that it cannot commit. A single node that waits for

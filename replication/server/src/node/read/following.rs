@@ -8,8 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::wire::request::Visibility;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::node_id::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -18,8 +20,6 @@ use crate::driver::event::Event;
 use crate::driver::handle::Handle;
 use crate::driver::storage::Storage;
 use crate::node::Log;
-use crate::protocol::node_id::NodeId;
-use crate::wire::request::Visibility;
 
 /// A replica that lacks committed records is stuck if it gets none of them for this long.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);

@@ -2,15 +2,15 @@
 
 use std::sync::{Arc, OnceLock};
 
+use cairnlog_client::wire::history::ResumeOffset;
+use cairnlog_client::wire::request::Failure;
 use cairnlog_engine::streams::server::{ConsumerFilter, StreamUse};
+use cairnlog_protocol::epoch_list::EpochList;
+use cairnlog_protocol::history::{History, lineage_digest};
 
 use crate::driver::storage::Storage;
 use crate::node::Log;
 use crate::node::error::RequestError;
-use crate::protocol::epoch_list::EpochList;
-use crate::protocol::history::{History, lineage_digest};
-use crate::wire::history::ResumeOffset;
-use crate::wire::request::Failure;
 
 /// Derives the history of one log from its epochs, and keeps it once it is whole.
 pub(crate) struct HistoryCache {

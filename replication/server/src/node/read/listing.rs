@@ -9,13 +9,13 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::{Failure, Outcome};
+use cairnlog_client::wire::streams::LISTED_MAX;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::StreamPage;
 
 use super::degraded::hide_uncommitted_in_page;
 use crate::node::Log;
-use crate::wire::request::{Failure, Outcome};
-use crate::wire::streams::LISTED_MAX;
 
 impl Log {
     /// Describes up to `max` streams whose names begin with `prefix`, and come after `after`. At

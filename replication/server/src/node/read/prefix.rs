@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::prefix::{Isolation, Located, Scan, Scanned};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::FolderRecord;
+use cairnlog_protocol::history::HistoryPosition;
 
 use crate::node::Log;
 use crate::node::error::RequestError;
-use crate::protocol::history::HistoryPosition;
-use crate::wire::prefix::{Isolation, Located, Scan, Scanned};
 
 /// The maximum number of records whose LSNs a leader looks up for another node in one request.
 const LOCATED_RECORDS_MAX: usize = 1000;

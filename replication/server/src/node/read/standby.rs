@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::listing::StandbyPage;
+use cairnlog_client::wire::streams::LISTED_MAX;
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::StreamPage;
 
 use crate::node::Log;
 use crate::node::error::RequestError;
-use crate::wire::listing::StandbyPage;
-use crate::wire::streams::LISTED_MAX;
 
 /// An election takes less time than this.
 const SILENCE_MS: u64 = 5000;

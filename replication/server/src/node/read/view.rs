@@ -14,6 +14,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::boxed::BoxFuture;
+use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
+use cairnlog_client::wire::streams::Committed;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamUse};
 use cairnlog_engine::streams::{StreamError, StreamInfo};
@@ -21,11 +24,8 @@ use tokio::time::timeout;
 
 use super::degraded::hide_uncommitted;
 use crate::admission::AckTarget;
-use crate::boxed::BoxFuture;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
-use crate::wire::request::{Ack, Failure, Outcome, Reason};
-use crate::wire::streams::Committed;
 
 /// A new leader commits a record of its own within this time.
 const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);

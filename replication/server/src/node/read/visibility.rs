@@ -15,6 +15,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::wire::request::{Failure, Outcome, Reason, Visibility};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::ConsumerFilter;
 use cairnlog_engine::{Lsn, LsnRange};
@@ -23,7 +24,6 @@ use tokio::time::timeout;
 use crate::driver::event::Event;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
-use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 
 /// A leader that has no confirmed lease after this time, or after three round trips if that is
 /// longer, may have been replaced.

@@ -124,13 +124,15 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::server::handle::tests::log;
-    use crate::{
-        Ack, Client, ClientConfig, KeyOptions, NewLogs, NewRecord, OptionsChange, Server,
-        ServerConfig, StreamAppend, StreamSettings,
+    use cairnlog_client::{
+        Ack, Client, ClientConfig, KeyOptions, NewLogs, NewRecord, OptionsChange, StreamAppend,
+        StreamSettings,
     };
     use cairnlog_engine::streams::server::StreamUse;
+
+    use super::*;
+    use crate::server::handle::tests::log;
+    use crate::{Server, ServerConfig};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_logs_of_a_node_take_turns_with_their_passes() {

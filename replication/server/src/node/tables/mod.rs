@@ -20,10 +20,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::segment_offset::SegmentOffset;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -35,9 +37,7 @@ use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::clock::Clock;
 use crate::driver::event::Event as LoopEvent;
-use crate::driver::storage::StorageError;
 use crate::events::{Event, EventKind};
-use crate::protocol::segment_offset::SegmentOffset;
 use crate::tables::{CheckpointStep, NodeState, Pacing, Tables};
 use crate::ticks;
 

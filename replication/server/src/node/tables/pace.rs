@@ -7,9 +7,8 @@
 
 use std::time::Duration;
 
+use cairnlog_protocol::segment_offset::SegmentOffset;
 use tokio::time::Instant;
-
-use crate::protocol::segment_offset::SegmentOffset;
 
 /// The first pause, and the step by which the pause grows.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(10);

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Job;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
+use cairnlog_protocol::view::RoleKind;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -19,7 +20,6 @@ use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind};
 use crate::node::Log;
 use crate::node::streams::DueAppend;
-use crate::protocol::view::RoleKind;
 use crate::tables::{EarlierCheckpoints, Pacing};
 
 /// The shortest time between two warnings that compaction is stuck for the same reason.

@@ -24,8 +24,8 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-use crate::wire::claims::PassedClaim;
-use crate::wire::streams::{Claim, ClaimOptions, StreamSelector};
+use cairnlog_client::wire::claims::PassedClaim;
+use cairnlog_client::wire::streams::{Claim, ClaimOptions, StreamSelector};
 
 /// The maximum number of streams in all queues and claims. Each occupies about 60 bytes.
 const ENTRIES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };

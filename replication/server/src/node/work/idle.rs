@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::wire::streams::ClaimOptions;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
 use super::{ATTEMPT_PAUSE, WorkQueues};
 use crate::node::Log;
-use crate::wire::streams::ClaimOptions;
 
 /// A round runs after this time even without a commit, because claims expire or are released.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);

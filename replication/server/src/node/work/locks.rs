@@ -4,11 +4,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use cairnlog_client::wire::streams::ClaimOptions;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout_at};
-
-use crate::wire::streams::ClaimOptions;
 
 /// One lock for each set of options with which a worker waits.
 #[derive(Debug, Default)]

@@ -23,10 +23,16 @@ pub(super) mod passing;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
+use cairnlog_client::wire::streams::{Claim, ClaimOptions, StreamSelector};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamChange};
 use cairnlog_engine::streams::{Command, Envelope, StreamError, StreamRecord, StreamRecords};
+use claims::{Claims, Found, SearchPage};
+use idle::IdleWorkers;
+use locks::WorkerLocks;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -35,12 +41,6 @@ use super::error::RequestError;
 use super::{Log, NodeContext, failure};
 use crate::admission::{Append, Content};
 use crate::driver::handle::Handle;
-use crate::wire::messages::Response;
-use crate::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
-use crate::wire::streams::{Claim, ClaimOptions, StreamSelector};
-use claims::{Claims, Found, SearchPage};
-use idle::IdleWorkers;
-use locks::WorkerLocks;
 
 /// The maximum size of the records of a claim. A single larger record is still granted, alone.
 const CLAIM_BYTES_MAX: usize = 1 << 20;

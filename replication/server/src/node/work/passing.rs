@@ -23,16 +23,16 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairnlog_client::wire::claims::ClaimsPage;
+use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::node_id::NodeId;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::claims::Claims;
 use super::{LeaderClaims, WorkQueues};
 use crate::node::{LocalNode, Log, failure};
-use crate::protocol::node_id::NodeId;
-use crate::wire::claims::ClaimsPage;
-use crate::wire::request::{Failure, Outcome, Reason};
 
 /// How long a new leader waits for the claims of its predecessor. It grants no claims meanwhile.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);

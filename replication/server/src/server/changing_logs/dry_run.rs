@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairnlog_client::wire::request::Failure;
+use cairnlog_client::wire::streams::NewLogs;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{LogEntry, StreamError};
@@ -13,8 +15,6 @@ use cairnlog_engine::streams::{LogEntry, StreamError};
 use crate::node::opening::free_bytes;
 use crate::node::{LocalNode, Log};
 use crate::server::Process;
-use crate::wire::request::Failure;
-use crate::wire::streams::NewLogs;
 
 const STREAMS_COUNTED_MAX: usize = 10_000;
 /// Maximum number of consumers that a description lists.

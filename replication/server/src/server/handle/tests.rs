@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairnlog_client::wire::messages::Response;
+use cairnlog_client::{Ack, AppendOptions, Client, ClientConfig};
 use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Replica;
@@ -13,8 +15,6 @@ use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 use super::*;
 use crate::admission::{Append, Content};
 use crate::node::Log;
-use crate::wire::messages::Response;
-use crate::{Ack, AppendOptions, Client, ClientConfig};
 
 /// Only a few records of this size fit in a segment.
 pub(crate) const RECORD_BYTES: usize = 6000;
@@ -98,7 +98,7 @@ async fn the_newest_list_of_logs_includes_one_in_flight() {
     for version in 1..=50 {
         let list = cairnlog_engine::streams::LogList { version, logs: Vec::new() };
         let change = [StreamAppend::set_logs(1, &list)];
-        let ack = crate::wire::request::Ack::Buffered;
+        let ack = cairnlog_client::wire::request::Ack::Buffered;
         let append = Append { ack, sequence: None, content: Content::Streams(&change), bytes: 100 };
         let response = log.append(log.responder(), append).await.response;
         assert!(matches!(response, Response::AppendedToStreams { .. }), "{response:?}");
@@ -124,7 +124,7 @@ async fn an_append_without_effect_keeps_its_producer() {
     }
 
     let replica = log(&server).replica();
-    let table = crate::producers::replayed_table(replica, replica.log().durable_lsn());
+    let table = cairnlog_datadir::producers::replayed_table(replica, replica.log().durable_lsn());
     assert_eq!(table.expect("the log can be read").expect("nothing is trimmed").len(), 1);
     server.shutdown().await.expect("the disk works");
 }

@@ -1,8 +1,10 @@
 //! Tests of how priorities move the leaders.
 
+use cairnlog_client::{Client, ClientConfig, NewLogs};
+
 use super::tests::{configs, restart};
 use super::*;
-use crate::{Client, ClientConfig, NewLogs, Server};
+use crate::Server;
 
 const WAIT: Duration = Duration::from_secs(60);
 

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairnlog_datadir::producers::ProducerTable;
 use cairnlog_engine::Lsn;
 
 use super::Broken;
@@ -17,7 +18,6 @@ use super::deaths::Deaths;
 use super::keys::Keys;
 use super::retention::Retention;
 use super::transactions::Transactions;
-use crate::producers::ProducerTable;
 use crate::sim::keyed::KeyedChange;
 use crate::sim::record::{Condition, LIMITED_STREAMS, RecordHeader, SCRATCH_STREAMS};
 

@@ -15,6 +15,8 @@ use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Log, Lsn, OrderedAppender};
+use cairnlog_protocol::drain::Intake;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::LEASE_MS;
 use super::request::Request;
@@ -24,8 +26,6 @@ use crate::admission::{
 };
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::weak_acks::WeakAcks;
-use crate::protocol::drain::Intake;
-use crate::protocol::node_id::NodeId;
 
 /// A lane that has waited this long is closed without a response.
 const LANE_TIMEOUT_MS: u64 = 5000;

@@ -11,20 +11,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_backup::{
+    BackupError, CachedRawReader, Copier, Kept, Manifest, MemoryStore, Restorable, Source,
+    SourceCheckpoint, SourceError, SourceState, erase_copied, prune, read_manifest, restore_on,
+    server_source_state,
+};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_format::packed::{unpack_object, unpacked_bytes};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::{Recovery, World};
-use crate::backup::{
-    BackupError, CachedRawReader, Copier, Kept, Manifest, MemoryStore, Restorable, Source,
-    SourceCheckpoint, SourceError, SourceState, erase_copied, prune, read_manifest, restore_on,
-    server_source_state,
-};
 use crate::driver::storage::Storage;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 use crate::sim::record::numbers_in_streams;

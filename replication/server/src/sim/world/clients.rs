@@ -14,14 +14,15 @@ use cairnlog_engine::errors::ReadError;
 
 use self::producer::Workload;
 pub(super) use self::producer::{Producer, Response, UncommittedAppend};
+use cairnlog_client::wire::request::Ack;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::request::{Acknowledged, Attempt, Change, Request};
 use super::{APPENDS_END_MS, Event, LULL_WITHOUT_APPENDS_MS, Process, Work, World};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 use crate::sim::random::Random;
 use crate::sim::record::{Origin, RecordHeader, SCRATCH_STREAMS};
-use crate::wire::request::Ack;
 
 /// The levels of anonymous appends, each as often as it should be picked.
 const ANONYMOUS_LEVELS: [Ack; 10] = {

@@ -12,18 +12,18 @@
 
 use std::collections::BTreeSet;
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
 use cairnlog_format::segment::parse_file_name;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::request::{Change, Request};
 use super::{Recovery, Work, World};
-use crate::protocol::node_id::NodeId;
 use crate::sim::record::{HEADER_BYTES, RecordHeader, SCRATCH_STREAMS, numbers_in_streams};
 use crate::sim::{Broken, CompactionReport};
-use crate::wire::request::Ack;
 
 /// The longest time between two rounds of upkeep on a node.
 const UPKEEP_INTERVAL_MS_MAX: u64 = 400;

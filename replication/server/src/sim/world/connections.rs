@@ -3,14 +3,15 @@
 
 use std::sync::mpsc::Sender;
 
+use cairnlog_client::wire::compressed::{Part, compress, decompress_log_data};
+use cairnlog_client::wire::frame::{LENGTH_BYTES, decode, encode};
+use cairnlog_protocol::message::Message;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::{Event, NodeEvent, World};
 use crate::driver::event::Link;
-use crate::protocol::message::Message;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::network::{Direction, describe_message};
-use crate::wire::compressed::{Part, compress, decompress_log_data};
-use crate::wire::frame::{LENGTH_BYTES, decode, encode};
 
 /// A node closes a connection that delivers nothing after this time, or up to twice as long.
 pub(super) const IDLE_TIMEOUT_MS: u64 = 300;

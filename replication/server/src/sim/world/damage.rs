@@ -17,12 +17,12 @@ use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::replica::{Replica, SealedDigest};
 use cairnlog_engine::sim::{PowerCut, SimDisk, read_segment};
 use cairnlog_format::segment::{data_end, file_name};
+use cairnlog_protocol::anti_entropy::Job;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::machine::{BLOCK_BYTES, LogSettings, Machine};
 use super::register::Register;
 use super::{Event, Work, World};
-use crate::protocol::anti_entropy::Job;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 

@@ -12,18 +12,18 @@
 
 use std::sync::Arc;
 
+use cairnlog_datadir::cluster_state;
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::replica::{NewLineage, Replica};
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 
 use super::streams::check_all_records;
 use super::{Recovery, World};
-use crate::cluster_state;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 

@@ -3,15 +3,16 @@
 //! Every job takes simulated time, so messages arrive in between. The loop learns the result later
 //! still, so the disk may be ahead of what the node knows.
 
+use cairnlog_datadir::storage_error::{StorageError, is_final};
+use cairnlog_protocol::action::{Lookup, Operation, Outcome};
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::view::RoleKind;
+
 use super::process::Process;
 use super::{Event, NodeEvent, Work, World};
 use crate::driver::disk_thread::gather;
 use crate::driver::lookup::{failure_of, run_lookup};
-use crate::driver::storage::{Done, StorageError, is_final};
-use crate::protocol::action::Outcome;
-use crate::protocol::action::{Lookup, Operation};
-use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
+use crate::driver::storage::Done;
 use crate::sim::Broken;
 
 /// The longest duration of a job on a healthy disk.

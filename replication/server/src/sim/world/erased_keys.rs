@@ -6,11 +6,11 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::{CleaningStep, KeyRemoval, KeySearch, KeyStep};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::World;
 use super::keys::small_limits;
 use super::replays::read;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::keyed::{Action, Content, ERASED_KEY, KEYED_STREAMS};
 

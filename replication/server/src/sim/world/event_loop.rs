@@ -1,8 +1,9 @@
 //! Runs the event loop of a simulated node, and performs the I/O that the loop requests.
 
+use cairnlog_protocol::node_id::NodeId;
+
 use super::disk_thread::DiskJob;
 use super::{NodeEvent, Work, World};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 
 impl World {

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::view::RoleKind;
 use tokio::sync::oneshot;
 
 use super::register::Register;
 use super::{Event, LEASE_MS, NodeEvent, World};
-use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
 use crate::sim::network::{Network, Weather};
 
 const SEEDS: u64 = 21;

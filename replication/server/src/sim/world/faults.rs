@@ -7,14 +7,14 @@
 //! Data loss is limited to few enough nodes that every record stored on a quorum survives.
 
 use cairnlog_engine::sim::PowerCut;
+use cairnlog_protocol::members::MembershipChange;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::view::RoleKind;
 use tokio::sync::oneshot;
 
 use super::connections::IDLE_TIMEOUT_MS;
 use super::machine::Machine;
 use super::{Event, FAULTS_END_MS, LULL_WITHOUT_FAULTS_MS, NodeEvent, World};
-use crate::protocol::members::MembershipChange;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
 use crate::sim::Broken;
 use crate::sim::network::Direction;
 

@@ -1,10 +1,10 @@
 //! A survivor forms a new cluster, to which a minority of the nodes comes late.
 
 use cairnlog_engine::sim::PowerCut;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::register::Register;
 use super::{Event, Recovery, World};
-use crate::protocol::node_id::NodeId;
 use crate::sim::network::{Network, Weather};
 
 /// Each step of a test takes far less simulated time.

@@ -4,22 +4,22 @@
 //! decided. Clients change the streams in between, and any fault can happen. `replays` compares the
 //! nodes with the oracle.
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::streams::server::{CleaningLimits, CleaningStep, DueOperation};
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::view::RoleKind;
 
 use super::erased_keys::KeyErasure;
 use super::replays::MovingReader;
 use super::request::{Change, Request};
 use super::{APPENDS_END_MS, CLIENTS_START_MS, Event, LULL_WITHOUT_APPENDS_MS, Work, World};
-use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
 use crate::sim::check::DiskState;
 use crate::sim::keyed::{
     Action, Content, ERASED_KEY, KEYED_STREAMS, KeyedChange, LASTING_STREAM, Values,
 };
 use crate::sim::{Broken, KeysReport};
-use crate::wire::request::Ack;
 
 /// The longest time between two turns of the clients.
 const CLIENT_INTERVAL_MS_MAX: u64 = 60;

@@ -7,14 +7,14 @@
 //! - Once any old node reaches the new cluster, the whole old cluster stops permanently.
 //! - The records that the old cluster acknowledged before then remain in its directories.
 
+use cairnlog_datadir::cluster_state;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::NewLineage;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 
 use super::{Event, World};
-use crate::cluster_state;
-use crate::protocol::lineages::Lineages;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::rollback_detection::ClusterState;
 use crate::sim::{Broken, Report};
 
 /// The length of each phase of the run.

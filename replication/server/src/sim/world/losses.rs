@@ -7,10 +7,11 @@
 mod readers;
 mod writers;
 
+use cairnlog_protocol::node_id::NodeId;
+
 use self::readers::Reader;
 use self::writers::Writers;
 use super::{CLIENTS_START_MS, Event, World};
-use crate::protocol::node_id::NodeId;
 use crate::sim::{Broken, LossReport};
 
 /// The longest time between two turns of the clients.
@@ -30,7 +31,6 @@ impl World {
     ///
     /// # Errors
     /// Returns the first guarantee that was violated.
-    #[doc(hidden)]
     pub fn run_with_losses(mut self) -> Result<LossReport, Broken> {
         self.log_settings.retain_bytes = None;
         let producers = self.clients.add_asynchronous_producers();

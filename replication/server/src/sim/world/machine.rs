@@ -6,10 +6,10 @@ use cairnlog_engine::Config;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_protocol::lineages::Lineages;
 
 use super::process::Process;
 use super::space::Layout;
-use crate::protocol::lineages::Lineages;
 use crate::sim::random::Random;
 
 /// Segments are small, so that a short run has many.

@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::sim::SimDisk;
+use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::backup::Backup;
 use super::machine::{LOG_ID, Machine};
 use super::register::Register;
 use super::{Event, World};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::network::Direction;
 

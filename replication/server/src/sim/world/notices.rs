@@ -2,11 +2,11 @@
 //! commit LSN, and its lease.
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::action::{Notice, Reason};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::disk_thread::SLOW_JOB_MS_MAX;
 use super::{LEASE_MS, World};
-use crate::protocol::action::{Notice, Reason};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 
 impl World {

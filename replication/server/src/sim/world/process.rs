@@ -10,6 +10,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LeaderId, SegmentLengths};
+use cairnlog_protocol::action::{Lookup, Notice, Operation};
+use cairnlog_protocol::alone::OtherReplica;
+use cairnlog_protocol::anti_entropy::Job;
+use cairnlog_protocol::node::{Node, Settings};
+use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::appends::Appends;
@@ -27,11 +32,6 @@ use crate::driver::setup::Setup;
 use crate::driver::snapshot_sender::SnapshotSender;
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
-use crate::protocol::action::{Lookup, Notice, Operation};
-use crate::protocol::alone::OtherReplica;
-use crate::protocol::anti_entropy::Job;
-use crate::protocol::node::{Node, Settings};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::random::Random;
 

@@ -1,9 +1,9 @@
 //! Checks the end of a run: whether the cluster has recovered, and what every node must have then.
 
 use cairnlog_engine::Lsn;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::World;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, Promise};
+use cairnlog_protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node::Node;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::register::Register as Content;
 
 use super::{Event, NodeEvent, Work, World};
 use crate::driver::node_status::RegisterState;
 use crate::driver::register_client::RegisterClient;
-use crate::protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
-use crate::protocol::members::Members;
-use crate::protocol::node::Node;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::register::Register as Content;
 use crate::sim::Broken;
 
 /// The longest usual delay of a request or a response.

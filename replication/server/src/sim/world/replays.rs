@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::World;
 use super::keys::RETURN_MS;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::{DiskState, Removed, Twin};
 use crate::sim::keyed::{Content, KEYED_STREAMS, LASTING_STREAM, Values};

@@ -1,5 +1,6 @@
 //! The request of a simulated client for one append.
 
+use cairnlog_client::wire::request::{Ack, Sequence};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{NewRecord, ProducerBatch, StreamAppend, StreamSettings};
 
@@ -7,7 +8,6 @@ use crate::admission::{Append, Content};
 use crate::sim::keyed::{DESCRIPTIONS, KeyedChange};
 use crate::sim::record::{Condition, LIMITED_STREAMS, RecordHeader, SCRATCH_STREAMS};
 use crate::sim::transactional::Call;
-use crate::wire::request::{Ack, Sequence};
 
 /// The stream to which writers append under the condition of a sequence number.
 pub(super) const JOBS: &str = "jobs";

@@ -11,19 +11,19 @@
 //!      committed, and not older than any acknowledgement before the request.
 //!  RESPONSES-4. A record whose only attempt was refused is never stored.
 
+use cairnlog_client::wire::request::{Ack, Outcome};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::streams::StreamError;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::appends::{Admitted, NodeView};
 use super::clients::Response;
 use super::request::{Change, Request};
 use super::{NodeEvent, Process, Work, World};
 use crate::admission::{Acknowledgement, Rejection, Reply};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::{DiskState, LocalPosition};
-use crate::wire::request::{Ack, Outcome};
 
 impl World {
     /// The requests of a client arrive at a node.

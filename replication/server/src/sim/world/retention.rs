@@ -6,17 +6,17 @@
 //!
 //! Invariant SIM-RETENTION-2. In the end, each node can read exactly the records of the model.
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::{DueOperation, ReplicaStreams};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::request::{Change, Limit, Request};
 use super::{APPENDS_END_MS, Process, Work, World};
-use crate::protocol::node_id::NodeId;
 use crate::sim::record::LIMITED_STREAMS;
 use crate::sim::{Broken, RetentionReport};
-use crate::wire::request::Ack;
 
 /// The wall clock at the start of a run: a minute after that of a new disk.
 const WALL_CLOCK_START_MS: u64 = 1_750_000_060_000;

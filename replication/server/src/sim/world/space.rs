@@ -26,12 +26,13 @@ use cairnlog_format::segment::file_name;
 
 use self::disks::Disks;
 pub(super) use self::disks::Layout;
+use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::quorum::commit_quorum;
+
 use self::load::{LARGEST_STREAM, Load};
 use super::machine::LogSettings;
 use super::register::Register;
 use super::{Event, World};
-use crate::protocol::node_id::NodeId;
-use crate::protocol::quorum::commit_quorum;
 use crate::sim::random::Random;
 use crate::sim::{Broken, SpaceReport};
 
@@ -75,7 +76,6 @@ pub(super) struct SpaceRun {
 impl World {
     /// Creates a cluster for [`World::run_fillings`]. Its smallest disk has `disk_bytes`, or else a
     /// size that the seed chooses.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_fixed_disks(seed: u64, nodes: u64, disk_bytes: Option<u64>) -> World {
         let mut random = Random::new(seed);
@@ -110,7 +110,6 @@ impl World {
     ///
     /// # Errors
     /// Returns the first guarantee that was violated.
-    #[doc(hidden)]
     pub fn run_fillings(mut self) -> Result<SpaceReport, Broken> {
         for filling in 1..=FILLINGS {
             let result = self.fill().and_then(|()| self.neglect()).and_then(|()| self.free());

@@ -10,10 +10,10 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{StreamError, StreamRecord};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::World;
 use super::request::{JOBS, KEY, RESULTS, STREAMS_WITH_ENVELOPES};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::keyed::KEYED_STREAMS;
 use crate::sim::record::LIMITED_STREAMS;

@@ -3,14 +3,15 @@
 
 use std::ops::RangeInclusive;
 
+use cairnlog_client::status::report::Survival;
+use cairnlog_protocol::node_id::NodeId;
+
 use super::machine::LogSettings;
 use super::register::Register;
 use super::{Event, World};
-use crate::protocol::node_id::NodeId;
 use crate::sim::check::DiskState;
 use crate::sim::network::{Network, Weather};
 use crate::sim::random::Random;
-use crate::status::report::Survival;
 use crate::survival::{Cluster, EpochStore, Records};
 
 /// The first leader has settled by this time.

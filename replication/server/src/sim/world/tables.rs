@@ -7,16 +7,16 @@
 //!  SIM-TABLES-2. A node that restarts from a new checkpoint has the tables of the committed
 //!      records, and no others. Checked in `World::check_newest_checkpoint`.
 
+use cairnlog_datadir::producers::{ProducerTable, replayed_table, stored_table};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::server::{Cleaner, CleaningLimits, ReplicaStreams};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::machine::LogSettings;
 use super::process::Process;
 use super::space::Layout;
 use super::{Work, World};
-use crate::producers::{ProducerTable, replayed_table, stored_table};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 use crate::tables::{CheckpointStep, EarlierCheckpoints, NodeState, Pacing, Tables};

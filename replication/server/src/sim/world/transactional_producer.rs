@@ -1,6 +1,7 @@
 //! A simulated transactional producer. It has one request in flight, and retries over a new
 //! connection, as Kafka's clients do.
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{
     ClientConnection, ProducerEpoch, TransactionOutcome, TransactionRequest,
@@ -9,7 +10,6 @@ use cairnlog_engine::streams::server::{
 use super::request::{Change, Request};
 use crate::sim::random::Random;
 use crate::sim::transactional::{Body, Call, CallKind, Intent, TRANSACTIONAL_STREAMS};
-use crate::wire::request::Ack;
 
 pub(super) const TRANSACTION_TIMEOUT_MS: u32 = 1000;
 const REQUEST_TIMEOUT_MS: u64 = 300;

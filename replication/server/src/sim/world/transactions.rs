@@ -7,16 +7,16 @@
 //!  SIM-TRANSACTIONS-5. An outcome is committed when it is acknowledged.
 //!  SIM-TRANSACTIONS-6. No transaction stays open. Checked in `World::check_recovered`.
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::streams::server::{TransactionFault, TransactionOutcome};
+use cairnlog_protocol::node_id::NodeId;
 
 use super::transactional_producer::{Step, TRANSACTION_TIMEOUT_MS, TransactionalProducer};
 use super::{APPENDS_END_MS, CLIENTS_START_MS, Event, LULL_WITHOUT_APPENDS_MS, Work, World};
 use crate::admission::{Acknowledgement, Rejection};
-use crate::protocol::node_id::NodeId;
 use crate::sim::transactional::{Call, TRANSACTIONAL_IDS};
 use crate::sim::{Broken, TransactionsReport};
-use crate::wire::request::Ack;
 
 /// The longest time between two turns of the clients.
 const CLIENT_INTERVAL_MS_MAX: u64 = 20;

@@ -8,13 +8,13 @@
 
 use std::time::Duration;
 
+use cairnlog_protocol::members::Members;
 use tokio::time::Instant;
 
 use super::Shared;
 use super::voter::Voter;
 use crate::coordination::quorum::exchange::RequestError;
 use crate::coordination::quorum::types::{VoterRequest, VoterResponse};
-use crate::protocol::members::Members;
 
 /// After this time without a leader, the voter campaigns only if enough others could vote for
 /// it.

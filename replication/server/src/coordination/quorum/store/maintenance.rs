@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairnlog_engine::raft_log::RaftLog;
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
 use openraft::{Raft, SnapshotPolicy};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -21,8 +23,6 @@ use crate::coordination::quorum::voter_files::{
     self, OpenFailure, VoterFiles, VoterId, first_voter_id,
 };
 use crate::coordination::register_from_json;
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
 use crate::ticks;
 
 /// Time between two maintenance rounds of this node's voter.

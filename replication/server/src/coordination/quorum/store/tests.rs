@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
+use cairnlog_protocol::members::Sets;
 use openraft::Vote;
 use openraft::raft::VoteRequest;
 
 use super::maintenance::{MAINTENANCE_INTERVAL, READ_FAILURES_MAX, REOPEN_PAUSE};
 use super::*;
 use crate::coordination::quorum::voter_files::open;
-use crate::protocol::members::Sets;
 
 fn voter_config(folder: PathBuf) -> VoterConfig {
     let node = NodeId::FIRST;

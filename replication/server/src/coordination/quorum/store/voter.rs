@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairnlog_protocol::members::Members;
+use cairnlog_protocol::node_id::NodeId;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Raft, RaftLogId, ServerState};
@@ -14,8 +16,6 @@ use crate::coordination::quorum::machine::Machine;
 use crate::coordination::quorum::types::{RegisterValue, Types, VoterResponse};
 use crate::coordination::quorum::voter_files::first_voter_id;
 use crate::coordination::register_from_json;
-use crate::protocol::members::Members;
-use crate::protocol::node_id::NodeId;
 
 /// A leader of the voters that has had no response from a majority for this time, or for three
 /// heartbeat intervals, is no longer considered a leader.

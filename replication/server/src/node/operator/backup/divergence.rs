@@ -7,7 +7,8 @@
 //!  DEPOSED-1. Only a node whose leadership is confirmed reports a divergence.
 //!      Test: `a_deposed_leader_does_not_blame_the_backup` in cli/tests/cluster/uncommitted.rs.
 
-use crate::backup::{BackupError, Copied};
+use cairnlog_backup::{BackupError, Copied};
+
 use crate::node::Log;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -10,13 +10,13 @@
 
 use std::sync::{Arc, Weak};
 
+use cairnlog_backup::{BackupErasure, BackupError, Progress, Store, erase_copied};
+use cairnlog_client::wire::erasure::{self as wire, ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::set_thread_nice;
 
 use super::{NICE, ServerBackup};
-use crate::backup::{BackupErasure, BackupError, Progress, Store, erase_copied};
 use crate::node::Log;
-use crate::wire::erasure::{self as wire, ErasureProgress, ErasureState};
 
 /// How far an erasure has come in the server's backup.
 #[derive(Clone, Debug)]

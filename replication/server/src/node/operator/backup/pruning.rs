@@ -19,11 +19,11 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::{BackupError, Store, Unfinished, prune_before};
 use cairnlog_engine::disk::set_thread_nice;
 use cairnlog_engine::replica::Job;
 
 use super::{NICE, record_progress};
-use crate::backup::{BackupError, Store, Unfinished, prune_before};
 use crate::events::{Event, EventKind};
 use crate::node::Log;
 

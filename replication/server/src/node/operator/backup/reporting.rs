@@ -2,13 +2,14 @@
 
 use std::time::Instant;
 
+use cairnlog_backup::{BackupError, Copied, ScrubState};
+use cairnlog_client::status::report::{BackupStatus, Restorability};
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::replica::{Job, Jobs};
 
 use super::ServerBackup;
-use crate::backup::{BackupError, Copied, ScrubState};
-use crate::events::{Event, EventKind, now_ms};
+use crate::events::{Event, EventKind};
 use crate::node::config::in_ms;
-use crate::status::report::{BackupStatus, Restorability};
 
 impl ServerBackup {
     /// The state of the backup for the status report. `None` if no backup is configured.

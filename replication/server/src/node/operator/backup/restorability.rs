@@ -7,8 +7,8 @@
 //!  RESTORABLE-2. An outage does not end a report of a broken backup.
 //!      Test: `a_broken_backup_stays_broken_during_an_outage`.
 
-use crate::backup::{BackupError, Copied, Findings, ManifestError, ScrubState};
-use crate::status::report::{BackupGap, BackupPeriod, Restorability};
+use cairnlog_backup::{BackupError, Copied, Findings, ManifestError, ScrubState};
+use cairnlog_client::status::report::{BackupGap, BackupPeriod, Restorability};
 
 /// What this node has observed in the store.
 #[derive(Debug, Default)]
@@ -108,10 +108,10 @@ fn period_of(findings: &Findings, scrub: &ScrubState, copied: Copied) -> Option<
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_backup::{Point, StoreError};
     use cairnlog_engine::Lsn;
 
     use super::*;
-    use crate::backup::{Point, StoreError};
 
     fn probed() -> Observations {
         let first = Some(Point { lsn: 1, time_ms: Some(5) });

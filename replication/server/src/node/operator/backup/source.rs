@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Weak};
 
-use cairnlog_engine::replica::LogPosition;
-
-use crate::backup::{
+use cairnlog_backup::{
     CachedRawReader, Source, SourceCheckpoint, SourceError, SourceState, server_source_state,
 };
+use cairnlog_engine::replica::LogPosition;
+
 use crate::driver::storage::Storage;
 use crate::node::Log;
 
@@ -56,7 +56,9 @@ impl Source for ServerSource {
 
     fn now_ms(&self) -> u64 {
         let log = self.log.upgrade();
-        log.map_or_else(crate::events::now_ms, |log| log.context.peers.clocks.now_ms())
+        log.map_or_else(cairnlog_datadir::wall_clock::now_ms, |log| {
+            log.context.peers.clocks.now_ms()
+        })
     }
 
     fn read(

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::{Replaced, Store, StoreError, Version};
 use parking_lot::Mutex;
-
-use crate::backup::{Replaced, Store, StoreError, Version};
 
 /// A request without content is stalled after this time.
 const STALLED_AFTER: Duration = Duration::from_secs(10);

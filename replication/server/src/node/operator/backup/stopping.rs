@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
+use cairnlog_backup::{BackupError, Copied, Copier};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{BackupThread, ServerBackup, StepInput};
-use crate::backup::{BackupError, Copied, Copier};
 use crate::events::{Event, EventKind};
 use crate::node::Log;
 

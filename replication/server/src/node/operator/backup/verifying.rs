@@ -8,17 +8,18 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::{
+    BackupError, BackupUrl, Reading, ScrubHost, ScrubRound, ScrubSettings, ScrubState, Source,
+    Store,
+};
+use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::set_thread_nice;
 use cairnlog_engine::replica::{Job, LogPosition};
 
 use super::source::ServerSource;
 use super::{NICE, ServerBackup, record_progress};
-use crate::backup::{
-    BackupError, BackupUrl, Reading, ScrubHost, ScrubRound, ScrubSettings, ScrubState, Source,
-    Store,
-};
-use crate::events::{Event, EventKind, now_ms};
+use crate::events::{Event, EventKind};
 use crate::node::Log;
 use crate::node::config::in_ms;
 

@@ -5,15 +5,15 @@
 
 use std::time::{Duration, Instant};
 
+use cairnlog_backup::{
+    BackupError, BackupPlace, Copied, Copier, Findings, KnownExtent, Probe, ScrubState, has_log,
+};
+use cairnlog_client::status::report::Restorability;
 use cairnlog_engine::Lsn;
 
 use super::restorability::proves_broken;
 use super::{BackupThread, ServerBackup};
-use crate::backup::{
-    BackupError, BackupPlace, Copied, Copier, Findings, KnownExtent, Probe, ScrubState, has_log,
-};
 use crate::node::Log;
-use crate::status::report::Restorability;
 
 /// The pause between two probes, in backup intervals.
 const PROBE_INTERVALS: u32 = 30;

@@ -10,7 +10,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::lineage::random;
+use cairnlog_datadir::lineage::random;
 
 /// Where the location is unknown, the id is random, and so differs after each restart.
 pub(super) fn writer_id(directory: &Path) -> io::Result<String> {

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_protocol::layout::{Decoder, Layout, Malformed, Sink, UpTo};
+use cairnlog_protocol::node_id::NodeId;
+
 use super::NODES_MAX;
-use crate::layout::{Decoder, Layout, Malformed, Sink, UpTo};
 use crate::node::peers::facts::Facts;
-use crate::protocol::node_id::NodeId;
 
 /// The key of the facts. Each value is a list of `NODE:COUNTER`.
 const STANDBYS: &str = "standbys";

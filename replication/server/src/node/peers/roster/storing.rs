@@ -11,17 +11,17 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairnlog_backup::has_log;
+use cairnlog_client::status::report::Role;
+use cairnlog_datadir::checked_file::CheckedFile;
+use cairnlog_protocol::layout::{Decoder, Layout, Malformed, Sink, UpTo, layout};
+use cairnlog_protocol::node_id::NodeId;
 use tokio::time::sleep;
 
 use super::standbys::Standbys;
 use super::{NODES_MAX, Roster};
-use crate::backup::has_log;
-use crate::checked_file::CheckedFile;
 use crate::driver::node_status::NodeStatus;
-use crate::layout::{Decoder, Layout, Malformed, Sink, UpTo, layout};
 use crate::node::Log;
-use crate::protocol::node_id::NodeId;
-use crate::status::report::Role;
 
 const FILE: CheckedFile = CheckedFile { name: "roster", magic: *b"CLro" };
 /// The event loop publishes new members up to 10 ms after their leader.

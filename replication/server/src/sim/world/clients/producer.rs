@@ -7,11 +7,12 @@
 
 use std::collections::VecDeque;
 
+use cairnlog_client::wire::request::{Ack, Sequence};
+
 use super::RecordFactory;
 use crate::sim::random::Random;
 use crate::sim::record::{Origin, RecordHeader, SCRATCH_STREAMS};
 use crate::sim::world::request::{Acknowledged, Attempt, Change, Request};
-use crate::wire::request::{Ack, Sequence};
 
 /// The most appends in a lane, and the most records in an append to the log.
 const APPENDS_MAX: u64 = 3;

@@ -12,20 +12,20 @@
 //!  SIM-READERS-3. A linearizable read has every record that was acknowledged at `quorum` before
 //!      it, also on a degraded leader.
 
+use cairnlog_client::client::cursor::{Cursor, RecordMismatch};
+use cairnlog_client::client::options::{ReadOptions, Visibility};
+use cairnlog_client::client::reader::Record;
+use cairnlog_client::client::seen_epochs::SeenEpochs;
+use cairnlog_client::wire::request::{Reason, WireRecord};
 use cairnlog_engine::Lsn;
+use cairnlog_protocol::epoch_list::EpochList;
+use cairnlog_protocol::node_id::NodeId;
 
-use crate::client::cursor::{Cursor, RecordMismatch};
-use crate::client::options::{ReadOptions, Visibility};
-use crate::client::reader::Record;
-use crate::client::seen_epochs::SeenEpochs;
 use crate::node::read::degraded::has_every_commit;
 use crate::node::read::visibility::visible_lsn;
-use crate::protocol::epoch_list::EpochList;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 use crate::sim::world::{LEASE_MS, World};
-use crate::wire::request::{Reason, WireRecord};
 
 /// The most records in a response.
 const RESPONSE_RECORDS_MAX: u64 = 32;

@@ -9,14 +9,14 @@
 //!  SIM-WRITERS-2. An append that its writer takes for lost is not in the final log, unless it was
 //!      sent more than once: an abandoned attempt may arrive later still.
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::node_id::NodeId;
 
 use crate::admission::{AckTarget, ProducerState};
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::world::clients::UncommittedAppend;
 use crate::sim::world::{LEASE_MS, Process, World};
-use crate::wire::request::Ack;
 
 /// The longest time between two waits of a writer that has met no gap.
 const LOAD_MS_MAX: u64 = 1500;

@@ -3,17 +3,17 @@
 //! One stream gets most bytes. Where compaction can free the disk, other records lie between them:
 //! those of a small stream that stays, and those of streams with an age limit.
 
+use cairnlog_client::wire::request::Ack;
 use cairnlog_engine::Lsn;
+use cairnlog_protocol::node_id::NodeId;
 
 use super::TURN_MS;
 use super::disks::Disks;
-use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::random::Random;
 use crate::sim::record::{LIMITED_STREAMS, SCRATCH_STREAMS};
 use crate::sim::world::World;
 use crate::sim::world::request::{Change, Limit, Request};
-use crate::wire::request::Ack;
 
 pub(super) const LARGEST_STREAM: &str = SCRATCH_STREAMS[0];
 const LASTING_STREAM: &str = SCRATCH_STREAMS[1];

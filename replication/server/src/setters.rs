@@ -1,3 +1,0 @@
-//! `setters!`: see the engine.
-
-pub(crate) use cairnlog_engine::setters;
