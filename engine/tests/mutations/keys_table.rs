@@ -58,7 +58,7 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
     Mutation {
         what: "keys: the option is no time limit",
         edits: &[("streams/table/stream.rs", "|| self.options().keys.is_some()", "")],
-        test: "unit::table::holes::tests::the_option_and_holes",
+        test: "unit::table::holes::tests::the_option_begins_a_revision",
     },
     Mutation {
         what: "keys: an accepted loss keeps what was cleaned",
