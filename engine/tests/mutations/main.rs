@@ -42,7 +42,7 @@ static ENGINE: Subject = Subject {
     kind: Kind::Library,
     folder: "engine",
     sources: "engine/src",
-    crates: &[],
+    crates: &["format"],
     made_of: &[],
     without: &[],
     env: &[("CAIRNLOG_STATES", "300"), ("CAIRNLOG_STRIDE", "4"), ("CAIRNLOG_CALL_STRIDE", "1")],
@@ -71,34 +71,23 @@ static ENGINE: Subject = Subject {
         keys_copying::KEYS_COPYING,
         transactions::TRANSACTIONS,
         unreadable::UNREADABLE,
+        encoding::ENCODING,
     ],
-};
-
-static FORMAT: Subject = Subject {
-    package: "cairnlog-format",
-    kind: Kind::FrontEnd,
-    folder: "engine/format",
-    made_of: &[],
-    without: &[],
-    env: &[],
-    mutations: &[encoding::ENCODING],
 };
 
 #[test]
 fn every_mutation_has_its_texts() {
     ENGINE.check_texts();
-    FORMAT.check_texts();
 }
 
 #[test]
 #[ignore = "needs the lists of tests that .ci/tests makes"]
 fn every_mutation_has_its_test() {
     ENGINE.check_tests();
-    FORMAT.check_tests();
 }
 
 #[test]
 #[ignore = "deep: takes hours"]
 fn every_mutation_is_noticed() {
-    mutation::check_all(&[&ENGINE, &FORMAT]);
+    mutation::check_all(&[&ENGINE]);
 }

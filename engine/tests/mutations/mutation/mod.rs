@@ -42,10 +42,10 @@ pub(super) struct Mutation {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[allow(dead_code, reason = "the engine's tests have only libraries as their subjects")]
+#[allow(dead_code, reason = "the engine's tests have only a library as their subject")]
 pub(super) enum Kind {
     Library,
-    /// An internal library, such as a front end. It has no feature `sim`.
+    /// A library of the program. It has no feature `sim`.
     FrontEnd,
     /// Its tests start the program from cargo's target directory, which holds only the last build.
     /// So all its mutations must be inside the bodies of functions. Each must name a single test:
