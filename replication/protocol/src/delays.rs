@@ -8,7 +8,7 @@
 //!
 //! - DELAYS-1. One stall causes no backoff, however many messages it delays. Test:
 //!   `one_stall_causes_no_backoff`.
-//! - DELAYS-2. The estimate is at most [`DELAY_MS_MAX`], and 0 after [`WINDOW_MS`] without a late
+//! - DELAYS-2. The estimate is at most `DELAY_MS_MAX`, and 0 after `WINDOW_MS` without a late
 //!   message. Test: `the_estimate_is_bounded_and_expires`.
 //!
 //! Times are milliseconds of a monotonic clock.
@@ -56,7 +56,7 @@ impl Delays {
         self.update_estimate();
     }
 
-    /// Forgets the stalls that are older than [`WINDOW_MS`].
+    /// Forgets the stalls that are older than `WINDOW_MS`.
     pub fn expire(&mut self, now_ms: u64) {
         while self.stalls.front().is_some_and(|stall| now_ms >= stall.ended_ms + WINDOW_MS) {
             self.stalls.pop_front();

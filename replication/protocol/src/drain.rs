@@ -11,11 +11,11 @@
 //!   `a_successor_is_asked_when_it_has_the_whole_log`, `a_promotion_keeps_every_record` in `sim`.
 //! - DRAIN-2. Until the successor's time for its campaign is over, the leader admits no append
 //!   below `quorum`. Test: `a_declined_request_ends_the_pause`.
-//! - DRAIN-3. A drain that takes longer than [`DRAIN_MS_MAX`] is abandoned, and the leader
+//! - DRAIN-3. A drain that takes longer than `DRAIN_MS_MAX` is abandoned, and the leader
 //!   continues. Test: `a_leader_continues_if_its_successor_does_not_catch_up`.
 //! - DRAIN-4. A leader that is about to stop waits while its followers make progress, for at most
-//!   [`STOP_MS_MAX`]. Test: `a_stopping_leader_waits_while_its_followers_make_progress`.
-//! - DRAIN-5. Between two attempts because of a fault, all appends are admitted for [`REST_MS`].
+//!   `STOP_MS_MAX`. Test: `a_stopping_leader_waits_while_its_followers_make_progress`.
+//! - DRAIN-5. Between two attempts because of a fault, all appends are admitted for `REST_MS`.
 //!   Test: `attempts_leave_time_for_appends`.
 //!
 //! Times are milliseconds of the node's clock.

@@ -7,7 +7,7 @@
 //! replicas that have a record of the same epoch at an LSN have the same records up to there,
 //! if that epoch had the same leader. An operator can promote both nodes of a pair to one epoch.
 //!
-//! Bounds: a list has the newest [`EPOCHS_MAX`] epochs.
+//! Bounds: a list has the newest `EPOCHS_MAX` epochs.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};

@@ -539,7 +539,7 @@ impl Node {
     }
 
     /// Asks all peers where their logs start. Only a leader announces that by itself. Unlike
-    /// [`Node::exchange_summaries`], this restarts no flow.
+    /// `Node::exchange_summaries`, this restarts no flow.
     pub fn ask_for_first_lsns(&mut self) {
         for peer in self.peer_ids() {
             let number = self.store_schedule.take_request_number();

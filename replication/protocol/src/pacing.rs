@@ -1,12 +1,12 @@
 //! Paces the flows to the followers that commits do not wait for.
 //!
 //! A *spare follower* had not acknowledged the newest commit when the leader made it. While small
-//! appends follow each other closely, it gets them together, once in [`INTERVAL_MS`]. That saves
+//! appends follow each other closely, it gets them together, once in `INTERVAL_MS`. That saves
 //! most of its packets and syncs. If it acknowledges them first, another follower becomes spare.
 //!
 //! Invariants
 //!
-//! - PACING-1. No record is held for longer than [`HOLD_MS_MAX`], so a follower that fails delays
+//! - PACING-1. No record is held for longer than `HOLD_MS_MAX`, so a follower that fails delays
 //!   a commit by at most that time. Test: `a_spare_follower_replaces_a_silent_one`.
 //! - PACING-2. Nothing is held while clients wait for all replicas. Test:
 //!   `nothing_is_held_while_clients_wait_for_all_replicas`.

@@ -10,7 +10,7 @@
 //!   start is committed. It pauses the appends below `quorum` before its last check of that. Test:
 //!   `acknowledged_records_keep_a_leader`.
 //! - RESIGNATION-2. It abstains only while the connected voters can elect a leader without it, and
-//!   for at most [`ABSTENTION_MS`]. Test: `a_leader_ahead_of_a_full_quorum_resigns`.
+//!   for at most `ABSTENTION_MS`. Test: `a_leader_ahead_of_a_full_quorum_resigns`.
 //!
 //! Times are milliseconds of the node's clock.
 

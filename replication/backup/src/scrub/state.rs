@@ -30,7 +30,7 @@ impl ScrubSettings {
     pub const DEFAULT_INTERVAL_MS: u64 = 30 * DAY_MS;
 }
 
-/// The content of [`STATE`]. Times are in milliseconds since 1970.
+/// The content of `STATE`. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScrubState {

@@ -10,7 +10,7 @@
 //!
 //! Bounds: one lane (QUIC stream) to each server, for clients with several servers. A server that
 //! reports no leader, such as a witness (which votes but has no log), is retried with exponential
-//! backoff, up to [`PAUSE_MAX`].
+//! backoff, up to `PAUSE_MAX`.
 
 use std::sync::Weak;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //!  CLIENT-LOGS-1. A request goes to another log only after the previous log has definitely
 //!      rejected it. Test: `a_client_finds_the_log_of_a_stream` in `tests/logs.rs`.
 //!
-//! Bounds: one set of connections for each log, and [`CACHED_STREAMS_MAX`] cached stream names.
+//! Bounds: one set of connections for each log, and `CACHED_STREAMS_MAX` cached stream names.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Encodes and decodes the frames of messages between nodes.
 //!
 //! A frame consists of a length prefix (4 bytes), the message kind (4 bytes), and the message's
-//! fields, as [`Message`](cairnlog_protocol::message::Message) declares them. `layout` defines the
+//! fields, as [`Message`] declares them. `layout` defines the
 //! encoding of each field type.
 //!
 //! Invariants

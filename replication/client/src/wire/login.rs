@@ -55,12 +55,12 @@ layout! {
 }
 
 /// Encodes a [`Challenge`] or a [`Login`] as a frame, including the length prefix.
-pub fn encode<T: Layout>(message: &T) -> Vec<u8> {
+pub(crate) fn encode<T: Layout>(message: &T) -> Vec<u8> {
     frame::finish(frame::begin(message, 0))
 }
 
 /// Decodes a [`Challenge`] or a [`Login`]. `frame` excludes the length prefix.
-pub fn decode<T: Layout>(frame: &[u8]) -> Result<T, Fault> {
+pub(crate) fn decode<T: Layout>(frame: &[u8]) -> Result<T, Fault> {
     let mut decoder = Decoder::new(frame);
     let message = decoder.take()?;
     decoder.end()?;

@@ -16,7 +16,7 @@ pub mod gaps;
 pub mod history;
 pub mod json;
 pub mod listing;
-pub mod login;
+pub(crate) mod login;
 pub mod messages;
 pub mod prefix;
 pub mod request;
