@@ -8,7 +8,7 @@ use super::mutation::Edit;
 use super::{CLUSTERS, Mutation};
 
 const WITHOUT_ASSERTIONS: Edit =
-    ("admission/level.rs", "self.assert_invariants(ack, progress);", "");
+    ("server/src/admission/level.rs", "self.assert_invariants(ack, progress);", "");
 
 pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
