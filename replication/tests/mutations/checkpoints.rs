@@ -3,7 +3,7 @@
 use super::Mutation;
 
 const SIMULATOR: &str = "cluster::compaction_loses_no_live_record";
-const SOURCE: &str = "tables/checkpoints.rs";
+const SOURCE: &str = "server/src/tables/checkpoints.rs";
 
 pub(super) const CHECKPOINTS: &[Mutation] = &[
     Mutation {
