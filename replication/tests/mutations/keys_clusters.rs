@@ -3,7 +3,7 @@
 use super::Mutation;
 
 const SIMULATOR: &str = "cluster::cleaning_keeps_the_last_value_of_each_key";
-const PASS: &str = "../../engine/src/streams/cleaning/pass.rs";
+const PASS: &str = "../engine/src/streams/cleaning/pass.rs";
 
 pub(super) const KEYS_CLUSTERS: &[Mutation] = &[
     Mutation {

@@ -3,7 +3,7 @@
 use super::Mutation;
 
 const SIMULATOR: &str = "cluster::retention_removes_only_what_is_due";
-const DUE: &str = "../../engine/src/streams/retention/expiry/due.rs";
+const DUE: &str = "../engine/src/streams/retention/expiry/due.rs";
 
 pub(super) const RETENTION: &[Mutation] = &[
     Mutation {

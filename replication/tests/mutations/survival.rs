@@ -2,7 +2,7 @@
 
 use super::Mutation;
 
-const KILLS: &str = "unit::a_node_may_fail_when_the_status_says_so";
+const KILLS: &str = "server::a_node_may_fail_when_the_status_says_so";
 
 pub(super) const SURVIVAL: &[Mutation] = &[
     Mutation {
