@@ -6,7 +6,7 @@
 
 use std::sync::mpsc::{self, channel};
 
-use cairnlog_replication::{Ack, Appended, ClientError, StreamAppend, StreamError};
+use cairnlog_replication::{Ack, Appended, ClientError, Outcome, StreamAppend, StreamError};
 
 use super::buffer::Bookmark;
 use super::commits::Commits;
@@ -15,7 +15,7 @@ use super::input::Submitted;
 use super::json::{self, ParsedRecord, Requirements};
 use super::lines::Lines;
 use super::outage::Outage;
-use super::tally::{DURABLE_ACK, Response, Stored};
+use super::tally::{DURABLE_ACK, Failed, Response, Stored};
 use super::transfer::Transfer;
 use crate::args::InputFormat;
 use crate::exit::Failure;
@@ -64,7 +64,8 @@ impl<A: Append> Sender<A> {
         records: usize,
         next_line: u64,
     ) -> Result<(), ClientError> {
-        let appended = (self.append)(parts, self.ack)?;
+        let appended =
+            (self.append)(parts, self.ack).inspect_err(|error| self.report_if_unknown(error))?;
         let records = records as u64;
         let ack = appended.as_ref().map_or(DURABLE_ACK, |appended| appended.ack);
         // This cannot fail, because the main thread receives until this sender is dropped.
@@ -74,6 +75,15 @@ impl<A: Append> Sender<A> {
             commits.add(next_line, records, appended);
         }
         Ok(())
+    }
+
+    /// Tells the main thread that the batch may be stored. The result of the input thread does not
+    /// suffice: after Ctrl-C, nobody waits for it.
+    fn report_if_unknown(&self, error: &ClientError) {
+        if error.outcome() == Outcome::Unknown {
+            let failed = Failed { failure: error.clone().into(), may_be_stored: true };
+            let _ = self.responses.send(Err(failed));
+        }
     }
 }
 
@@ -223,5 +233,38 @@ fn fetch_stored_epoch(
         Ok(_) => Ok(0),
         Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => Ok(epoch),
         Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::{Args, Command};
+    use crate::commands::append::source::Source;
+
+    /// What the main thread receives if the append of a batch fails with `error`.
+    fn responses_after(error: ClientError) -> Vec<Response> {
+        let words = ["cairnlog", "append", "--dir", "unused", "--input", "/dev/null"];
+        let Command::Append(args) = Args::try_parse_from(words).unwrap().command else {
+            panic!("the command is `append`")
+        };
+        let append = move |_: &[StreamAppend<'_>],
+                           _: Ack|
+              -> Result<Option<Appended>, ClientError> { Err(error.clone()) };
+        let outage = Outage::new(Source::open(&args).unwrap(), args.timeout());
+        let (responses, received) = channel();
+        let sender = Sender { append, ack: Ack::Quorum, commits: None, outage, responses };
+        assert!(sender.send(&[StreamAppend::to("a").record("x")], 1, 1).is_err());
+        received.try_iter().collect()
+    }
+
+    #[test]
+    fn the_main_thread_learns_of_an_unknown_outcome() {
+        let responses = responses_after(ClientError::unknown("no response"));
+        assert!(matches!(responses[..], [Err(Failed { may_be_stored: true, .. })]));
+        // The input thread may still resolve a refusal.
+        assert!(responses_after(ClientError::permanent("refused")).is_empty());
     }
 }
