@@ -24,7 +24,7 @@
 //!   when the record is durable, and [`Log::append_async`] does the same in async code.
 //! - [`Records`] iterates over records, and [`Tail`] waits for new ones. [`LogReader`] reads a log
 //!   that another process writes, and a [`Consumer`] remembers how far it has read.
-//! - `streams::StreamLog` keeps any number of named streams of records in one log.
+//! - [`StreamLog`] keeps any number of named streams of records in one log.
 //! - [`StateLog`] keeps a [`StateMachine`], such as a map, with its log, and restores it from
 //!   checkpoints. It is the way to keep a state: it applies the records of all writers in order,
 //!   and drops those that its checkpoints cover.
@@ -32,7 +32,7 @@
 //! [`EngineError`] holds any error of these types. The single errors are in [`errors`], and tools
 //! for logs that are not open in [`offline`].
 //!
-//! [`replica`] and `streams::server` have what a server needs for a log with several replicas.
+//! [`replica`] and [`streams::server`] have what a server needs for a log with several replicas.
 //! They follow the needs of `cairnlog-replication`, and may change in any release. So may
 //! the methods that other types list under the heading "For servers".
 //!
@@ -81,7 +81,8 @@
 //!
 //! `FORMAT.md` describes the bytes on disk, and the internal crate `cairnlog-format` encodes them.
 
-// The log has hooks that only the streams call. The default build still finds unused code.
+// The log has many hooks that only the streams call, such as those for compaction. A `cfg` on each
+// hook and its imports would clutter the core. The default build still reports unused code.
 #![cfg_attr(not(feature = "streams"), allow(dead_code, unused_imports))]
 
 pub mod disk;
@@ -125,10 +126,14 @@ pub use log::{Log, OrderedAppender, Ticket};
 pub use read::{LogReader, Records, ReverseRecords, Tail};
 pub use record::{Record, RecordRef};
 pub use state_log::{StateLog, StateLogOptions, StateMachine};
+#[cfg(feature = "streams")]
+#[doc(inline)]
+pub use streams::StreamLog;
 
 /// The errors of the engine. The documentation of each variant explains what to do next.
 pub mod errors {
     pub use crate::config::ConfigError;
+    pub use crate::consumer::ConsumerError;
     pub use crate::error::{
         AppendError, ChangeError, Corruption, IoFailure, OpenError, ReadError, is_of_the_medium,
     };

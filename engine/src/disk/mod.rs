@@ -17,7 +17,7 @@ pub(crate) mod priority;
 mod process;
 mod running;
 #[cfg(feature = "sim")]
-pub(crate) mod sim;
+pub mod sim;
 mod thread_context;
 mod traits;
 #[cfg(all(target_os = "linux", feature = "uring"))]
