@@ -1,4 +1,4 @@
-//! Binary serialization. From one declaration, [`layout!`](crate::layout!) generates a type, its
+//! Binary serialization. From one declaration, `layout!` generates a type, its
 //! encoding, and its JSON form for `cairnlog inspect`.
 //!
 //! Numbers are little-endian, and fields follow each other in the order of their declaration. Both
@@ -95,7 +95,7 @@ pub fn encode<T: Layout, const N: usize>(value: &T) -> [u8; N] {
     bytes
 }
 
-/// Declares types, each with its [`Layout`](crate::layout::Layout). `as` selects a codec
+/// Declares types, each with its `Layout`. `as` selects a codec
 /// for a field, in place of the type's own encoding.
 ///
 /// ```text
