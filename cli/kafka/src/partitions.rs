@@ -23,7 +23,7 @@ use super::remnants;
 use super::restoring::{is_restoring, restoring_refusal};
 use super::topics::{
     Topic, check_copies, check_count, check_policy, log_retention, look_up, obstacle_to_keys,
-    part_for, store, store_addition, store_with_keys, warn_of_settings, with_count,
+    part_for, store, store_addition, warn_of_settings, with_count,
 };
 use super::wire::ErrorCode;
 
@@ -287,7 +287,7 @@ impl Partitions {
         if lacks_keys && obstacle.is_none() {
             let keyed =
                 self.changed_parts(&change, &noted, &guards, Some(keys::options_of(after)))?;
-            remarks.extend(store_with_keys(client, &self.stream, &keyed, &plain).await?);
+            store(client, &self.stream, &keyed).await?;
         } else {
             store(client, &self.stream, &plain).await?;
             // A topic that was compacted before has had its warning.

@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 
 use cairnlog_replication::{
-    Ack, ClientError, ErrorKind, OptionsChange, StreamAppend, StreamError, StreamInfo,
-    StreamSettings, TimestampMode,
+    Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
+    TimestampMode,
 };
 use cairnlog_server::frontend::{ConsumerFilter, Permission, StreamUse, TOPIC_NOTE};
 
@@ -191,7 +191,7 @@ pub(super) async fn create(
     } else {
         let options = options.keys(keys::options_of(configs));
         let keyed = new_parts(&created, &names, configs, &settings, &options);
-        remarks.extend(store_with_keys(client, &created.stream, &keyed, &plain).await?);
+        store(client, &created.stream, &keyed).await?;
     }
     warn_of_settings(broker, topic, &remarks);
     // The topic exists, even if its id cannot be looked up.
@@ -329,30 +329,6 @@ pub(super) fn obstacle_to_keys(
     }
     let is_overruled = !Retention::of(settings).has_limit() && has_retention(broker, log);
     is_overruled.then_some(keys::LACKS_RETENTION)
-}
-
-/// Appends `keyed`, which turns the option `keys` on. If an older node or `level_max` rules that
-/// out, it appends `plain` instead and returns a remark, because frameworks stop at a refusal.
-pub(super) async fn store_with_keys(
-    client: &Client,
-    first: &str,
-    keyed: &[StreamAppend<'_>],
-    plain: &[StreamAppend<'_>],
-) -> Result<Option<String>, Refusal> {
-    let streams = client.streams_for_change(first);
-    let Err(error) = streams.append(keyed, Ack::Quorum).await else { return Ok(None) };
-    let is_ruled_out = match &error {
-        ClientError::Stream(StreamError::LevelMax { .. }) => true,
-        ClientError::Final(_) => error.kind() != ErrorKind::Storage,
-        _ => false,
-    };
-    if !is_ruled_out {
-        return Err(refusal_of(&client.broker, first, error));
-    }
-    store(client, first, plain).await?;
-    Ok(Some(format!(
-        "cleanup.policy=compact removes no records by key until it is set again: {error}"
-    )))
 }
 
 fn refusal_of(broker: &Broker, first: &str, error: ClientError) -> Refusal {

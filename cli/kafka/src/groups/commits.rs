@@ -26,7 +26,6 @@ use super::{Groups, code_of_result, markers};
 use crate::broker::Client;
 use crate::coordinator::{self, MemberRef, TopicName};
 use crate::producers::permitted_transaction;
-use crate::refusal::needs_operator;
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -204,13 +203,8 @@ impl Groups {
             Err(code) => return vec![code; indices.len()],
         };
 
-        let mut attempt =
+        let Attempt { checked, stored } =
             store_offsets(client, group, topic, &found, is_new_evictable, allowed).await;
-        if is_new_evictable && attempt.stored.as_ref().is_err_and(needs_operator) {
-            // `level_max` or an old node may rule out the format level that the label needs.
-            attempt = store_offsets(client, group, topic, &found, false, allowed).await;
-        }
-        let Attempt { checked, stored } = attempt;
         let stream = found.iter().flatten().next().map_or("", |one| one.info.name.as_str());
         let stored =
             stored.map_err(|error| code_for_group(&client.broker.refusal_of_change(stream, error)));

@@ -225,10 +225,8 @@ async fn append(broker: &Broker, batches: &[Chosen<'_>]) -> Result<Vec<Fate>, Cl
 /// The fate of a batch whose append has failed.
 fn fate_of(broker: &Broker, chosen: &Chosen<'_>, error: ClientError) -> Fate {
     let is_own_fault = match &error {
-        // These end without a change of the batch.
-        ClientError::Stream(
-            StreamError::TooManyBatchProducers(_) | StreamError::LevelMax { .. },
-        ) => false,
+        // This ends without a change of the batch.
+        ClientError::Stream(StreamError::TooManyBatchProducers(_)) => false,
         ClientError::Stream(_) => true,
         _ => error.outcome() == Outcome::Final && error.kind() == ErrorKind::Invalid,
     };

@@ -245,9 +245,6 @@ async fn submit(
     let Err(error) = client.streams().append_as_leader(epoch, parts).await else { return Ok(()) };
     let text = error.to_string();
     let code = match error {
-        ClientError::Stream(StreamError::LevelMax { .. }) => {
-            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        }
         ClientError::Stream(StreamError::Transaction {
             fault: TransactionFault::Aborted, ..
         }) => ALREADY_ABORTED,
