@@ -248,6 +248,8 @@ layout! {
         /// Where the log ended when it received a checkpoint that it has not reached yet; 0 if it
         /// has reached it, or cannot go back.
         pub way_back_lsn: Lsn,
+        /// The LSN of a received checkpoint in which compaction is off; 0 if none is known to be.
+        pub uncompacted_lsn: Lsn,
     }
 }
 
@@ -264,9 +266,13 @@ impl CompactionState {
     }
 
     /// The LSN before which no state can be rebuilt from the log: the horizon of this directory, or
-    /// that of a checkpoint from another replica.
+    /// that of a checkpoint from another replica, which may have compacted by it.
     pub fn effective_horizon_lsn(&self, superblock: &Superblock) -> Lsn {
-        self.horizon_lsn.max(superblock.beginning.state_lsn)
+        let state_lsn = superblock.beginning.state_lsn;
+        if state_lsn == self.uncompacted_lsn {
+            return self.horizon_lsn;
+        }
+        self.horizon_lsn.max(state_lsn)
     }
 }
 

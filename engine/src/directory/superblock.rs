@@ -24,7 +24,7 @@ use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::if_readable;
 use crate::format::superblock::{COPY_BYTES, Requirements};
-use crate::format::version::{has_streams, level_to_write};
+use crate::format::version::{LEVEL_COMPACTION, has_streams, level_to_write};
 use crate::format::{CompactionState, Superblock};
 use crate::{Fault, IoFailure, Lsn, OpenError, is_of_the_medium};
 
@@ -178,6 +178,12 @@ impl SuperblockStore {
             level: level_to_write(level.max(self.requirements.level)),
             ..self.requirements
         })
+    }
+
+    /// Lets the next change store the level that this version writes. If that change fails, the
+    /// store must not be used again.
+    pub(crate) fn raise_level_with_next_change(&mut self) {
+        self.requirements.level = level_to_write(self.requirements.level);
     }
 
     /// Records durably that the log may have packed segments.
@@ -352,7 +358,16 @@ fn requirements_in(bytes: &CopyBytes) -> io::Result<Requirements> {
 
 /// The state of compaction in the newest valid copy.
 fn compaction_in(bytes: &CopyBytes) -> io::Result<CompactionState> {
-    let decode = |copy: &[u8]| Ok((Superblock::decode(copy)?.sequence, CompactionState::of(copy)?));
+    let decode = |copy: &[u8]| -> Result<(u64, CompactionState), Fault> {
+        let superblock = Superblock::decode(copy)?;
+        let mut state = CompactionState::of(copy)?;
+        let level = Requirements::of(copy).level;
+        if has_streams(level) && level < LEVEL_COMPACTION {
+            // The versions that wrote such a level raised it for a checkpoint with compaction.
+            state.uncompacted_lsn = superblock.beginning.state_lsn;
+        }
+        Ok((superblock.sequence, state))
+    };
     let copies = decode_both(bytes, decode);
     let newest = copies.into_iter().flatten().max_by_key(|(sequence, _)| *sequence);
     newest.map(|(_, state)| state).ok_or_else(|| Fault::Unreadable.into())
@@ -407,6 +422,30 @@ mod tests {
             first_epoch: None,
             age_horizon_ms: 0,
             cell: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_snapshot_of_a_level_without_compaction_is_no_horizon() {
+        for (level, horizon_lsn) in [(3, Lsn::NONE), (5, Lsn::NONE), (6, Lsn::new(12))] {
+            let disk = SimDisk::new(1);
+            let content = Superblock {
+                block_bytes: 4096,
+                first_lsn: Lsn::FIRST,
+                first_segment: 1,
+                beginning: StoredLogStart { state_lsn: Lsn::new(12), ..StoredLogStart::default() },
+                ..Superblock::default()
+            };
+            let requirements = Requirements { level, packing: false };
+            SuperblockStore::create_with(&disk, content.clone(), requirements).unwrap();
+            let stored_horizon_lsn = || SuperblockStore::read_horizon_lsn(&disk, &content).unwrap();
+            assert_eq!(stored_horizon_lsn(), horizon_lsn, "level {level}");
+
+            let mut store = SuperblockStore::open(&disk).unwrap();
+            store.raise_level_with_next_change();
+            store.change(|_| ()).unwrap();
+            assert_eq!(SuperblockStore::read_requirements(&disk).unwrap().level, 9);
+            assert_eq!(stored_horizon_lsn(), horizon_lsn, "raised from level {level}");
         }
     }
 

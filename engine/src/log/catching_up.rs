@@ -104,11 +104,12 @@ impl Horizon {
         let stored = maintenance.superblock.change_with_compaction(|superblock, state| {
             // A replica that is still behind an earlier checkpoint keeps the rollback limit that it
             // has.
-            if end_lsn >= horizon_lsn {
+            if end_lsn >= horizon_lsn.max(superblock.beginning.state_lsn) {
                 adopt_received(state, superblock);
                 state.way_back_lsn = end_lsn;
             }
             superblock.beginning.state_lsn = lsn;
+            state.uncompacted_lsn = Lsn::NONE;
         });
         stored.map_err(|failure| log.health.handle_superblock_failure(failure))?;
         checkpoint::install(&*log.disk, lsn).map_err(|failure| log.health.poison_with(failure))?;

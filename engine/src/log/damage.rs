@@ -108,6 +108,7 @@ impl Opening {
             if let Some(lsn) = later_state_lsn {
                 // DAMAGE-5.
                 superblock.beginning.state_lsn = lsn;
+                state.uncompacted_lsn = Lsn::NONE;
             }
             adjust_to_cut(state, superblock, cut.lsn);
             superblock.cut = cut;

@@ -84,8 +84,8 @@ impl Horizon {
     }
 
     /// The horizon; 0 if no record of the log can have been removed. With streams, a received
-    /// checkpoint counts, because its sender may have compacted. On a replica, the log may not have
-    /// reached it yet.
+    /// checkpoint counts, unless compaction is known to be off in it. On a replica, the log may not
+    /// have reached it yet.
     pub(crate) fn lsn(&self) -> Lsn {
         if !self.superblock.has_streams() {
             return Lsn::NONE;

@@ -175,7 +175,10 @@ fn inspect_superblock_and_watermark(disk: &dyn Disk, visitor: &mut Visitor<'_>) 
     // If no copy is usable, the items above say so.
     let compaction =
         none_if_missing_or_damaged(superblock::SuperblockStore::read_compaction(disk))?;
-    if let Some(compaction) = compaction.filter(|state| *state != CompactionState::default()) {
+    let has_compacted = |state: &CompactionState| {
+        state.horizon_lsn.max(state.erased_lsn).max(state.way_back_lsn) > Lsn::NONE
+    };
+    if let Some(compaction) = compaction.filter(has_compacted) {
         visitor.emit(Inspected::Compaction(compaction));
     }
     let blocks = match none_if_missing_or_damaged(disk.open(watermark::FILE_NAME, Access::Read))? {

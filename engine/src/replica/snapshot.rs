@@ -143,6 +143,17 @@ impl Replica {
         kept_lsn: Lsn,
         state_lsn: Lsn,
     ) -> Result<Truncated, ChangeError> {
+        self.install_snapshot_with(beginning, kept_lsn, state_lsn, CompactionState::default())
+    }
+
+    /// Like [`Replica::install_snapshot`], and stores `compaction` in the same write.
+    pub(crate) fn install_snapshot_with(
+        &self,
+        beginning: &LogStart,
+        kept_lsn: Lsn,
+        state_lsn: Lsn,
+        compaction: CompactionState,
+    ) -> Result<Truncated, ChangeError> {
         let shared = self.shared();
         let _changes_stopped = shared.stop_changes()?;
         let mut maintenance = shared.lock_maintenance_when_idle()?;
@@ -164,7 +175,7 @@ impl Replica {
 
         let epoch = shared.superblock.epoch();
         let result = maintenance.superblock.change_with_compaction(|superblock, state| {
-            *state = CompactionState::default();
+            *state = compaction;
             reset_to_empty_log(superblock, beginning, epoch, state_lsn);
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: kept_lsn };

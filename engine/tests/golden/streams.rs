@@ -320,6 +320,40 @@ fn an_open_raises_the_level_and_rewrites_no_batch() {
     }
 }
 
+/// A disk with the log of level 3.
+fn disk_of_level_3() -> SimDisk {
+    let disk = SimDisk::new(2);
+    for (name, bytes) in read_fixture("streams") {
+        disk.write_file(&name, &bytes);
+    }
+    disk
+}
+
+#[test]
+fn a_power_cut_at_every_operation_of_the_raise_loses_nothing() {
+    for cut in 1.. {
+        let disk = disk_of_level_3();
+        disk.cut_at(disk.operations() + cut);
+        let is_open = StreamLog::open_on(Arc::new(disk.clone()), config()).is_ok();
+        disk.restart(cut);
+        let log = open(Arc::new(disk.clone()));
+        assert_eq!(disk.read_file("superblock")[4..8], [4, 0, 9, 0], "cut {cut}");
+        check(&log, Contents::Streams);
+        if is_open {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_log_on_a_full_disk_opens_and_is_raised() {
+    let disk = disk_of_level_3();
+    disk.set_free_bytes(Some(0));
+    let log = open(Arc::new(disk.clone()));
+    assert_eq!(disk.read_file("superblock")[4..8], [4, 0, 9, 0]);
+    assert_eq!(log.info("orders/eu").expect("it exists").sequences, 1..4);
+}
+
 fn batch_offsets(segment: &[u8]) -> Vec<usize> {
     (0..segment.len()).step_by(512).filter(|at| segment[*at..].starts_with(b"CLbt")).collect()
 }

@@ -129,8 +129,8 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         what: "envelopes: a snapshot leaves the level of the superblock",
         edits: &[(
             "streams/checkpoint/copied.rs",
-            "Ok(true) => ReplicaStreams::switch_on(replica)?,",
-            "Ok(true) => {}",
+            "Ok(table) => table,",
+            "Ok(table) => table.filter(|_| false),",
         )],
         test: "all::streams::levels::a_snapshot_raises_the_level_before_it_is_installed",
     },

@@ -2,12 +2,12 @@
 
 use std::io::{Read, Write};
 
-use cairnlog_engine::Log;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::server::{Prerequisite, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{Command, NewRecord, StreamAppend, StreamError, StreamSettings};
+use cairnlog_engine::{Log, Lsn};
 
 use super::{create, level_of, open, read_all};
 use crate::common::replicas::{LOG, Node};
@@ -87,10 +87,13 @@ fn a_leader_raises_the_level_on_demand_and_a_follower_with_the_first_batch() {
     assert_eq!(followed.info("a").0.unwrap().fencing_token, "t");
 }
 
-/// The content of the checkpoint of a log with a stream.
-fn checkpoint_with_streams() -> Vec<u8> {
+/// The content of the checkpoint of a log with a stream, after these appends.
+fn checkpoint_with_streams(appends: &[StreamAppend<'_>]) -> Vec<u8> {
     let log = open(&SimDisk::new(1));
     create(&log, &["a"]);
+    for append in appends {
+        log.append_all(std::slice::from_ref(append)).unwrap();
+    }
     log.checkpoint().unwrap();
     let mut content = Vec::new();
     log.log().newest_checkpoint().unwrap().unwrap().read_to_end(&mut content).unwrap();
@@ -108,7 +111,7 @@ fn a_snapshot_raises_the_level_before_it_is_installed() {
     let kept_lsn = prepared.place().lsn;
 
     let foreign = b"the state of another application".to_vec();
-    for (content, level) in [(foreign, 1), (checkpoint_with_streams(), 9)] {
+    for (content, level) in [(foreign, 1), (checkpoint_with_streams(&[]), 9)] {
         for cut in 1.. {
             let disk = prepared.disk.after(PowerCut::KeepingAll);
             let follower = Node::open(2, disk.clone());
@@ -135,5 +138,30 @@ fn a_snapshot_raises_the_level_before_it_is_installed() {
                 break;
             }
         }
+    }
+}
+
+#[test]
+fn a_snapshot_is_a_horizon_only_if_compaction_is_on_in_it() {
+    let prepared = Node::new(2, LOG);
+    let (leader, state_lsn) = trimmed_leader(&mut Random(1), &prepared);
+    prepared.promise_to(&leader);
+    let beginning = leader.replica.beginning().unwrap();
+    let kept_lsn = prepared.place().lsn;
+
+    let without = checkpoint_with_streams(&[]);
+    let with = checkpoint_with_streams(&[StreamAppend::to_log().compacting()]);
+    for (content, horizon_lsn) in [(without, Lsn::NONE), (with, state_lsn)] {
+        let disk = prepared.disk.after(PowerCut::KeepingAll);
+        let follower = Node::open(2, disk.clone());
+        let mut transfer = follower.replica.take_transfer(state_lsn).unwrap();
+        transfer.write_all(&content).unwrap();
+        transfer.finish().unwrap();
+        ReplicaStreams::install_snapshot(&follower.replica, &beginning, kept_lsn, state_lsn)
+            .unwrap();
+        assert_eq!(follower.replica.horizon_lsn(), horizon_lsn);
+
+        drop(follower);
+        assert_eq!(Node::open(2, disk).replica.horizon_lsn(), horizon_lsn);
     }
 }

@@ -8,7 +8,6 @@ use crate::directory::file_names::{Name, classify};
 use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::directory::watermark::{self, WatermarkStore};
 use crate::disk::{Access, Entry, EntryKind};
-use crate::format::version::LEVEL_CURRENT;
 use crate::format::{Cut, Restore, Superblock};
 use crate::log::create::list;
 use crate::recovery::{
@@ -68,10 +67,9 @@ impl Opening {
             // offline repair may have created a new superblock without this flag.
             self.superblock.allow_packing()?;
         }
-        if self.superblock.has_streams() {
-            // Only new batches get this level. The old ones are part of the chain of checksums.
-            self.superblock.raise_level(LEVEL_CURRENT)?;
-        }
+        // The level needs no write of its own, so a full disk takes it whenever the log can open.
+        // Only new batches get it. The old ones are part of the chain of checksums.
+        self.superblock.raise_level_with_next_change();
         self.store_epoch_and_settings(&found, &report)?;
 
         report.verdict = first_loss.unwrap_or(report.verdict);

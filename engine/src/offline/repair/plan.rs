@@ -219,7 +219,7 @@ impl Plan {
         if loss.base_lsn < self.horizon_lsn {
             return Err(cannot_end_early(&format!(
                 "the copy lacks the record at LSN {}, and the log cannot end there, because the \
-                 records before LSN {} were compacted",
+                 records before LSN {} may have been compacted",
                 loss.base_lsn, self.horizon_lsn
             )));
         }

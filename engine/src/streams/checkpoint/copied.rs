@@ -8,6 +8,7 @@ use std::io;
 
 use crate::checkpoint::open_transfer;
 use crate::directory::file_names::transfer_name;
+use crate::format::CompactionState;
 use crate::log::Truncated;
 use crate::replica::{LogStart, Replica};
 use crate::streams::error::StreamError;
@@ -28,19 +29,25 @@ impl ReplicaStreams {
         state_lsn: Lsn,
     ) -> Result<Truncated, ChangeError> {
         let shared = replica.log().shared();
-        let has_table = open_transfer(&*shared.disk, state_lsn, shared.log_id)
-            .and_then(|mut transfer| StreamTable::is_saved_in(&mut transfer));
-        match has_table {
-            Ok(true) => ReplicaStreams::switch_on(replica)?,
-            Ok(false) => {}
+        let table = open_transfer(&*shared.disk, state_lsn, shared.log_id)
+            .and_then(|mut transfer| StreamTable::read_without_streams(&mut transfer));
+        let table = match table {
+            Ok(table) => table,
             // The snapshot has no checkpoint, or the installation refuses it for lack of one.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 let failure = IoFailure::new("read", &transfer_name(state_lsn), error);
                 return Err(ChangeError::NotTruncated(failure));
             }
+        };
+        if table.is_some() {
+            ReplicaStreams::switch_on(replica)?;
         }
-        replica.install_snapshot(beginning, kept_lsn, state_lsn)
+        // Only a checkpoint with compaction can be the horizon of the batches that follow.
+        let is_compaction_on = table.is_some_and(|table| table.erase_lsn().is_some());
+        let uncompacted_lsn = if is_compaction_on { Lsn::NONE } else { state_lsn };
+        let compaction = CompactionState { uncompacted_lsn, ..CompactionState::default() };
+        replica.install_snapshot_with(beginning, kept_lsn, state_lsn, compaction)
     }
 
     /// Makes the checkpoint that was received with [`Replica::take_transfer`] the horizon of a
@@ -54,7 +61,7 @@ impl ReplicaStreams {
         let shared = replica.log().shared();
         let failed = |error| IoFailure::new("read", &transfer_name(lsn), error);
         open_transfer(&*shared.disk, lsn, shared.log_id)
-            .and_then(|mut transfer| StreamTable::is_saved_in(&mut transfer))
+            .and_then(|mut transfer| StreamTable::read_without_streams(&mut transfer))
             .map_err(|error| ChangeError::NotTaken(failed(error)))?;
         ReplicaStreams::switch_on(replica)?;
         shared.horizon.install_checkpoint(shared, lsn)
@@ -67,9 +74,9 @@ impl ReplicaStreams {
     /// The checkpoint cannot be read, or the superblock cannot be written.
     pub fn switch_on_for_checkpoint(replica: &Replica) -> Result<(), StreamError> {
         let Some(mut checkpoint) = replica.log().newest_checkpoint()? else { return Ok(()) };
-        let has_table = StreamTable::is_saved_in(&mut checkpoint)
+        let table = StreamTable::read_without_streams(&mut checkpoint)
             .map_err(|error| IoFailure::new("read", "the newest checkpoint", error))?;
-        if has_table {
+        if table.is_some() {
             ReplicaStreams::switch_on(replica)?;
         }
         Ok(())

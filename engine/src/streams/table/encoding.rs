@@ -211,12 +211,13 @@ impl StreamTable {
         }
     }
 
-    /// Whether `input` is a saved table. Checks its streams, and does not keep them in memory.
+    /// A saved table without its streams, which are checked and not kept in memory. `None` if
+    /// `input` is not a table.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
-    pub(crate) fn is_saved_in(input: &mut dyn Read) -> io::Result<bool> {
-        Ok(StreamTable::read_with(input, |_, _| Ok(()))?.is_some())
+    pub(crate) fn read_without_streams(input: &mut dyn Read) -> io::Result<Option<StreamTable>> {
+        StreamTable::read_with(input, |_, _| Ok(()))
     }
 
     /// Whether `input` is this table, apart from what checkpoints do not store exactly: the names
