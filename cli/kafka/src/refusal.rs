@@ -67,7 +67,9 @@ pub(super) fn needs_operator(error: &ClientError) -> bool {
     match error {
         ClientError::Stream(refusal) => matches!(
             refusal,
-            StreamError::TooManyBatchProducers(_) | StreamError::TooManyConsumers(_)
+            StreamError::LevelMax { .. }
+                | StreamError::TooManyBatchProducers(_)
+                | StreamError::TooManyConsumers(_)
         ),
         _ if error.kind() == ErrorKind::Storage => true,
         _ => error.outcome() == Outcome::Final && error.kind() != ErrorKind::Invalid,
@@ -110,9 +112,9 @@ fn code_of_refusal(refusal: &StreamError) -> ErrorCode {
         StreamError::Setting { .. } => ErrorCode::INVALID_CONFIG,
         StreamError::Client(_) => ErrorCode::INVALID_GROUP_ID,
         StreamError::TooMany(_) | StreamError::TooManyConsumers(_) => ErrorCode::POLICY_VIOLATION,
-        StreamError::TooManyBatchProducers(_) | StreamError::InLog { .. } => {
-            ErrorCode::NOT_LEADER_OR_FOLLOWER
-        }
+        StreamError::LevelMax { .. }
+        | StreamError::TooManyBatchProducers(_)
+        | StreamError::InLog { .. } => ErrorCode::NOT_LEADER_OR_FOLLOWER,
         _ => ErrorCode::INVALID_RECORD,
     }
 }

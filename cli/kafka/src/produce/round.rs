@@ -225,8 +225,10 @@ async fn append(broker: &Broker, batches: &[Chosen<'_>]) -> Result<Vec<Fate>, Cl
 /// The fate of a batch whose append has failed.
 fn fate_of(broker: &Broker, chosen: &Chosen<'_>, error: ClientError) -> Fate {
     let is_own_fault = match &error {
-        // This ends without a change of the batch.
-        ClientError::Stream(StreamError::TooManyBatchProducers(_)) => false,
+        // These end without a change of the batch.
+        ClientError::Stream(
+            StreamError::TooManyBatchProducers(_) | StreamError::LevelMax { .. },
+        ) => false,
         ClientError::Stream(_) => true,
         _ => error.outcome() == Outcome::Final && error.kind() == ErrorKind::Invalid,
     };
