@@ -554,7 +554,10 @@ fn a_store_that_forbids_deletion_gets_no_endless_list() {
     let mut copy = || {
         copier.copy(&mut DirectorySource::open(&directory).unwrap(), false, &mut |_| ()).unwrap();
         let left = read_manifest(&*store).unwrap().removed;
-        (copier.take_notes(), left.into_iter().map(|(name, _)| name).collect::<Vec<_>>())
+        let mut names: Vec<String> = left.into_iter().map(|(name, _)| name).collect();
+        // A save puts the entries that are due first.
+        names.sort();
+        (copier.take_notes(), names)
     };
     let (notes, left) = copy();
     assert!(notes[0].contains("no longer needs: cannot delete"), "{notes:?}");
