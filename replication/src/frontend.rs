@@ -34,9 +34,6 @@
 //! | --- | --- | --- |
 //! | append, create, delete | [`append_with_receipt`], [`append`] | [`Receipt`] |
 //! | describe streams | [`look`], [`look_again`], [`list`] | [`StreamUse`] |
-//! | list one level of the tree of prefixes | [`list_tree`] | [`TreeEntry`] |
-//! | list consumers by their lag | [`rank_consumers`] | [`ConsumerQuery`], [`ConsumerPage`] |
-//! | keep defaults for a prefix | [`create_basin`], [`basin_of_stream`] | [`BasinConfig`] |
 //! | read a stream | [`read_records`] | [`ReadCursor`], [`RecordView`] |
 //! | use many streams at once | [`look_many`], [`read_many`] | [`MergedVisitor`] |
 //! | wait for records | [`wait_for_records`], [`watch`] | [`StreamWatch`] |
@@ -52,7 +49,6 @@
 //! | task | types |
 //! | --- | --- |
 //! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`], [`TrustedNetwork`] |
-//! | let clients issue tokens | [`NodeStreams::issue_token`], [`Scope`], [`Operation`] |
 //! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
 //! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
 //! | serve a long poll | [`ChunkReader::long_poll`], [`PollOutcome`] |
@@ -96,12 +92,9 @@
 //!
 //! [`append`]: NodeStreams::append
 //! [`append_with_receipt`]: NodeStreams::append_with_receipt
-//! [`basin_of_stream`]: NodeStreams::basin_of_stream
 //! [`claim_with_records`]: NodeStreams::claim_with_records
-//! [`create_basin`]: NodeStreams::create_basin
 //! [`keep_claim`]: NodeStreams::keep_claim
 //! [`list`]: NodeStreams::list
-//! [`list_tree`]: NodeStreams::list_tree
 //! [`look`]: NodeStreams::look
 //! [`look_again`]: NodeStreams::look_again
 //! [`look_many`]: NodeStreams::look_many
@@ -113,14 +106,11 @@
 //! [`watch`]: NodeStreams::watch
 
 pub use cairnlog_server::frontend::{
-    AccessError, AccessPolicy, BasinConfig, BasinError, BasinInfo, Caller, Chunk, ChunkError,
-    ChunkReader, ChunkRequest, ClaimedRecords, ConsumerFilter, ConsumerPage, ConsumerQuery,
-    ConsumerRank, Cutoff, Encoder, GroupAccess, InvalidNetwork, InvalidTokens, IssuedToken,
-    LastRecord, MemoryBudget, MemoryExhausted, MergeStep, MergedVisitor, NameSet, NodeMonitor,
-    NodeStreams, OpenClaim, Operation, OperationGroups, OwnedRecord, PartReceipt, Permission,
-    PermissionDenied, Permissions, PollOutcome, PrefixBatch, PrefixPosition, PrefixReader,
-    PrefixRecord, RandomUnavailable, RankedConsumer, ReadCursor, ReadLimits, ReadProgress, Receipt,
-    ReconfiguredBasin, RecordView, ReplicatedState, Reservation, Resources, Scope, StreamConfig,
-    StreamUse, StreamWatch, Tail, Token, TokenError, TokenFileError, TokenRequest, Tokens,
-    TreeEntry, TrustedNetwork, UnstableRecord,
+    AccessError, AccessPolicy, Caller, Chunk, ChunkError, ChunkReader, ChunkRequest,
+    ClaimedRecords, Cutoff, Encoder, InvalidNetwork, InvalidTokens, LastRecord, MemoryBudget,
+    MemoryExhausted, MergeStep, MergedVisitor, NodeMonitor, NodeStreams, OpenClaim, OwnedRecord,
+    PartReceipt, Permission, PermissionDenied, Permissions, PollOutcome, PrefixBatch,
+    PrefixPosition, PrefixReader, PrefixRecord, ReadCursor, ReadLimits, ReadProgress, Receipt,
+    RecordView, ReplicatedState, Reservation, Resources, StreamUse, StreamWatch, Tail, Token,
+    TokenFileError, Tokens, TrustedNetwork, UnstableRecord,
 };

@@ -135,16 +135,12 @@ pub mod frontend;
 pub use cairnlog_client::make_development_certificates;
 pub use cairnlog_client::{
     Ack, AppendAnswers, AppendOptions, AppendSubmitter, Appended, AppendedToStreams, Appender,
-    BackupErasure, BackupGap, BackupPeriod, BackupStatus, BranchInfo, CertificateReport, Claim,
-    ClaimOptions, Client, ClientConfig, ClientError, Command, CompactionProgress,
-    CongestionControl, ConsumerInfo, Copies, Envelope, EnvelopeError, Epoch, ErasureProgress,
-    ErasureState, ErrorKind, FollowerStatus, Header, Headers, JobStatus, KeyOptions, ListedLog,
-    LogChange, LogErasure, LogLimits, Lsn, LsnRange, MembershipChange, MismatchStatus, NewLogs,
-    NewRecord, NodeErasure, NodeId, NotedPeriod, OptionsChange, Outcome, PeerLink, ProducerBatch,
-    ReadOptions, Reader, Record, Restorability, Role, SlowConnect, SlowConsumer, StandbyStatus,
-    Status, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamPlace, StreamReadOptions,
-    StreamReader, StreamRecord, StreamSettings, StreamsStatus, Survival, TimestampMode,
-    TokenFileStatus, TransactionStatus, TransportError, Visibility, Why,
+    BranchInfo, Claim, ClaimOptions, Client, ClientConfig, ClientError, Command, CongestionControl,
+    ConsumerInfo, Envelope, EnvelopeError, Epoch, ErrorKind, Header, Headers, KeyOptions,
+    LogChange, LogLimits, Lsn, LsnRange, MembershipChange, NewLogs, NewRecord, NodeId,
+    OptionsChange, Outcome, ProducerBatch, ReadOptions, Reader, Record, Role, SlowConnect, Status,
+    StreamAppend, StreamError, StreamInfo, StreamOptions, StreamPlace, StreamReadOptions,
+    StreamReader, StreamRecord, StreamSettings, TimestampMode, TransportError, Visibility, Why,
 };
 #[cfg(feature = "server")]
 pub use cairnlog_server::{Coordination, Event, EventKind, Server, ServerConfig, ServerError};

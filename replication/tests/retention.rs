@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::FollowerStatus;
 use cairnlog_client::wire::messages::{LogRead, Request, Response};
 use cairnlog_client::wire::request::{Ack, Visibility};
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::{FollowerStatus, Server, ServerConfig};
+use cairnlog_replication::{Server, ServerConfig};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{

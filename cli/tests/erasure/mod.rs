@@ -17,10 +17,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use cairnlog_client::{Copies, ErasureState};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::{
-    AppendOptions, Client, ClientConfig, Copies, ErasureState, StreamAppend, StreamSettings,
-};
+use cairnlog_replication::{AppendOptions, Client, ClientConfig, StreamAppend, StreamSettings};
 use serde_json::{Value, json};
 
 use self::search::search;

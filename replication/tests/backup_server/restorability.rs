@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use cairnlog_backup::recovery::{FolderStart, Folders};
 use cairnlog_backup::{Copier, DirectorySource, Kept, open_store, prune, verify};
+use cairnlog_client::{BackupStatus, Restorability};
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::{BackupStatus, Restorability, Server};
+use cairnlog_replication::Server;
 use serde_json::Value;
 
 use super::{alone, append, client_of, is_verified, url_of};

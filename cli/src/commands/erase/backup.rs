@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use cairnlog_backup as backup;
 use cairnlog_backup::{BackupErasure, BackupError, BackupUrl, LogStore, Source, Store};
+use cairnlog_client::{ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::{ErasureProgress, ErasureState};
 
 use super::quoted;
 use super::report::Report;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairnlog_client::{ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
-use cairnlog_replication::{ErasureProgress, ErasureState};
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 

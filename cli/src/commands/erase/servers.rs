@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cairnlog_backup::log_source;
+use cairnlog_client::{Copies, ErasureProgress, ErasureState, LogErasure};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::KeySearch;
-use cairnlog_replication::{
-    Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, LogErasure,
-    StreamAppend, StreamInfo,
-};
+use cairnlog_replication::{Ack, AppendOptions, Client, ClientError, StreamAppend, StreamInfo};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tokio::time::sleep;

@@ -5,9 +5,10 @@
 //! a wrong selection.
 
 use cairnlog_backup::directories;
+use cairnlog_client::NotedPeriod;
 use cairnlog_datadir::dates_ahead::{DatesAhead, NotedDates};
 use cairnlog_datadir::wall_clock::utc;
-use cairnlog_replication::{NotedPeriod, Status};
+use cairnlog_replication::Status;
 use cairnlog_server::frontend::is_dated_ahead;
 
 use super::format::OutputRecord;

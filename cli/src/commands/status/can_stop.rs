@@ -13,8 +13,9 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use cairnlog_client::Survival;
 use cairnlog_health::{ClusterHealth, Kind, format_estimate};
-use cairnlog_replication::{Status, Survival};
+use cairnlog_replication::Status;
 use cairnlog_server::frontend::IN_SYNC_MS;
 
 use super::{Response, catch_up, print_failures, query_each, query_other_members, statuses};

@@ -3,8 +3,8 @@
 
 use std::fmt::Write;
 
+use cairnlog_client::CompactionProgress;
 use cairnlog_health::{ClusterHealth, replicas_of};
-use cairnlog_replication::CompactionProgress;
 use indicatif::BinaryBytes;
 
 use crate::output::{escape_controls, table};

@@ -1,7 +1,7 @@
 //! The part of `status` about transactions: the oldest open one, and the holes of aborted ones.
 
+use cairnlog_client::StreamsStatus;
 use cairnlog_health::ClusterHealth;
-use cairnlog_replication::StreamsStatus;
 
 use crate::commands::transaction::format_age;
 use crate::output::escape_controls;

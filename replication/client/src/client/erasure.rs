@@ -13,6 +13,8 @@ use crate::wire::erasure::{Copies, LogErasure, NodeErasure};
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::Request;
 
+/// For nodes and commands. These methods are not a part of the API.
+#[doc(hidden)]
 impl Client {
     /// Makes every node of this client's log, and the leader's backup, erase the records that have
     /// been deleted, expired or trimmed for at least `dead_for`. Returns the `end_lsn` for
@@ -82,11 +84,7 @@ impl Client {
     pub async fn branches_keeping_any(&self) -> Result<Vec<String>, ClientError> {
         self.request_about_streams(&JsonRequest::BranchesKeeping { stream: None }).await
     }
-}
 
-/// For nodes and commands. These methods are not a part of the API.
-#[doc(hidden)]
-impl Client {
     /// Lets the leader of a stream's log take one step in finding or removing the records of a key.
     ///
     /// # Errors

@@ -3,10 +3,10 @@
 //!
 //! Units: seconds, bytes and LSNs. True and false are 1 and 0.
 
-use cairnlog_replication::{
-    CertificateReport, FollowerStatus, JobStatus, SlowConsumer, StandbyStatus, Status,
-    TransactionStatus,
+use cairnlog_client::{
+    CertificateReport, FollowerStatus, JobStatus, SlowConsumer, StandbyStatus, TransactionStatus,
 };
+use cairnlog_replication::Status;
 
 use self::Source::{Flag, Millis, Number, SignedMillis};
 

@@ -11,8 +11,9 @@ mod traffic;
 
 use std::fmt::Display;
 
+use cairnlog_client::{PeerLink, TransactionStatus};
 use cairnlog_health::{ClusterHealth, Kind, NodeHealth, Verdict};
-use cairnlog_replication::{PeerLink, Role, Status, TransactionStatus};
+use cairnlog_replication::{Role, Status};
 use cairnlog_server::events::{EventKind, Level};
 use cairnlog_server::frontend::NodeMonitor;
 

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::{
-    FollowerStatus, Role, SlowConsumer, Status, StreamsStatus, TransactionStatus,
-};
+use cairnlog_client::{FollowerStatus, SlowConsumer, StreamsStatus, TransactionStatus};
+use cairnlog_replication::{Role, Status};
 
 use super::to_text;
 
