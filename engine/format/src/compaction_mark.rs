@@ -1,4 +1,5 @@
-//! The mark in a lineage id that makes a log compact by default.
+//! Sets and tests a bit pattern in a log's lineage id, which says that the log compacts by default.
+//! The lineage id identifies the history of a log, and is otherwise mostly random.
 //!
 //! All replicas and backups store the lineage id, so they agree on the mark without a further file
 //! or message. Versions before 0.1.6 take the mark for random bits.

@@ -1,5 +1,5 @@
-//! A packed set of sequence numbers: the holes of a stream, whose records were removed by key.
-//! Layout: FORMAT.md, "Holes". Performs no I/O.
+//! A packed set of sequence numbers: the holes of a stream, whose records were removed by key or
+//! aborted. Layout: FORMAT.md, "Holes". Performs no I/O.
 //!
 //! A set is immutable, and a changed set shares the chunks that the change does not touch.
 //!
@@ -23,7 +23,7 @@ use super::layout::Decoder;
 
 /// A chunk ends with the range that reaches this length.
 const CHUNK_BYTES: usize = 4096;
-/// A chunk has a [`Mark`] for this many ranges.
+/// The number of ranges from one [`Mark`] of a chunk to the next.
 const RANGES_PER_MARK: usize = 64;
 
 /// Ranges of sequence numbers, of which no two touch. A clone copies one pointer.
@@ -39,7 +39,7 @@ struct Chunks {
 
 #[derive(Debug)]
 struct PlacedChunk {
-    /// The sequence numbers in all earlier chunks.
+    /// How many sequence numbers all earlier chunks have.
     count_before: u64,
     chunk: Arc<Chunk>,
 }
@@ -64,7 +64,7 @@ struct Mark {
 }
 
 impl Chunk {
-    /// The last mark that passes no range which ends after `sequence`.
+    /// The last mark from which decoding still finds every range that ends after `sequence`.
     fn mark_before(&self, sequence: u64) -> Mark {
         let passed = self.marks.partition_point(|mark| mark.previous_end <= sequence);
         let start = Mark { offset: 0, previous_end: self.span.start, count_before: 0 };

@@ -1,5 +1,7 @@
-//! The position of the scrub, which lets a round continue after a restart. Layout: FORMAT.md,
-//! "Scrub position".
+//! Encodes how far the scrub has come, so that it can continue after a restart. The scrub checks
+//! the sealed segments for damage in the background, and a round is one pass over them.
+//!
+//! Layout: FORMAT.md, "Scrub position".
 
 use super::bytes::{CHECKSUM_BYTES, open_block, put_block};
 use super::version::{Fault, MAGIC_SCRUB, VERSION};

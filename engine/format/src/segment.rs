@@ -67,7 +67,8 @@ layout! {
         pub segment_bytes: u64,
         /// Block size.
         pub block_bytes: u32,
-        /// Link of the last batch of the previous segment; 0 in the first segment.
+        /// The `prev_checksum` of the segment's first batch, which chains it to the previous
+        /// segment; 0 in the first segment.
         pub prev_checksum: u32,
         /// End of the batches in the previous segment; 0 in the first segment.
         pub prev_end_offset: u64,
@@ -140,7 +141,7 @@ layout! {
         pub last_epoch: Epoch,
         /// Number of batches.
         pub batch_count: u64,
-        /// Link of its last batch.
+        /// The `prev_checksum` of the batch that follows its last one.
         pub last_checksum: u32,
         /// Number of index entries. They start at `data_end`.
         pub index_count: u32,

@@ -18,7 +18,7 @@ fn used_bytes(header: &BatchHeader) -> usize {
     HEADER_BYTES + to_usize(header.payload_bytes.into())
 }
 
-/// Consecutive bytes: where they are in their segment, and in the content of a frame.
+/// Maps consecutive bytes of a segment to their place in the content of a frame.
 #[derive(Clone, Debug)]
 pub struct Part {
     /// Where the bytes begin in their segment.

@@ -1,5 +1,7 @@
-//! The file in which compaction remembers its surveyed segments. Layout: FORMAT.md, "Surveyed
-//! segments". Performs no I/O.
+//! Encodes the file in which compaction lists the segments that it has examined ("surveyed"), and
+//! need not read again until more of their records die.
+//!
+//! Layout: FORMAT.md, "Surveyed segments". Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +29,7 @@ layout! {
     pub struct SurveyedEntry {
         /// Changes when the segment gets other batches, or a file of another length.
         pub fingerprint: u32,
-        /// The records whose death calls for another survey.
+        /// A sample of its live records. If one of them dies, the segment is read again.
         pub watched: WatchedRecords,
     }
 }

@@ -1,5 +1,8 @@
-//! Chooses live records of a segment, by which compaction later notices deaths without reading
-//! the segment. Layout: FORMAT.md, "Surveyed segments". Performs no I/O.
+//! Picks a sample of a segment's live records, so that compaction can tell without reading the
+//! segment whether more of it has died. A record dies when it is deleted, trimmed, expired or
+//! removed by key. The picked records are "watched": each round looks them up in its checkpoint.
+//!
+//! Layout: FORMAT.md, "Surveyed segments". Performs no I/O.
 //!
 //! The records form *ranges*: consecutive records of one stream, or the creation of a stream. If a
 //! segment has few ranges, all are watched. Otherwise a sample is, in which the chance of a range
@@ -22,7 +25,8 @@ use crate::Lsn;
 
 /// A sample of this size misses the death of a tenth of the bytes about once in 850 times.
 const SAMPLE_RANGES_MAX: usize = 64;
-/// The ranges that have ended are reduced to a sample at this number. Each hole ends a range.
+/// When this many ranges have ended, they are reduced to a sample. That bounds the memory, because
+/// each hole of a stream ends a range.
 const ENDED_RANGES_MAX: usize = 4096;
 
 /// The watched ranges of one segment. They stay encoded, because a log has many segments.
@@ -68,6 +72,7 @@ impl Layout for WatchedRecords {
 /// Collects the live records of a segment, in the order of the log.
 #[derive(Debug, Default)]
 pub struct RecordSampler {
+    /// The ranges that no later record can extend.
     ended: Vec<Candidate>,
     /// For each stream, the candidate that has its newest record.
     newest: BTreeMap<Lsn, Candidate>,
