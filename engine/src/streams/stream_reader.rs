@@ -22,7 +22,8 @@ use crate::format::file_name;
 use crate::read::{LogReader, View};
 use crate::{Config, Lsn, ReadError, Verdict};
 
-/// How often a table is built while the writer compacts the log.
+/// The number of attempts to build the table of streams. One fails if the writer compacts the log
+/// meanwhile.
 const TABLE_ATTEMPTS_MAX: usize = 3;
 
 /// The streams of a log, as they were at the last `open` or `refresh`.

@@ -87,8 +87,8 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Whether a part, after which the stream has the option `keys`, makes it begin to keep its
-    /// last values for ever.
+    /// Whether the stream keeps the last record of each key for ever after this part, and did not
+    /// before. Call it only if the stream has the option `keys` after the part.
     pub(super) fn begins_keeping_keys(&self, part: &StreamAppend<'_>) -> bool {
         let set = part.changes.iter().rev().find_map(|change| match change {
             Change::Set(settings) => Some(settings.has_retention()),

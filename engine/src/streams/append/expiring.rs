@@ -34,14 +34,14 @@ impl ReplicaStreams {
     /// As for [`ReplicaStreams::submit`].
     pub fn try_submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<bool, StreamError> {
         if let Some((id, first_lsn)) = due.aborted_transaction() {
-            // In a later epoch, the timeout has begun anew.
+            // An abort from an earlier leader epoch is dropped: the timeout has begun anew.
             return Ok(!due.was_found_in(epoch) || self.submit_abort(epoch, id, first_lsn)?);
         }
         let mut live = self.lock_as_leader(epoch)?;
         live.roll_back_refused(self.log.shared());
         let (parts, space_use) = due.parts();
         for part in parts {
-            // At the next attempt, the parts before this one are obsolete.
+            // A retry repeats nothing: the operations before this one are then obsolete.
             if !self.admit_due(&mut live, part, space_use)? {
                 return Ok(false);
             }

@@ -1,10 +1,12 @@
-//! Remembers the producers that a full stream has evicted while they may still retry a batch.
+//! Remembers the idempotent Kafka producers that a stream has evicted, for as long as they may
+//! retry a batch. A stream is "full", and evicts one, when it has `BATCH_PRODUCERS_MAX` producers.
 //!
 //! A closed connection does not show whether its producer has ended or will retry. So the append
 //! that evicts a producer also logs its batches again, for one of the log's *overflow streams*.
 //! These are reserved and have no records. Their tables of producers are replicated, saved and
 //! rolled back like all others, also by versions that never look into them. As a leader, such a
-//! version refuses an unknown producer until one of the stream has been idle for [`IDLE_MS`].
+//! version refuses an unknown producer until one of the stream's producers has been idle for
+//! [`IDLE_MS`].
 //!
 //! Invariants
 //!  OVERFLOW-1. An evicted producer keeps PRODUCED-1 for [`IDLE_MS`] after its newest batch, or for
@@ -37,7 +39,7 @@ const STREAM_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The place of one producer of one stream in the overflow streams. It may be vacant.
 pub(super) struct OverflowEntry<'t> {
-    /// Stands for the producer and its stream.
+    /// The producer's id in the overflow stream. It mixes its real id with the id of its stream.
     key: u64,
     producer: u64,
     name: String,

@@ -37,15 +37,18 @@ pub(in crate::streams) struct Plan<'a> {
     space_use: Option<SpaceUse>,
     /// The stream times that the next appends to the same streams need.
     last_times: Vec<LastTime>,
-    /// A stream that begins to keep the last record of each key for ever.
+    /// A stream that this append makes keep the last record of each key for ever. The append is
+    /// refused if the log's retention would drop those records.
     pub(super) keeper_of_keys: Option<&'a str>,
-    /// This many of the last positions belong to markers, and to no part.
+    /// This many of the last `positions` belong to the records that end a transaction, and not to a
+    /// part of the append.
     marker_count: usize,
     /// The transactional id whose open transaction the append commits.
     pub(super) committed_id: Option<String>,
-    /// The id of a transaction that grows, and an upper bound for the length of its end.
+    /// The transactional id whose transaction the append adds to, and an upper bound for the bytes
+    /// that ending this transaction will append.
     pub(super) transaction_end: Option<(&'a str, u64)>,
-    /// What the append adds to the ends of the open transactions.
+    /// How much more the open transactions will append when they end, because of this append.
     pub(super) added_ends: PendingEnds,
 }
 

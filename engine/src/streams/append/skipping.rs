@@ -14,9 +14,11 @@ use crate::streams::operation::Operation;
 use crate::streams::operation::remove::Remove;
 use crate::streams::table::StreamTable;
 
-/// Leaves space for more records below 2⁵³, up to which numbers are exact in every front end.
+/// No skip or hole may reach this number. It leaves room for further records below 2⁵³, up to which
+/// every front end represents numbers exactly.
 const SEQUENCE_MAX: u64 = 1 << 52;
-/// Twice what the cleaner allows in a log, so that every copy fits beside its original.
+/// The limit for the encoded holes of a log. It is twice the cleaner's limit, so that the restored
+/// copy of any stream fits beside its original.
 const HOLE_BYTES_MAX: u64 = 64 << 20;
 
 /// # For servers

@@ -12,9 +12,11 @@ use crate::streams::retention::freed::Freed;
 use crate::streams::table::StreamTable;
 use crate::wal::space_use::SpaceUse;
 
-/// Short records free much if their batches may fill this many segments.
+/// A removal also counts as large if its records, padded to a batch each, would fill this many
+/// segments.
 const PADDED_SEGMENTS_MIN: u64 = 4;
 
+/// Ranks an append: the higher its `SpaceUse`, the more of a full disk's last space it may take.
 pub(super) fn space_use_of(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> SpaceUse {
     let space_use = by_freed_space(plan, table, shared);
     let ends_transaction = |operation: &Operation| {
@@ -26,7 +28,8 @@ pub(super) fn space_use_of(plan: &Plan<'_>, table: &StreamTable, shared: &LogSha
     space_use
 }
 
-/// Corrects the plan's own rank by what its operations would free in the present table.
+/// Starts with the rank that the plan has by its kinds of operations. Raises it if they free much,
+/// and lowers it if a consumer of the log moves without leaving a segment.
 fn by_freed_space(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> SpaceUse {
     let mut space_use = plan.space_use();
     if space_use < SpaceUse::Configures {

@@ -1,5 +1,10 @@
-//! Validates the envelopes of a part, gives its records their stream times, and finds its commands.
-//! Changes nothing and performs no I/O.
+//! Prepares the records that an append adds to one stream (a part): validates their envelopes,
+//! gives them their stream times, and finds the commands among them. Changes nothing and performs
+//! no I/O.
+//!
+//! The stream time of a record is its client's timestamp, raised to the stream time of the record
+//! before it. Unless the stream has the option `uncapped`, a timestamp is first capped at the
+//! leader's clock. A record without a timestamp gets at least the time of its batch.
 //!
 //! Invariants
 //!  STAMPING-1. Stream time never decreases within a stream. Test: `stream_time_never_goes_back` in
@@ -133,8 +138,8 @@ impl Stamping<'_> {
             return Ok(StreamTime { explicit_ms: previous.explicit_ms, has_floor: true });
         };
         let wanted_ms = if self.options.uncapped { timestamp } else { timestamp.min(self.now_ms) };
-        // A predecessor with a floor is in a batch that has no time yet. This record is in the same
-        // batch or a later one, so the floor keeps it from getting an earlier time.
+        // If the predecessor has `has_floor`, its batch has no time yet. This record is in the same
+        // batch or a later one, so the same flag keeps it from getting an earlier time.
         Ok(StreamTime { explicit_ms: wanted_ms.max(previous.explicit_ms), ..previous })
     }
 }

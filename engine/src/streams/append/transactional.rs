@@ -1,4 +1,8 @@
 //! The methods of [`StreamAppend`] by which a server runs Kafka's transactions.
+//!
+//! An atomic append is a list of `StreamAppend`s, its parts, with one for each stream. A producer
+//! epoch tells the instances of a Kafka producer apart. A leader epoch is the term of the log's
+//! leader, and is unrelated to it.
 
 use std::borrow::Cow;
 
@@ -13,13 +17,13 @@ use crate::{Epoch, Lsn};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum TransactionRequest {
-    /// Aborts the open transaction, and begins the next epoch.
+    /// Aborts the open transaction, and begins the next producer epoch.
     Init {
         /// A transaction is aborted when it has been open for this long.
         timeout_ms: u32,
         /// An unused producer id, in case that the transactional id needs one.
         new_producer: u64,
-        /// What the producer has now. `None` for a new instance.
+        /// The producer id and producer epoch that the client has now. `None` for a new instance.
         known: Option<ProducerEpoch>,
     },
     /// Begins a transaction, unless one is open.
@@ -30,13 +34,14 @@ pub enum TransactionRequest {
     Abort(Lsn),
 }
 
-/// The connection of a request. A node numbers its connections in the order of their arrival.
+/// The connection on which a request has arrived. A node numbers its connections in the order of
+/// their arrival, so that a late request on an old one cannot end a newer transaction (ENDING-3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientConnection {
-    /// The epoch in which the node leads.
+    /// The leader epoch in which the node leads.
     pub leader_epoch: u64,
-    /// The number of the node's first connection in that epoch.
+    /// The number of the node's first connection in that leader epoch.
     pub first_number: u64,
     /// The number of this connection.
     pub number: u64,
@@ -56,27 +61,28 @@ pub struct InTransaction {
 ///
 /// These methods may change in any release.
 impl<'a> StreamAppend<'a> {
-    /// A request about a transactional id. The part is the whole append.
+    /// A request about a transactional id. It must be the only part of its append.
     pub fn to_transactional_id(id: &str, request: TransactionRequest) -> StreamAppend<'a> {
         let stream = Some(Cow::Owned(stream_of_transactional_id(id)));
         let part = StreamAppend { stream, ..StreamAppend::default() };
         part.reserved().with_change(Change::Transaction(Box::new(request)))
     }
 
-    /// Adds the records and the commit of this part to an open transaction. All parts of the append
-    /// must be in that transaction, and change nothing else.
+    /// Adds the records or the consumer offset of this part to an open transaction. All parts of
+    /// the append must be in that transaction, and change nothing else.
     pub fn in_transaction(mut self, transaction: &InTransaction) -> StreamAppend<'a> {
         self.transaction = Some(Box::new(transaction.clone()));
         self
     }
 
-    /// Appends only while this process leads `epoch`. The condition is not sent to other nodes.
+    /// Appends only while this process is the leader, in the leader epoch `epoch`. The condition is
+    /// not sent to other nodes.
     pub fn led_in(mut self, epoch: Epoch) -> StreamAppend<'a> {
         self.leader_epoch = Some(epoch);
         self
     }
 
-    /// The epoch of [`StreamAppend::led_in`].
+    /// The leader epoch of [`StreamAppend::led_in`].
     #[must_use]
     pub fn leader_epoch(&self) -> Option<Epoch> {
         self.leader_epoch

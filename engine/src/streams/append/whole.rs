@@ -22,7 +22,8 @@ impl<'a> StreamAppend<'a> {
         self.envelopes.reserve(records, envelope_bytes);
     }
 
-    /// Like [`StreamAppend::whole`], but in place: a part is too large to be moved for each record.
+    /// Like [`StreamAppend::whole`], but in place: a `StreamAppend` is too large to be moved for
+    /// each record.
     pub fn push_whole(&mut self, record: &NewRecord<'a>) {
         self.envelopes.add_fields(self.records.len(), &record.fields());
         self.push_body(record.body());
@@ -101,7 +102,8 @@ impl<'a> StreamAppend<'a> {
         self.push_body(body);
     }
 
-    /// Declares in the description that records may have envelopes, before any is added.
+    /// Marks this part as having envelopes, before any record is added. The serialized part has
+    /// that flag, but not the records.
     pub fn expecting_envelopes(mut self) -> StreamAppend<'a> {
         self.has_envelopes = true;
         self

@@ -1,5 +1,7 @@
-//! Enables the streams of a log for a checkpoint that was copied from another log. The log may have
-//! no batch with streams yet.
+//! Installs a checkpoint that comes from another replica or from a backup, and enables streams on
+//! the log if the checkpoint has their table. The log itself may have no batch with streams yet.
+//!
+//! A "transfer" is a checkpoint that was received, and is not installed yet.
 //!
 //! Invariant COPIED-1. The superblock says that the log has streams before it refers to a transfer
 //! with their table. Test: `a_snapshot_raises_the_level_before_it_is_installed`.

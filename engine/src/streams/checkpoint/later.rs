@@ -1,5 +1,6 @@
-//! Requests and accepts the later checkpoint of a full replica; see `log::later_checkpoint`. The
-//! caller moves the bytes.
+//! Lets a follower with a full disk fetch a checkpoint from beyond the end of its own log. That
+//! "later checkpoint" shows deletions which the follower has no space to store, so it can free
+//! space by it: see `log::later_checkpoint`. The caller moves the bytes.
 
 use std::io;
 

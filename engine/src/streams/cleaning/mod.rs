@@ -31,7 +31,7 @@ use crate::jobs::Job;
 
 /// The limit for the encoded holes of a log, which each checkpoint contains.
 const HOLE_BYTES_MAX: usize = 32 << 20;
-/// A pass pauses for its rate after the bytes of at least this time.
+/// A pass pauses for its rate limit only after it has read the bytes that this time allows.
 const RATE_WINDOW_MS: u64 = 50;
 
 /// What a step has done, or what the caller must do before the next one.
@@ -43,7 +43,7 @@ pub enum CleaningStep {
     Submit(DueOperation),
     /// Records that are in flight have to be committed.
     AwaitCommit,
-    /// The pass is ahead of its rate.
+    /// The pass has read faster than its rate limit allows.
     Pause {
         /// The time until it goes on.
         ms: u64,

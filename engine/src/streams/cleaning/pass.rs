@@ -1,5 +1,9 @@
-//! One pass over a stream. The first read maps each key of the new records beyond the lag to its
-//! last record. The second read begins at the start, and collects what the map supersedes.
+//! One pass of the cleaner over a stream: finds the records that a later one with the same key has
+//! superseded, and the tombstones that have been kept long enough.
+//!
+//! The first read takes the records that no pass has seen and that are older than `lag_seconds`,
+//! and maps each key to its last record. The second read begins at the start of the stream, and
+//! collects what the map supersedes. `Stream::cleaned` and `Stream::dated` store the progress.
 //!
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  PASS-1. The new `cleaned` follows the last record that was mapped.
@@ -52,10 +56,12 @@ pub(super) struct Pass {
     mapped_end: u64,
     /// The second read has found the records before this one trimmed.
     trimmed_end: u64,
-    /// The tombstones before this record have had their time. `None` if none have.
+    /// The tombstones before this record have been kept for `tombstone_seconds`, and may go. `None`
+    /// if none have.
     expired_end: Option<u64>,
     has_kept_tombstone: bool,
-    /// Whether the log has transactions, each of which leaves a marker.
+    /// Whether to remove the records that mark the ends of transactions. Set if the log has
+    /// transactional ids.
     removes_markers: bool,
     pub(super) read_bytes: u64,
     /// Whether the map or the ranges were full, so that another pass has to follow.
@@ -239,7 +245,8 @@ impl Pass {
             return Ok(CleaningStep::Worked);
         }
         self.removal.cleaned = Some(self.mapped_end);
-        // A date that each pass moved would never become old.
+        // The time of tombstones restarts only if it has run out, or is not running. If each pass
+        // restarted it, they would never expire.
         if self.expired_end.is_some() || self.removal.stream().dated().is_none() {
             let dating = if self.has_kept_tombstone { Dating::Set } else { Dating::Clear };
             self.removal.dated = Some(dating);

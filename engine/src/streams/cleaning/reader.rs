@@ -1,4 +1,5 @@
-//! Reads the records of a stream for a pass, and accounts for each one that is missing.
+//! Reads the records of a stream for a pass of the cleaner, and finds out why any record is
+//! missing.
 //!
 //! Invariant PASS-READER-1. A pass skips only holes, committed trims and accepted losses. Another
 //! replica or a backup may still have any other record, which would outlive its tombstone.

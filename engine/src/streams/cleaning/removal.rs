@@ -1,5 +1,6 @@
-//! Collects the records that a pass or the erasure of a key removes from a stream, checks their
-//! ranges, and proposes them as operations.
+//! Turns the records that the cleaner or the erasure of a key wants to remove from a stream into
+//! `remove` operations. It collects their sequence numbers as ranges, checks the encoded ranges,
+//! and then proposes the operations: it hands them to the caller to append, one at a time.
 //!
 //! Invariants
 //!  REMOVAL-1. Nothing is proposed unless the encoded ranges leave exactly the records that were
@@ -37,12 +38,12 @@ impl Fingerprint {
         sum
     }
 
-    /// The terms of adjacent ranges cancel each other.
+    /// The sum for `a..b` and `b..c` equals the value for `a..c`, because `mix(b)` cancels out.
     fn of_range(range: &Range<u64>) -> Fingerprint {
         Fingerprint(mix(range.end).wrapping_sub(mix(range.start)))
     }
 
-    /// Of the numbers in `range` that are in no hole.
+    /// The fingerprint of the numbers in `range` that are in no hole.
     fn without(holes: &Holes, range: &Range<u64>) -> Fingerprint {
         let removed = Fingerprint::of(&holes.within(range));
         Fingerprint(Fingerprint::of_range(range).0.wrapping_sub(removed.0))
@@ -78,18 +79,19 @@ pub(in crate::streams) struct Removal {
     /// The sequence numbers before this one were reported.
     reported_end: u64,
     first_kept: Option<u64>,
-    /// Of the kept records, and of the ranges that were checked.
+    /// The fingerprint of the kept records plus the ranges that were checked. In the end it must
+    /// equal that of all reported records (REMOVAL-1).
     accounted: Fingerprint,
     collected: HolesBuilder,
     ranges: Holes,
     bytes: u64,
     /// Where the next operation to check or to propose begins.
     cursor: u64,
-    /// Of each operation that was checked, but not proposed yet.
+    /// The fingerprint of each operation that was checked, but not proposed yet.
     checked: VecDeque<Fingerprint>,
     /// The operation that is not known to be committed.
     proposal: Option<Arc<Proposal>>,
-    /// For the last operation of a pass.
+    /// The last operation of a pass carries these two, as `Remove::cleaned` and `Remove::dated`.
     pub(super) cleaned: Option<u64>,
     pub(super) dated: Option<Dating>,
 }

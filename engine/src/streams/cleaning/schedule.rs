@@ -48,9 +48,10 @@ const PAUSE_PER_SEARCH_US: u64 = 5000;
 const PAUSE_FACTOR: u64 = 19;
 /// The longest such pause, because a stall of the disk or the machine may have prolonged the pass.
 const PASS_PAUSE_MS_MAX: u64 = 3600 * 1000;
+/// The shortest time before a stream whose pass has failed gets another one.
 const RETRY_MS_MIN: u64 = 5000;
 const STREAMS_PER_STEP: usize = 1024;
-/// Stands for the rate of a pass in TURNS-4, if that is unlimited.
+/// The read rate that TURNS-4 assumes if passes have no rate limit.
 const UNLIMITED_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Why a stream gets a pass.
@@ -137,7 +138,7 @@ struct Candidate {
     kept_records: u64,
     bytes: u64,
     last_lsn: Lsn,
-    /// Of the last pass, or else of the creation.
+    /// The LSN of the last pass, or else of the stream's creation.
     cleaned_lsn: Lsn,
     dated_lsn: Option<Lsn>,
 }

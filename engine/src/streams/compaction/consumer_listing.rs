@@ -1,5 +1,6 @@
-//! Lets a round use one listing of the consumers' files for many segments. A listing takes time in
-//! proportion to the number of segments, because it reads the whole directory.
+//! Caches the position of the slowest consumer that has a file, for one round of compaction.
+//! Listing these files takes time in proportion to the number of segments, because it reads the
+//! whole directory.
 //!
 //! A consumer that appears or moves back is noticed by the next listing. Reading a segment harms
 //! no consumer, so only a rewrite needs a new one (COMPACTION-3).

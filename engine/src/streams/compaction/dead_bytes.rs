@@ -1,7 +1,8 @@
 //! Estimates the dead bytes that only compaction can free. No I/O or clock.
 //!
-//! Records that expire in the order of their arrival leave with the oldest segments. They make no
-//! round due, which would read every segment twice, and free almost nothing.
+//! Records that expire in the order of their arrival leave with the oldest segments, and do not
+//! count. If they did, they would start a round of compaction that reads every segment twice, and
+//! frees almost nothing.
 
 use crate::Lsn;
 

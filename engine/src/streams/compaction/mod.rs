@@ -1,10 +1,11 @@
 //! Compaction: rewrites old segments with only their live records. It frees space in the middle
 //! of the log, and erases what was deleted. Users read cli/docs/reference/storage.md.
 //!
-//! Each directory judges by its own horizon, so replicas need not agree on what goes. The work is
-//! done in rounds (`round`), which `planning` starts. `check` verifies a checkpoint before it
-//! becomes the horizon, `live` reads it, and `scrub::compacting` replaces the file of one
-//! segment. `surveyed` remembers the segments that a round need not read.
+//! A checkpoint tells which records are dead, and the LSN of the one in use is the horizon. Each
+//! directory has its own, so replicas need not agree on what goes. The work is done in rounds
+//! (`round`), which `planning` starts. `check` verifies a checkpoint before it becomes the horizon,
+//! `live` reads it, and `log::compressor::compacting` replaces the file of one segment. `surveyed`
+//! remembers the segments that a round need not read.
 //!
 //! Invariants
 //!  COMPACTION-1. Only what is dead in a checkpoint of committed records is removed.
@@ -100,7 +101,7 @@ struct Inputs {
     has_loss: bool,
     /// The name and the position of the slowest consumer of the whole log.
     slowest_consumer: Option<(String, Lsn)>,
-    /// What a full replica may compact by its later checkpoint.
+    /// What a follower with a full disk may compact by a checkpoint from beyond its log (`later`).
     later_scope: Option<LaterScope>,
 }
 

@@ -1,10 +1,11 @@
-//! Remembers the segments that a routine round need not read.
+//! Remembers the segments that a routine round of compaction need not read, because they have too
+//! few dead records.
 //!
 //! A segment is *surveyed* once a round has rewritten it, or has found that too little of it can
-//! go. It stays surveyed until its file changes, or one of its watched records dies. An entry
-//! refers to no checkpoint, and is compared with the present log in each round. So a truncation, a
-//! repair or an older version need not update it. Records that a rollback revives only lower the
-//! gain.
+//! go. It stays surveyed until its file changes, or one of a sample of its live records dies
+//! (`format::watched`). An entry refers to no checkpoint, and is compared with the present log in
+//! each round. So a truncation, a repair or an older version need not update it. Records that a
+//! rollback revives only lower the gain.
 //!
 //! Invariants
 //!  SURVEYED-1. An entry only makes a routine round leave a segment out. An erasure, and a round on

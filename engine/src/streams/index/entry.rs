@@ -1,6 +1,7 @@
 //! The entries of the index, and how they are derived from a batch. Performs no I/O.
 //!
-//! A stream has one entry for each of its runs in a batch. Adjacent runs count as one.
+//! A stream has one entry for each of its runs in a batch, which are consecutive records of that
+//! stream. Adjacent runs count as one.
 //!
 //! Invariants
 //!  ENTRY-1. The checksum of a run covers all that a reader takes from the entry, and no byte of

@@ -23,7 +23,8 @@ use crate::format::living::LivingRecords;
 /// The progress of one pass over the index files.
 #[derive(Debug)]
 pub(in crate::streams) struct Purge {
-    /// Their checkpoint has become the horizon, so no rollback revives another record.
+    /// The live records. Their checkpoint has become the horizon of compaction, so no rollback can
+    /// revive any other record.
     live: LivingRecords,
     /// `live` describes all records of the batches that begin below this LSN.
     end_lsn: Lsn,
@@ -68,7 +69,7 @@ impl Purge {
             start_lsn: file.start_lsn,
             end: file.end,
             level: file.level,
-            // An open subtracts the runs of the entries that the file has.
+            // `Tally::of_file` subtracts this much for each entry, and will no longer see these.
             bytes: file.bytes.saturating_sub(dead_count * RUN_BYTES_PER_ENTRY),
         };
         IndexFile::write(disk, log_id, coverage, self.live_entries(&file)).map(Some)

@@ -1,5 +1,7 @@
-//! The newest entries of the index, which are in memory: those that no file has yet, and the last
-//! sealed ones. So a reader of new records needs no file, even just after a seal.
+//! Keeps the newest entries of the index of streams in memory.
+//!
+//! To "seal" entries is to hand them over for an index file. The last sealed ones stay here too, so
+//! a reader of new records needs no file, even just after a seal.
 //!
 //! Invariants
 //!  RECENT-1. From the first entry on, no entry is missing. Test: `every_record_is_found`.
@@ -55,7 +57,8 @@ impl Recent {
         let mut sorted = Vec::with_capacity(entries.len() - sealed_count);
         let by_stream = positions.into_iter().flat_map(|(_, own)| own).map(|at| at as usize);
         sorted.extend(by_stream.filter(|at| *at >= sealed_count).map(|at| entries[at]));
-        // This is one pass, unless sequence numbers were assigned again.
+        // The entries are sorted already, so this is cheap, unless sequence numbers were assigned
+        // again.
         sorted.sort_unstable();
 
         // Only whole batches stay (RECENT-1).

@@ -1,5 +1,6 @@
-//! The replacement of an *outdated* file, whose entries do not say where their runs are. The range
-//! of the file is indexed again in a separate index. The file serves until that is complete.
+//! Replaces an *outdated* index file: one in the older format, whose entries point to a batch but
+//! not to the stream's records within it. The range of the file is indexed again in a separate
+//! index. The file serves until that is complete.
 //!
 //! Crash: the next open prefers the outdated file to its shorter replacements, and removes those.
 

@@ -19,7 +19,7 @@ use self::transaction::TransactionStep;
 use super::logs::KnownLogs;
 use crate::Lsn;
 
-/// Most operations are shorter, also the batch of a producer.
+/// Most encoded operations are shorter than this, including `ProduceBatch`.
 const USUAL_BYTES_MAX: usize = 256;
 
 /// An operation. Decoding fails for a field or an operation that this version does not support. The

@@ -26,16 +26,16 @@ pub(crate) struct Remove {
     /// No two kept records before this sequence number have the same key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cleaned: Option<u64>,
-    /// `None` leaves the date of the tombstones as it is.
+    /// Restarts or stops the time after which tombstones go. `None` leaves it running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) dated: Option<Dating>,
 }
 
-/// What becomes of the point before which the time of tombstones runs.
+/// How a `remove` changes the timer of tombstones. They may go `tombstone_seconds` after its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Dating {
-    /// The time of the tombstones before [`Remove::cleaned`] begins with this operation.
+    /// The timer starts with this operation, for the tombstones before [`Remove::cleaned`].
     Set,
     /// No tombstone is left before [`Remove::cleaned`].
     Clear,

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::Lsn;
 use crate::wal::space_use::SpaceUse;
 
-/// The metadata of a pending offset that a later one has overtaken. Version 0.1.4 commits such an
-/// offset, so it has the later position.
+/// Marks, in place of its metadata, a pending offset that a later commit has overtaken. Version
+/// 0.1.4 does not know the mark and commits the offset, so the offset is set to the later position.
 const SUPERSEDED: &str = "__cairnlog/superseded";
 
 /// One instance of a transactional producer. A later epoch fences the earlier ones.
@@ -34,7 +34,7 @@ pub enum TransactionOutcome {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Owner {
     pub(crate) current: ProducerEpoch,
-    /// The earlier epoch of the same instance, with which it can ask for the current one.
+    /// The epoch that the same instance had before. It may still use that to ask for `current`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) previous: Option<ProducerEpoch>,
     pub(crate) timeout_ms: u32,
@@ -83,8 +83,9 @@ impl PendingOffset {
     }
 }
 
-/// Where the log has a pending offset. A checkpoint stores only the order of rival offsets, so a
-/// loaded table has a rank or `None`, and the value counts for no comparison of tables.
+/// The LSN at which a pending offset was sent. It orders the offsets that one consumer has in
+/// several transactions. A checkpoint stores only that order, so a loaded table has a rank or
+/// `None` instead. All values are therefore equal when tables are compared.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SentLsn(pub(crate) Option<Lsn>);
 

@@ -83,10 +83,11 @@ pub struct Generation {
     pub fate: Fate,
     /// A replay of the records below this LSN ends with this generation.
     pub end_lsn: Lsn,
-    /// So does a replay of the records before this time, in milliseconds since 1970. But that one
-    /// ends at `end_ms_lsn`.
+    /// A replay of the records before this time, in milliseconds since 1970, also ends with this
+    /// generation.
     pub end_ms: u64,
-    /// It precedes `end_lsn` if other records share the millisecond of the deletion.
+    /// Where the replay up to `end_ms` ends. That is before `end_lsn` if other records share the
+    /// millisecond of the deletion.
     pub end_ms_lsn: Lsn,
     /// The records that may have changed the stream, and that its description does not reflect.
     pub unseen: Option<Unseen>,

@@ -1,6 +1,6 @@
-//! Decides what it means that a reader has missed a record of a stream in a compacted log. Either
-//! the record has died since the reader's table was built, or the index was wrong, or the log is
-//! damaged.
+//! Finds out why the index has not led a reader to a record of its stream in a compacted log.
+//! Either the record has died since the reader's table was built, or the index was wrong, or the
+//! log is damaged.
 //!
 //! Invariants
 //!  MISSED-1. A record that compaction has rightly removed is never reported as damage.

@@ -15,12 +15,12 @@ use crate::streams::index::Entry;
 use crate::streams::shared::Streams;
 use crate::{Log, Lsn, LsnRange};
 
-/// A reader is judged each time that it has read this much.
+/// Each time that a reader has read this much, it is checked for being a replay.
 const STRETCH_BYTES: usize = 512 << 10;
 
-/// A read of so few records is short, wherever they are.
+/// A read of at most this many records never counts as a replay.
 const SHORT_READ_RECORDS_MAX: u64 = 16;
-/// A reader that is further behind the end of the log replays it.
+/// A reader that is more than this behind the end of the log counts as a replay.
 const LIVE_BYTES_MAX: u64 = 64 << 20;
 
 /// # For servers

@@ -79,8 +79,8 @@ impl ReplicaStreams {
         (live.table.log_consumers_before(first_lsn, committed_lsn), committed_lsn)
     }
 
-    /// Where a trim ends that a search has computed to end at `sequence`: before the committed hole
-    /// or the lost records that reach up to there.
+    /// Adjusts a trim that would end at `sequence`. If a committed hole or lost records reach up to
+    /// there, returns their start, and otherwise `sequence`.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::sequence_at_time`].

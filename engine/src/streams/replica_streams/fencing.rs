@@ -1,8 +1,10 @@
-//! Fences the transactional producers of a log that may have lost its end.
+//! Fences all transactional producers of a log that may have lost its newest records. Their epochs,
+//! or records of their transactions, may be among the lost ones.
 //!
-//! Each node that knows of such a loss has a request in its directory. While it leads, all ids
-//! of its table count as fenced, also those in uncommitted records. Its first step of any id stores
-//! the *fence* in the log, where it binds later leaders.
+//! Each node that knows of such a loss stores a request in its directory. While that node leads,
+//! all transactional ids in its table count as fenced, also those in uncommitted records. With its
+//! first operation on any such id, it appends the *fence*: an operation that fences these ids for
+//! later leaders too.
 //!
 //! Invariant FENCING-1. A request stays until the committed log shows that a running leader has
 //! stored the fence, or needs none. Tests: tests/streams/transactions/fencing.rs.

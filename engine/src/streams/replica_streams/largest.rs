@@ -1,4 +1,5 @@
-//! Ranks one level of the tree of names by size: its prefixes, topics and streams.
+//! Finds the largest prefixes, topics and streams directly below one prefix of stream names, as
+//! `du` does for a directory.
 //!
 //! Bounds: one visit to each selected stream. Memory holds twice [`ENTRIES_MAX`] entries, and those
 //! whose names are prefixes of the current name.
@@ -20,7 +21,7 @@ const STREAMS_PER_LOCK: usize = 256;
 /// Selects the streams of a [`Largest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageQuery {
-    /// The level. The first `/` after this prefix ends the name of an entry.
+    /// The prefix whose content is ranked. The first `/` after it ends the name of an entry.
     pub prefix: String,
     /// Only names with one of these prefixes count. The empty prefix selects all streams.
     pub readable: Vec<String>,

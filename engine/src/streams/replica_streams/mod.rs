@@ -49,7 +49,8 @@ use crate::{Epoch, Log, Lsn};
 
 /// A page of a list ends after this many bytes of descriptions.
 const PAGE_BYTES: usize = 2 << 20;
-/// A limit that a lineage gets after this time did not come with its restore.
+/// A log counts as just restored for this long after the first record of its new lineage. An age
+/// limit that it gets later did not come with the restore.
 const NEW_LINEAGE_MS: u64 = 3600 * 1000;
 
 /// The streams of a replica, as a server uses them.

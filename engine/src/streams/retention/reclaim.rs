@@ -123,13 +123,15 @@ struct LastPass {
 }
 
 impl LastPass {
-    /// Limited, because a pass may have been long only through a stall of the disk or the machine.
+    /// The pause after this pass. It is capped, because the pass may have been long only through a
+    /// stall of the disk or the machine.
     fn pause_ms(&self, is_disk_full: bool) -> u64 {
         let pause_ms_max = if is_disk_full { FULL_DISK_PAUSE_MS_MAX } else { INTERVAL_MAX_MS };
         (PAUSE_FACTOR * self.duration_ms).min(pause_ms_max)
     }
 
-    /// Whether appends end the pause. So the scan reads at least twice as much as is appended.
+    /// Whether so much was appended that the pause must end early. That way the scan reads at least
+    /// twice as much as is appended.
     fn is_outrun(&self, batch_bytes: u64) -> bool {
         self.made_progress && batch_bytes - self.batch_bytes >= SCAN_BYTES_MAX / 2
     }
@@ -142,7 +144,7 @@ struct EndSample {
     time_ms: u64,
 }
 
-/// All that the first LSN which the streams of a checkpoint need depends on.
+/// The key of the cached `ReclaimState::needed_lsn`: everything that this value depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct NeededKey {
     checkpoint_lsn: Lsn,

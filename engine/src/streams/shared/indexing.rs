@@ -1,5 +1,5 @@
 //! Keeps the index of streams up to date: adds new batches, rebuilds blanks, and writes, merges and
-//! purges files.
+//! purges files. A blank is a range of the log for which the index has no entries.
 //!
 //! Threads: any thread extends the index and rebuilds blanks. Only the background work calls
 //! [`Streams::write_index`]. The index is never locked while the disk is read: see [`IndexLocks`].

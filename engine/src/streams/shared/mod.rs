@@ -62,7 +62,7 @@ pub(super) struct LiveTable {
     /// On a leader, whose table includes uncommitted records, the epoch that it leads.
     /// [`Epoch::NONE`] on a follower, whose table reflects only committed records.
     leader_epoch: Epoch,
-    /// What the writer keeps for the ends of transactions.
+    /// The space that the log's writer keeps free, so that all open transactions can end.
     reserved_bytes: u64,
 }
 

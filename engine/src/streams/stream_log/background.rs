@@ -37,8 +37,8 @@ const PAUSE_FACTOR: u64 = 20;
 const EXTRA_CHECKPOINT_PAUSE_MS: u64 = 1000;
 /// The time between two rounds of work. It is short, so that new batches are still in memory.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// A log that is open for less time, as for one command, looks up first records and cleans
-/// streams only on demand.
+/// A log that is open for less time, as for one command, finds where its streams begin, and
+/// compacts them by key, only on demand.
 const FIRST_REFRESH_DELAY_MS: u64 = 1000;
 
 /// The handle of the background work. Dropping it stops the work.

@@ -1,4 +1,4 @@
-//! Drives the cleaner of a [`StreamLog`], in the background and on request.
+//! Runs compaction by key (the cleaner) for a [`StreamLog`], in the background and on request.
 
 use super::StreamLog;
 use crate::error::AppendError;
@@ -14,8 +14,8 @@ const SLICE_MS: u64 = 20;
 const SLICE_STEPS: usize = 1024;
 
 impl StreamLog {
-    /// Removes the superseded records beyond the lag now, and returns their number. Does nothing
-    /// for a stream without the option `keys`, or while expiry is paused.
+    /// Removes the superseded records that are older than `lag_seconds` now, and returns their
+    /// number. Does nothing for a stream without the option `keys`, or while expiry is paused.
     ///
     /// # Errors
     /// As for [`StreamLog::read`] and [`StreamLog::append`].

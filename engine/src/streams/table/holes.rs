@@ -1,4 +1,5 @@
-//! What the table knows about records that were removed by key, or aborted.
+//! Keeps the holes of each stream in the table: the sequence numbers whose records were removed by
+//! key, or aborted. Also keeps how far compaction by key (the cleaner) has come in the stream.
 //!
 //! Invariants
 //!  REMOVE-1. A `remove` changes only the stream with its id, and only that stream's own records
@@ -96,8 +97,9 @@ impl Stream {
         self.cleaning()?.aborted
     }
 
-    /// The holes that count for the limits of the log. Aborts have no limit, so theirs must not
-    /// stop the cleaner in other streams.
+    /// The encoded length of the holes, as it counts for the log's limit on holes. Aborts are never
+    /// refused for that limit, so a stream that has only their holes counts as 0. Otherwise it
+    /// could stop the cleaner in other streams.
     pub(in crate::streams) fn limited_hole_bytes(&self) -> u64 {
         let is_exempt = self.abort_lsn().is_some() && self.options().keys.is_none();
         if is_exempt { 0 } else { self.holes().encoded_bytes() }

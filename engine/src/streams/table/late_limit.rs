@@ -1,8 +1,10 @@
-//! Tells whether the size limit of a stream applies to records that are older than the limit.
+//! Tells whether a stream's `retain_bytes` also applies to the records that it had before that
+//! limit was set.
 //!
 //! Up to release 0.1.2, a limit counted only later records, and such a limit must remove nothing
-//! more. So the `set` that adds or lowers a limit is followed by a *confirmation*. That is an empty
-//! request of [`LIMIT_PRODUCER`], because every version with streams applies such a request alike,
+//! more. So the `set` that adds or lowers a limit is followed by a *confirmation*. That is a
+//! `produce` operation without records, by the reserved producer [`LIMIT_PRODUCER`], with the limit
+//! as its request number. It has this form because every version with streams applies it alike,
 //! keeps it in its checkpoints, and shows it to no client of the stream.
 
 use super::Stream;

@@ -1,5 +1,5 @@
-//! The set of streams with retention or expiry settings. It lets expiry visit them every second
-//! without a scan of all other streams. The cleaner has a set of its own.
+//! Keeps the set of streams with retention or expiry settings, so that expiry can visit them every
+//! second without a scan of all other streams. A second set has the streams with compaction by key.
 //!
 //! The set is derived from the streams, so checkpoints do not store it.
 

@@ -126,7 +126,8 @@ pub(crate) struct StreamTable {
     required_list_timeline: Option<String>,
     /// The timeline of the log. Only a leader sets it.
     timeline: String,
-    /// The ids that have not changed since this LSN are fenced. Only a leader sets it.
+    /// The transactional ids that have not changed since this LSN are fenced. Only a leader sets
+    /// it.
     requested_fence_lsn: Lsn,
     /// See [`StreamTable::inherit_limits`].
     has_inherited_limits: bool,
@@ -137,7 +138,8 @@ pub(crate) struct StreamTable {
     /// See [`StreamTable::hole_bytes`].
     hole_bytes: u64,
     transactions: TransactionIndex,
-    /// Whether an id was removed since the table was loaded. That may not be committed.
+    /// Whether a transactional id was removed since the table was loaded. That may not be
+    /// committed.
     has_removed_transactional_id: bool,
     pub(super) recent: RecentChanges,
 }

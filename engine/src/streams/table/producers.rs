@@ -18,7 +18,8 @@ use crate::streams::error::StreamError;
 const PRODUCERS_MAX: usize = 1000;
 /// A producer is idle after 7 days without a request.
 const PRODUCER_IDLE_MS: u64 = 7 * 24 * 3600 * 1000;
-/// Confirms size limits: see `late_limit`. No client can use a name with a control character.
+/// A reserved producer, whose request records that a size limit also applies to older records: see
+/// `late_limit`. No client can use a name with a control character.
 pub(super) const LIMIT_PRODUCER: &str = "\tretain_bytes";
 
 /// Identifies one append by an idempotent producer.
@@ -132,7 +133,8 @@ impl Producers {
         }
     }
 
-    /// Unlike an eviction, which all versions must decide alike, this omits [`LIMIT_PRODUCER`].
+    /// Whether clients alone reach the limit, without [`LIMIT_PRODUCER`]. Evictions use `is_full`
+    /// instead, because all versions must decide them alike.
     fn is_full_of_clients(&self) -> bool {
         let own = usize::from(self.get(LIMIT_PRODUCER).is_some());
         self.0.as_ref().is_some_and(|map| map.len() - own >= PRODUCERS_MAX)

@@ -1,7 +1,7 @@
 //! Remembers which streams have changed last, so that a reader of many streams need not describe
 //! all of them again.
 //!
-//! Bounds: [`CHANGES_MAX`] ids, and none while no reader holds a mark.
+//! Bounds: [`CHANGES_MAX`] ids, and none while no reader holds a `ChangeMark`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use crate::Lsn;
 
 const CHANGES_MAX: usize = 16_384;
 
-/// A moment in the life of one table of streams.
+/// A position in the sequence of changes of one table. A reader keeps it, to ask later which
+/// streams have changed since.
 #[derive(Clone, Debug)]
 pub struct ChangeMark {
     table: Arc<()>,

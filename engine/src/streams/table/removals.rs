@@ -1,5 +1,5 @@
-//! Remembers the newest change after which the log may need fewer records. Their space can be
-//! freed only when a checkpoint has that change.
+//! Tracks the LSN of the newest trim, deletion or other change that makes records unneeded. Their
+//! space can be freed only when a checkpoint has that change.
 //!
 //! The LSN is an upper bound: it is not saved, and a rollback does not lower it.
 
@@ -39,7 +39,8 @@ impl StreamTable {
         }
     }
 
-    /// Call this before a stream changes. An empty stream may then release its last use.
+    /// Call this before a stream changes. An empty stream that expires when unused keeps the
+    /// segment of its last use, and the change may release that segment.
     pub(super) fn note_release_of_last_use(&mut self, lsn: Lsn, slot: u32) {
         let stream = self.at(slot);
         // A change right after the last use, as when an append creates its stream, frees nothing.

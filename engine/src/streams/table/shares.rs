@@ -1,4 +1,4 @@
-//! What one stream has of the open transactions.
+//! Tracks, for one stream, the records and consumer offsets that belong to open transactions.
 //!
 //! A transaction can span streams. Its [`Share`] in one of them has the records that it has
 //! appended there, and the offsets that it will commit for the stream's consumers. An abort turns
@@ -106,8 +106,9 @@ impl Shares {
         before
     }
 
-    /// Rivals are offsets of one consumer in several shares. This lists them in the order in which
-    /// they were sent, each as a share that has only that offset, without its metadata.
+    /// Lists the rivals: the offsets of a consumer that has one in several shares. They are in the
+    /// order in which they were sent, each as a share that has only that offset, without its
+    /// metadata.
     fn order_of_rivals(&self) -> Vec<(Lsn, Share)> {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for offset in self.offsets() {
@@ -132,7 +133,8 @@ impl Shares {
     }
 }
 
-/// The order of rival offsets comes first. Version 0.1.4 keeps only the last entry of each key.
+/// Writes the entries of `order_of_rivals`, and then the real shares. Version 0.1.4 keeps only the
+/// last entry of each key, so it ignores the former.
 impl Serialize for Shares {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let order = self.order_of_rivals();

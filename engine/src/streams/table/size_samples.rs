@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 /// The distance between two samples is the size limit divided by this number.
 const SAMPLES_PER_LIMIT: u64 = 16;
-/// An older leader trims a stream long before it has this many samples. So the tables of all
-/// versions stay equal while it leads.
+/// Beyond this many samples, `thin_out` drops some. A leader of an older version, which does not
+/// thin out, trims a stream long before that. So all tables stay equal while it leads.
 const SAMPLES_MAX: usize = 32 * 16;
 
 /// The distance between two samples of a stream with this size limit.

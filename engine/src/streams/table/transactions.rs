@@ -1,7 +1,8 @@
 //! The state of transactional ids, and how the steps of their transactions change the table.
 //!
-//! An id is a reserved stream without records. The id of that stream is the *key* under which other
-//! streams have their `shares`.
+//! Each transactional id is stored as a reserved stream without records. The stream id of that
+//! stream is the transaction's *key*. Under it, other streams keep their share of the transaction:
+//! its records and offsets there (`shares`).
 //!
 //! Invariant TRANSACTIONS-1. Each share belongs to an open transaction, which the leader finds and
 //! aborts at its timeout. That also holds if a repair has discarded any of the steps. Test:
@@ -64,7 +65,7 @@ pub(in crate::streams) struct Participants {
     pub(in crate::streams) end_bytes: u64,
 }
 
-/// What the ends of some open transactions are going to append.
+/// How much some open transactions will append when they end. The log keeps that space free.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::streams) struct PendingEnds {
     pub(in crate::streams) count: u64,

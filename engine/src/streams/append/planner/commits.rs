@@ -122,7 +122,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 && !offset.is_superseded()
                 && let Some((id_stream, state)) = table.transactional_id_by_key(key)
             {
-                // A checkpoint of 0.1.4 has no order, so that of the transactions stands in.
+                // A checkpoint of 0.1.4 does not say in which order the offsets were sent. They are
+                // then ordered by the start of their transactions.
                 pending.push(((offset.sent.0, state.since_lsn), id_stream, offset.next));
             }
         }

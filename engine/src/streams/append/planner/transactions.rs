@@ -1,5 +1,8 @@
-//! Plans the requests about a transactional id: a new epoch, and the beginning and the end of a
-//! transaction.
+//! Plans the requests about a Kafka transactional id: a new producer epoch, and the beginning and
+//! the end of a transaction.
+//!
+//! A marker is the record that ends a transaction in one stream. "The fence" is an operation that
+//! fences all earlier producers after the log may have lost its end (`replica_streams::fencing`).
 //!
 //! Invariants, with tests in tests/streams/transactions
 //!  ENDING-1. One append has the outcome, the commits of the offsets, and the markers.
@@ -27,11 +30,12 @@ use crate::streams::operation::transaction::{
 use crate::streams::table::{IdState, LOST_TIMELINE, PendingEnds, Phase, STREAMS_MAX, StreamTable};
 use crate::wal::space_use::SpaceUse;
 
+/// The maximum number of transactional ids. Beyond it, a new id replaces the longest idle one.
 const IDS_MAX: usize = 100_000;
 /// No producer gets this epoch, so that the one before it can still be fenced.
 const LAST_EPOCH: u16 = i16::MAX.cast_unsigned();
 
-/// The key and the state of an id, if `producer` may use it.
+/// The stream id and the state of a transactional id, if `producer` may use it.
 pub(super) fn owned_by<'t>(
     table: &'t StreamTable,
     id: &str,
@@ -99,7 +103,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         self.plan.push_operation(Operation::Transaction { id: id.to_owned(), step });
     }
 
-    /// `None` if the producer gets the present epoch, which it does not know yet.
+    /// The producer id and epoch for an `Init` request. `None` if the producer only has to learn
+    /// the current ones: it is retrying, or the leader has aborted its transaction.
     fn next_epoch(
         &self,
         id: &str,
@@ -128,7 +133,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         }))
     }
 
-    /// ENDING-2.
+    /// Gives the id to `owner`. Creates the id, or aborts its open transaction first (ENDING-2).
     fn replace_owner(&mut self, id: &str, owner: Owner) -> Result<(), StreamError> {
         if self.table.must_store_fence() {
             self.add_fence()?;
@@ -144,7 +149,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         Ok(())
     }
 
-    /// Every other step needs an owner that is not fenced, so none can precede the fence.
+    /// Stores the fence in the log. Only `replace_owner` has to call this: every other step needs
+    /// an owner that is not fenced, so none can come first.
     fn add_fence(&mut self) -> Result<(), StreamError> {
         let stream = FENCE_STREAM.to_owned();
         let operation = if self.table.stored_fence_lsn().is_some() {
@@ -246,7 +252,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         self.replace_owner(id, owner)
     }
 
-    /// ENDING-1. The markers come last, so a replica that has one also has the outcome.
+    /// Adds the outcome, the commits of the offsets, and the markers (ENDING-1). The markers come
+    /// last, so a replica that has one also has the outcome.
     fn add_end(
         &mut self,
         id: &str,

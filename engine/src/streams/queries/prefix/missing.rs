@@ -1,6 +1,9 @@
-//! Finds live records of a prefix that compaction has wrongly removed (MISSED-2). Batches do not
-//! show such a loss, so this asks for the records that a page leads its reader to expect: the first
-//! one of each stream that begins in the page, and the one after each record of the page.
+//! Lets a read of all streams with a prefix notice live records that compaction has wrongly removed
+//! (MISSED-2).
+//!
+//! Batches do not show such a loss. So this looks up the records that must follow from a page of
+//! the read: the first one of each stream that begins in the page, and the successor of each
+//! record.
 //!
 //! Bounds: only below the horizon. [`READS_MAX`] reads of a record for one page, and none for a
 //! record that is in the page.

@@ -1,4 +1,5 @@
-//! Ends a page of a prefix before its first record in an open transaction.
+//! Hides open and aborted transactions from a read of all streams with a prefix. It cuts a page of
+//! that read before its first record in an open transaction, which makes the page "stable".
 //!
 //! Invariants
 //!  PREFIXSTABLE-1. A stable page has no record that is aborted, then or later. One committed state

@@ -29,7 +29,7 @@ pub(in crate::streams) struct Ages {
     /// period. The first period starts with the log, and each forward jump of the clock starts
     /// another.
     old_records: BTreeMap<u64, Vec<LsnRange>>,
-    /// The last uses of streams that the log has dropped.
+    /// The times of those last uses of streams whose records the log has dropped.
     pub(super) dropped_uses: DroppedUses,
 }
 

@@ -1,4 +1,5 @@
-//! Lets the trims and deletions of retention wait while the log has only its reserve left.
+//! Collects the trims and deletions of retention while the disk is full, so that they do not use up
+//! the reserve: the last space of the active segment.
 //!
 //! Each append takes a block, and a busy stream is due every second. So the decisions of the scans
 //! are collected, and appended together in a *release* when they free enough.
@@ -30,8 +31,8 @@ const WAITING_MAX: usize = 1 << 16;
 const OPERATIONS_PER_BUNDLE: usize = 256;
 /// The usual length of an operation.
 const OPERATION_BYTES: u64 = 128;
-/// A release may free this many times the space that it takes. It has then freed a segment before
-/// it has used a quarter of the reserve.
+/// A small release waits until it may free this many times the space that it takes. Such releases
+/// have then freed a segment before they have used a quarter of the reserve.
 const GAIN_FACTOR: u64 = 32;
 /// The pause after the first release of each kind.
 const FIRST_PAUSE_MS: u64 = 4000;
@@ -44,7 +45,9 @@ pub(super) struct Batching {
     segment: u64,
     /// Keyed by stream id.
     waiting: HashMap<Lsn, Waiting>,
+    /// Paces the releases that only free more than they take (`GAIN_FACTOR`).
     small: Pace,
+    /// Paces the releases that free the oldest segment, or a segment's worth of bytes.
     large: Pace,
     /// The bytes of the last large release. Twice as many need not wait for the end of the pause.
     large_bytes: u64,
@@ -145,9 +148,10 @@ impl StreamRetention {
                         batching.add(due, stream);
                     }
                 }
-                // The trims by age need it. If it has no space, it must not hold up the next scan.
+                // The trims by age need this operation. As a bundle, it is dropped if it finds no
+                // space, and does not hold up the next scan.
                 Decision::EnableExpiry => released.extend(bundle(vec![due], SpaceUse::Trims)),
-                // It has found no space. The next scan finds its operations again.
+                // These are back because they found no space. The next scan finds them again.
                 Decision::Bundle { .. } | Decision::Proposed(_) => {}
                 Decision::Abort { .. } => released.push(due),
             }

@@ -1,4 +1,5 @@
-//! Turns the decisions of a scan into operations, unless their reason is gone.
+//! Checks each trim or deletion that a scan for expired records has decided on once more, just
+//! before it is appended, and turns it into an operation.
 //!
 //! Invariant EXPIRY-4. An operation is appended only in the epoch and on the timeline of its scan,
 //! only for the stream that was scanned, and only if the present settings still demand it. A trim
@@ -72,7 +73,8 @@ pub(super) enum Decision {
     },
     Trim {
         stream_id: Lsn,
-        /// Further holes make the stream smaller, and may reach up to `first_sequence`.
+        /// The stream's `key_revision` at the scan. A later removal by key voids the trim: it makes
+        /// the stream smaller, and its holes may reach up to `first_sequence`.
         revision: Lsn,
         limit: Limit,
         first_sequence: u64,

@@ -1,5 +1,6 @@
-//! Finds where to trim a stream from the lengths of its stored records, if the size samples of the
-//! table cannot tell: they miss the records before a [`LateLimit`], and count those in holes.
+//! Finds where a size limit trims a stream, by reading the lengths of its stored records. That is
+//! needed if the table's running totals (`table::size_samples`) cannot tell: they miss the records
+//! that are older than the limit (see [`LateLimit`]), and still count those removed by key.
 //!
 //! The leader reads the stream backwards, until it has seen as many bytes as the limit. It keeps
 //! the result until further records are removed by key, or the samples suffice. So each pass of the
@@ -45,8 +46,8 @@ pub(super) fn sampled_trim_point(stream: &Stream) -> Option<u64> {
     stream.size_trim_point().filter(|sequence| end_of_uncounted(stream) <= *sequence)
 }
 
-/// The end of the holes that do not count for a size limit. Those of aborts alone do count, which
-/// spares the topics of transactions a measurement.
+/// The end of the last hole, or 0 if the holes may count as records for a size limit. They may in a
+/// stream whose holes all come from aborts, so that transactions cause no measurement.
 fn end_of_uncounted(stream: &Stream) -> u64 {
     if stream.key_revision() == Lsn::NONE { 0 } else { stream.holes().span().end }
 }

@@ -1,4 +1,6 @@
-//! Finds the transactions to abort, and the aborted records that the log has dropped.
+//! Finds the open transactions that the leader must abort: those that have timed out, have lost
+//! records, or began before a restore. Also trims streams to free the holes of aborted records that
+//! the log has dropped.
 //!
 //! Invariant OVERDUE-1. A timeout runs on the leader's monotonic clock, from the moment at which
 //! that leader has first seen the transaction. So an outage aborts nothing that a client has
@@ -17,7 +19,8 @@ use crate::{Epoch, Lsn};
 const CHECK_INTERVAL_MS: u64 = 250;
 /// The search for dropped holes visits all streams.
 const HOLE_CHECK_INTERVAL_MS: u64 = 60_000;
-/// Fewer dropped holes are not worth a trim, which also ends the records that only a backup has.
+/// A trim must free this much of a stream's encoded holes. Less is not worth it, because the trim
+/// also removes the records that only a backup still has.
 const DROPPED_HOLE_BYTES_MIN: u64 = 4096;
 
 /// Times come from `Disk::running_ms`, so a long pause of the process counts as an outage.

@@ -1,4 +1,6 @@
-//! Gives the operations that remove records by key the same checks as those of retention.
+//! Lets the cleaner and the erasure of a key append their operations safely. They read a stream
+//! without a lock, and then make a proposal: an operation that is appended only if the stream has
+//! not changed in a way that matters. It takes the same path as the trims of retention (`due`).
 //!
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  PROPOSAL-1. An operation is appended only if epoch, timeline, id and revision are those under
@@ -42,7 +44,8 @@ pub(in crate::streams) struct Proposal {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::streams) struct Receipt {
     pub(in crate::streams) lsn: Lsn,
-    /// After a further refusal of the log, another record may have that LSN.
+    /// How often the log had rolled back records by then. If that count rises, another record may
+    /// have got `lsn`.
     pub(in crate::streams) refusals: RefusalCount,
 }
 
@@ -53,6 +56,7 @@ impl Expected {
         state.erased_ids.push(Arc::downgrade(self.erasure.insert(Arc::new(self.id))));
     }
 
+    /// Whether an operation may still be appended (PROPOSAL-1, PROPOSAL-2).
     pub(in crate::streams) fn holds(&self, live: &LiveTable, state: &ExpiryState) -> bool {
         let Ok(stream) = live.table.find(&self.name) else { return false };
         let is_same_stream = stream.id == self.id && stream.key_revision() == self.revision;

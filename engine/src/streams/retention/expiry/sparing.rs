@@ -1,4 +1,5 @@
-//! Keeps the limits of a stream from removing records that its stable readers may not read yet.
+//! Holds back a trim by age or size at the first record of an open transaction, the stable end.
+//! Readers that want only committed transactions cannot get past that record yet.
 //!
 //! Invariant SPARING-1. A trim by age or size stops at the stable end, and stays there for
 //! [`SPARED_MS`] after the transaction has ended. Otherwise the next scan would beat the readers.
@@ -24,7 +25,7 @@ struct Stop {
 }
 
 impl Sparing {
-    /// How far a trim may go that a limit demands up to `wanted`.
+    /// The sequence number at which a trim must stop, if the stream's limits ask for `wanted`.
     pub(super) fn limit(&mut self, stream: &Stream, wanted: u64, now_ms: u64) -> u64 {
         if let Some(sequence) = stream.first_open_sequence().filter(|first| *first < wanted) {
             let stops = self.0.entry(stream.id).or_default();

@@ -1,4 +1,5 @@
-//! The entries of the producers of a stream, by id and by time, and their form in a checkpoint.
+//! Stores the last batches of each Kafka producer of a stream, sorted by producer id and by time,
+//! and encodes them for a checkpoint.
 //!
 //! A thousand partitions can have a million entries, most of them idle. So an entry has no
 //! allocation of its own, and is saved without the names of its fields. The derived `Deserialize`
@@ -59,7 +60,7 @@ pub(super) struct Activity {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProducerMap {
     by_id: VecDeque<(u64, RecentBatches)>,
-    /// Spares an eviction the search.
+    /// The same producers by their last activity, so that an eviction needs no search.
     by_time: VecDeque<Activity>,
 }
 
