@@ -1,5 +1,6 @@
 //! Creates the file of an election segment (`wal::writer::election`), with the space of the reserve
-//! if there is no other.
+//! if there is no other. That is a short segment, which lets a new leader store the start of its
+//! epoch on a full disk.
 //!
 //! Crash: may leave an unused segment file, which the next open removes, and a short reserve,
 //! which maintenance restores as soon as it fits.

@@ -1,5 +1,9 @@
 //! Makes the file of a follower's next segment, whose length the leader chooses.
 //!
+//! The leader first *announces* the length of its next segment, so that followers can create the
+//! file early. Once it has written the header, it has *begun* the segment, and a follower cannot
+//! store any further batch without that file.
+//!
 //! Invariants
 //!  LEADER-FILE-1. A file of another length is deleted first. Test:
 //!      `a_file_of_another_length_makes_space_for_that_of_the_leader`.
@@ -22,7 +26,8 @@ use crate::segment_lengths::SegmentLengths;
 use crate::wal::steps::PreparedSegment;
 
 impl SegmentPool {
-    /// Makes the file of a segment that the leader has announced (LEADER-FILE-1).
+    /// Makes the file with the length that the leader has chosen. An unused file of that segment
+    /// with another length is deleted first, to free its space (LEADER-FILE-1).
     pub(super) fn make_announced_segment(
         &self,
         maintenance: &mut Maintenance,
@@ -37,7 +42,11 @@ impl SegmentPool {
         self.make_segment_in_place_of_spares(maintenance, wanted)
     }
 
-    /// Makes the file of a segment that the leader has begun (LEADER-FILE-2).
+    /// Makes the file of a segment that the leader has begun. On a full disk, it may use the
+    /// reserve if the leader cannot commit without this follower (LEADER-FILE-2).
+    ///
+    /// That attempt has `Purpose::Deletion`, which may borrow half of the reserve: the segment may
+    /// hold the deletion that frees this disk.
     pub(super) fn make_begun_segment(
         &self,
         maintenance: &mut Maintenance,
@@ -51,7 +60,9 @@ impl SegmentPool {
         made
     }
 
-    /// The longest file that a replica may hold in place of one that has found the disk full, or 0.
+    /// `wanted` does not fit on the disk. Returns the longest shorter length that this replica
+    /// expects to fit, or 0 if there is none. The node reports it to the other nodes, so that the
+    /// leader can shorten its next segment to what a quorum can hold.
     pub(super) fn offer_instead_of(&self, wanted: UnusedSegment) -> u64 {
         if !self.config.is_replica {
             return 0;

@@ -1,5 +1,5 @@
-//! Prepares the file of the next segment: reuses a spare file, or allocates a new one. On a short
-//! disk, a new file first waits for packing; see `hold`.
+//! Prepares the file of the next segment: reuses a spare file, or allocates a new one. If space is
+//! short, a new file first waits for packing; see `hold`.
 //!
 //! Invariants
 //!  PREPARE-1. A segment file is renamed to its final name only after its length and its content
@@ -31,9 +31,9 @@ const HEADER_BLOCK_MAX: usize = 64 << 10;
 enum Length {
     /// The writer of this log.
     Own,
-    /// The leader, which has announced a segment of this many bytes.
+    /// The leader, which plans a segment of this many bytes, but has not written its header yet.
     Announced(u64),
-    /// The leader, which has begun a segment of this many bytes.
+    /// The leader, which has written the header of a segment of this many bytes.
     OfLeader(u64),
 }
 
@@ -61,7 +61,7 @@ impl SegmentPool {
         (segment.number == writer.next_segment_number() && !writer.leads()).then_some(segment)
     }
 
-    /// The next leader may begin that segment with another length.
+    /// Forgets the segment that the leader has begun: the next leader may choose another length.
     pub(crate) fn forget_leader(&self, maintenance: &mut Maintenance) {
         maintenance.pool.leader_segment = None;
     }
@@ -128,6 +128,8 @@ impl SegmentPool {
         }
     }
 
+    /// Which segment has to be prepared now. `None` if the writer has a suitable one, or another
+    /// log needs the space.
     fn missing_length(&self, maintenance: &Maintenance, writer: &Writer) -> Option<Length> {
         if let Some(segment) = self.awaited_segment(maintenance, writer) {
             // A file of another length would make the follower report space that it cannot use.
@@ -214,7 +216,8 @@ impl SegmentPool {
         }
     }
 
-    /// Like `make_segment`. A full disk gives up the spares, which have another length.
+    /// Like `make_segment`. If the disk is full, deletes the spares, which have another length, and
+    /// tries again.
     pub(super) fn make_segment_in_place_of_spares(
         &self,
         maintenance: &mut Maintenance,
@@ -229,7 +232,8 @@ impl SegmentPool {
         }
     }
 
-    /// Whether the segment has a file that is longer than it has to be, so that its space suffices.
+    /// Whether the segment already has an unused file that is longer than `wanted`. Deleting that
+    /// file frees enough space.
     fn has_too_long_file(&self, maintenance: &Maintenance, wanted: UnusedSegment) -> bool {
         let is_longer =
             |unused: UnusedSegment| unused.number == wanted.number && unused.bytes > wanted.bytes;

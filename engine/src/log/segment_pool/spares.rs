@@ -1,4 +1,5 @@
-//! Decides which files of dropped segments are kept as spares, to become segments again.
+//! Decides which files of dropped segments are kept as spares: files that are reused for new
+//! segments.
 //!
 //! Bounds: together, the spares are no longer than `Config::spare_segments_max` full segments.
 
@@ -28,7 +29,8 @@ impl SegmentPool {
         maintenance.pool.spares.iter().map(|spare| spare.bytes).sum()
     }
 
-    /// Whether a file of this length should join the spares.
+    /// Whether a file of this length should join the spares. Only a trimmed log without replicas
+    /// has a `plan`; any other log keeps only files of the full length.
     fn wants_spare(&self, maintenance: &Maintenance, plan: Option<FilePlan>, bytes: u64) -> bool {
         let count_max = self.config.spare_segments_max;
         let is_within_count = maintenance.pool.spares.len() < count_max;

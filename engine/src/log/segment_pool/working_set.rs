@@ -29,7 +29,7 @@ const WRITES_PER_SEGMENT_MIN: u64 = 16;
 /// A short segment of a trimmed log is likely to be dropped within this time after its last batch.
 const SHORT_LIFE_MS: u64 = 1000;
 
-/// What the trims since the open have shown.
+/// The size of the working set, as measured at the trims since the log was opened.
 #[derive(Debug, Default)]
 pub(crate) struct WorkingSet {
     /// The records before this LSN are not needed, even if their segment stays.
@@ -40,7 +40,7 @@ pub(crate) struct WorkingSet {
     idle_end: Option<LogPosition>,
 }
 
-/// The files that suit a trimmed log.
+/// The lengths of new and reused files for a trimmed log, and whether it keeps spares.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::log) struct FilePlan {
     /// The length of a new segment.

@@ -1,4 +1,5 @@
-//! Gives the space of the prepared segment to another replica on the same file system.
+//! Deletes this log's prepared segment, when a replica of another log on the same file system needs
+//! that space to catch up with its leader.
 //!
 //! A prepared segment has no records. On a full disk, it must not keep another log from storing
 //! records that already exist.

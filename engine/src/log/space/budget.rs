@@ -1,5 +1,5 @@
-//! The account of one file system, which all logs of the process on it share. A job claims bytes
-//! for a purpose, and less important purposes must leave these bytes free.
+//! Divides the free space of one file system among all logs of the process on it. A job claims
+//! bytes for a purpose, and less important purposes must leave these bytes free.
 //!
 //! Threads: any. No lock is held during I/O.
 
@@ -18,8 +18,8 @@ use crate::sync::plain::Mutex;
 pub(crate) enum Purpose {
     /// A segment for votes, or for the start of an epoch. It may use the reserves of all replicas.
     Election,
-    /// A segment that the leader has begun, and cannot commit without this replica. It may use half
-    /// of the reserve.
+    /// A segment that the leader has begun, and cannot commit without this replica. It may hold the
+    /// deletion that frees the disk, so it may use half of the reserve.
     Deletion,
     /// A checkpoint that lets the log drop or compact segments. It may use the reserve.
     Checkpoint,
@@ -65,7 +65,7 @@ impl Budget {
         self.claimed_bytes[purpose as usize].load(Ordering::SeqCst)
     }
 
-    /// What more important purposes leave of the free space.
+    /// `free_bytes`, minus the claims of all purposes that are more important than `purpose`.
     pub(super) fn available_bytes(&self, purpose: Purpose, free_bytes: u64) -> u64 {
         let before = self.claimed_bytes[..purpose as usize].iter();
         free_bytes.saturating_sub(before.map(|bytes| bytes.load(Ordering::SeqCst)).sum())
@@ -82,7 +82,7 @@ impl Budget {
     }
 }
 
-/// Bytes in a budget. They return when this is dropped.
+/// The bytes that one job has claimed in a budget. Dropping the entry releases them.
 pub(super) struct Entry {
     budget: Arc<Budget>,
     purpose: Purpose,
@@ -92,7 +92,7 @@ pub(super) struct Entry {
 #[derive(Clone, Copy, Default)]
 struct Amounts {
     wanted_bytes: u64,
-    /// The part that a file has got, and that the file system therefore counts itself.
+    /// The part of `wanted_bytes` that is written, and so is no longer in the free space.
     written_bytes: u64,
 }
 

@@ -16,19 +16,21 @@ use crate::directory::files::{Allocator, NewFile, Target, remove_if_exists};
 use crate::disk::{Disk, DiskFile, is_lack_of_inodes};
 use crate::error::is_full;
 
-/// A file is written into the reserve if it needs at least the reserve divided by this number.
+/// If free space is lacking, a file of at least the reserve's length divided by this number takes
+/// over the reserve's file. A shorter one only cuts bytes off its end.
 const LONG_FILE_DIVISOR: u64 = 4;
 
 /// What a job asks for.
 pub(super) struct Request {
     pub(super) purpose: Purpose,
     pub(super) expected_bytes: u64,
-    /// Where the budget has these bytes.
+    /// The entry of the budget that keeps less important jobs from taking this space.
     pub(super) entry: Arc<Entry>,
     pub(super) may_use_reserve: bool,
 }
 
-/// When this and its files are dropped, the claim ends, and the reserve grows back.
+/// The disk space of one job. When this and its files are dropped, the claim ends, and the reserve
+/// grows back.
 pub(crate) struct Claim(Arc<Space>);
 
 /// What a claim shares with its files.
@@ -64,7 +66,7 @@ impl Claim {
         }))
     }
 
-    /// For a file that grows while it is written.
+    /// A target that creates files with this claim. They may grow while they are written.
     pub(crate) fn target(&self) -> Target<'_> {
         Target { disk: &*self.0.disk, allocator: Some(self) }
     }
@@ -75,7 +77,7 @@ impl Claim {
         let bytes = space.expected_bytes;
         NewFile::create_by(&*space.disk, name, TEMPORARY_SUFFIX, |name| {
             let file = match space.create_in_free_space(name, bytes) {
-                // Only the reserve itself can become the file.
+                // No inode is free, so the reserve's own file is renamed and reused.
                 Err(error) if is_lack_of_inodes(&error) => {
                     let file = space.borrow_file(name).map_err(|_| error)?;
                     write_zeros(&*file, 0, bytes)?;
@@ -93,7 +95,8 @@ impl Allocator for Claim {
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         let space = &*self.0;
         if space.may_use_reserve && space.reserve.take_full_sync() {
-            // This file system allocates late, so no write would ask for the space.
+            // An earlier sync has found the disk full, although its writes had succeeded. So no
+            // write would fail and borrow: free the space of the reserve in advance.
             space.borrow_bytes(space.reserve.held_bytes());
         }
         let is_long = space.expected_bytes >= space.reserve.held_bytes() / LONG_FILE_DIVISOR;
@@ -137,7 +140,8 @@ impl Space {
             Purpose::Deletion => self.reserve.goal_bytes() / 2,
             Purpose::CatchUp | Purpose::Segment | Purpose::Parity => return false,
         };
-        // A follower tries again and again, and must not expose its reserve in vain.
+        // A follower retries often. If its share of the reserve is too small, it frees none of it,
+        // because another program could take that space.
         if self.purpose == Purpose::Deletion
             && bytes > self.reserve.held_bytes().saturating_sub(kept_bytes)
         {

@@ -84,7 +84,9 @@ impl DiskLimit {
         self.limit_bytes.saturating_sub(self.used_bytes())
     }
 
-    /// The caller holds the maintenance lock, so that no packed file is installed meanwhile.
+    /// By how much the files exceed the limit. `awaiting_packing` returns the numbers of the
+    /// segments that wait for packing. The caller holds the maintenance lock, so that no packed
+    /// file is installed meanwhile.
     pub(in crate::log) fn excess(
         &self,
         awaiting_packing: impl FnOnce() -> BTreeSet<u64>,

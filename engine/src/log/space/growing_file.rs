@@ -1,5 +1,5 @@
-//! The file of a claim, whose final length is not known when it is created. It gets its space in
-//! one of two ways:
+//! A file that grows while a job writes it, and borrows from the reserve if the disk is full. It
+//! borrows in one of two ways:
 //!
 //! - An ordinary file cuts bytes off the reserve whenever a write finds the disk full.
 //! - A file that was the reserve is overwritten. It hides what lies beyond the written bytes, and

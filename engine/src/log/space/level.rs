@@ -1,5 +1,7 @@
-//! Decides how scarce the space of a log is, and what follows for its replicas. No I/O, clock or
-//! lock.
+//! Decides how scarce the disk space of a log is, and for how many more segments a replica expects
+//! to have space. No I/O, clock or lock.
+//!
+//! The headroom is the free space of the file system that no job has claimed.
 
 /// The headroom is low below this many segments. That leaves space for a packed file, for
 /// checkpoints, and for other logs.
@@ -27,7 +29,7 @@ pub(crate) enum Level {
     Short,
     /// A new segment waits until two old ones are packed.
     Low,
-    /// Compaction may give up the undo window.
+    /// Compaction need not wait for the undo window, in which a deletion can be rolled back.
     NearlyFull,
     /// A new segment waits until nothing is left to pack.
     Critical,
@@ -48,8 +50,9 @@ pub(super) struct Sample {
     pub(super) segment_bytes: u64,
 }
 
-/// Never [`Level::Full`]: only the attempt to create a segment proves that. The limit of retention
-/// reaches only the levels of packing, because retention frees that space by itself.
+/// The level for these sizes. Never [`Level::Full`]: only the attempt to create a segment proves
+/// that. Nearing `Config::retain_disk_bytes` leads at most to `Level::Low`, which speeds up
+/// packing, because retention frees that space by itself.
 pub(super) fn level(sample: Sample) -> Level {
     let Sample { headroom_bytes, limit_headroom_bytes, log_bytes, segment_bytes } = sample;
     let few_segments_bytes = FREE_SEGMENTS_MIN * segment_bytes;

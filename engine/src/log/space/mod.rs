@@ -83,7 +83,7 @@ pub(crate) struct SpaceManager {
     next_checkpoint: Arc<Entry>,
     /// The segment that this replica lacks to catch up.
     missing_segment: Entry,
-    /// The log holds votes, so all its segments are needed for elections.
+    /// The log stores the votes of a Raft node, so its segments get `Purpose::Election`.
     holds_votes: AtomicBool,
     disk_limit: Option<DiskLimit>,
 

@@ -5,8 +5,9 @@
 //!      before compaction is on. Test: `half_live_segments_are_compacted_on_a_full_disk`.
 //!  RESERVE-3. That larger reserve never keeps a log of less than two segments from getting its
 //!      next one. Test: `a_short_log_gives_up_the_larger_reserve`.
-//!  RESERVE-5. A short log gives up a part of its reserve for the segment that ends a long one, and
-//!      for which that long one has left space. Test: `a_deletion_always_leads_to_free_space`.
+//!  RESERVE-5. A long segment can be freed only after a next one has begun. So a small log leaves
+//!      space for that next one in its reserve, and gives this part up when it is needed. Test:
+//!      `a_deletion_always_leads_to_free_space`.
 
 use crate::Config;
 use crate::disk::ALIGNMENT;
@@ -66,16 +67,19 @@ pub(super) fn may_shrink(config: &Config, log: LogShape) -> bool {
     grows && config.is_replica && log.has_streams && !reserves_for_compaction(config, log)
 }
 
-/// The space that such a log keeps for its reserve beside a new segment of `segment_bytes`.
+/// The shortest reserve that a log which `may_shrink` keeps when it creates a segment of
+/// `segment_bytes`.
 ///
-/// Only a sealed segment can be freed, which takes a next one. So a new segment leaves as much as
-/// it takes, and 3/8 of that are for its successor.
+/// Only a sealed segment can be freed, and sealing it needs a next one. So the reserve is as long
+/// as the new segment, up to `Config::fork_reserve_bytes`: 5/8 for rewriting that segment, and 3/8
+/// for its successor.
 pub(super) fn least_bytes(config: &Config, longest_file_bytes: u64, segment_bytes: u64) -> u64 {
     let for_rewrite_bytes = config.fork_reserve_bytes.min(longest_file_bytes) / 8 * 5;
     let bytes = for_rewrite_bytes.max(config.fork_reserve_bytes.min(segment_bytes));
     bytes - bytes % ALIGNMENT as u64
 }
 
+/// Decides whether the reserve or a new segment comes first when space is short.
 pub(super) fn need(config: &Config, log: LogShape) -> Need {
     // As in a `StateLog`.
     let is_freed_by_checkpoints =
@@ -115,7 +119,8 @@ pub(super) fn goal_on_full_disk(
     {
         return Some(bytes);
     }
-    // Such a log may have nothing left to free. Its reserve would then take all space for good.
+    // A job has used the reserve, and it could not grow back. If the log has nothing left to free,
+    // the old goal would keep it from ever getting a segment.
     let rest_bytes = present.held_bytes.saturating_sub(segment_bytes);
     (is_spent && need(config, log) != Need::Required && rest_bytes >= bytes / 2)
         .then_some(rest_bytes)

@@ -1,4 +1,5 @@
-//! Finds a disk that is too small for the steps which free it once it is full.
+//! Detects that a disk is too small for the log to free it once it is full, and words the advice
+//! for the operator.
 
 use std::fmt;
 
@@ -9,7 +10,8 @@ use crate::directory::file_names::{Name, classify};
 use crate::disk::EntryKind;
 use crate::segment_lengths::SegmentLengths;
 
-/// The simulator frees disks that hold this many segments.
+/// The advice names a length of which this many segments fit. The simulator shows that such a disk
+/// can be freed.
 const PROVEN_SEGMENTS: u64 = 4;
 /// The shortest segment that the advice names.
 const ADVISED_SEGMENT_BYTES_MIN: u64 = 64 << 10;
@@ -40,7 +42,7 @@ impl SpaceManager {
 
 impl SmallDisk {
     fn find(config: &Config, total_bytes: u64, checkpoint_bytes: u64) -> Option<SmallDisk> {
-        // Segments that grow also shrink again to what fits.
+        // The first two segments count: a log that starts with short ones can return to them.
         let lengths = SegmentLengths::of(config);
         let segments_bytes = lengths.bytes_before(3);
         let log = LogShape {

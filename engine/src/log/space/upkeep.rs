@@ -1,4 +1,5 @@
-//! Keeps the reserve as long as `reserve_length` wants it. The reserve has three lengths:
+//! Resizes the reserve to the length that `reserve_length` chooses. The reserve is a file that
+//! holds space for the jobs that free a full disk. The reserve has three lengths:
 //!
 //! - `reserve_bytes`: what the log should have now.
 //! - `goal_bytes`: what the file was last given.
@@ -122,9 +123,12 @@ impl SpaceManager {
         Ok(())
     }
 
-    /// See [`reserve_length::least_bytes`]. A follower does not choose the length of a segment that
-    /// the leader has begun, and cannot free its active one without it. So it keeps only enough for
-    /// the sealed ones, and an eighth of the active one.
+    /// The shortest reserve that the log keeps beside a new segment; `None` if its reserve may not
+    /// shrink. See [`reserve_length::least_bytes`].
+    ///
+    /// A follower does not choose the length of a segment that the leader has begun, and cannot
+    /// free its active segment without that one. So it keeps only enough to rewrite a sealed
+    /// segment, or an eighth of the active one if that is more.
     fn least_reserve_bytes(&self, purpose: Purpose, segment_bytes: u64) -> Option<u64> {
         if !reserve_length::may_shrink(&self.config, self.log_shape()) {
             return None;

@@ -2,8 +2,8 @@
 
 use crate::log::space::Level;
 
-/// With low headroom, a new segment waits until this many others are packed. So a long backlog
-/// shrinks, but does not stop appends until it is gone.
+/// At `Level::Low` and `Level::NearlyFull`, a new segment waits until this many others are packed.
+/// So a long backlog shrinks, but does not stop appends until it is gone.
 const PACKED_PER_NEW_SEGMENT: u64 = 2;
 /// A segment stops waiting if the scrub has made no progress for this long.
 pub(super) const SILENCE_MS_MAX: u64 = 5000;
