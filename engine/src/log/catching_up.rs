@@ -1,10 +1,12 @@
-//! Lets a replica catch up through compacted segments. It cannot rebuild a state from them, so it
-//! first receives a checkpoint that is ahead of its log. That checkpoint becomes its horizon.
+//! Lets a replica catch up from another one whose segments are compacted. It cannot rebuild a state
+//! from those, so it first receives a checkpoint that is ahead of its log. The received file is a
+//! transfer until it is installed. The checkpoint then becomes the horizon: the checkpoint
+//! whose dead records may be missing from the log.
 //!
 //! The LSN at which the log ended when the first such checkpoint arrived is stored as its rollback
-//! limit. Up to there, the replica can still rebuild its state from its own checkpoints. A full
-//! replica gives up those checkpoints, if it can free space only by compacting with a checkpoint
-//! that is ahead.
+//! limit (`way_back_lsn`). Up to there, the replica can still rebuild its state from its own
+//! checkpoints. A full replica gives up those checkpoints, if it can free space only by compacting
+//! with a checkpoint that is ahead.
 //!
 //! Invariants
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.
@@ -31,7 +33,7 @@ use crate::events::event;
 use crate::format::{CompactionState, Superblock};
 use crate::{ChangeError, IoFailure, Lsn};
 
-/// Makes the received checkpoint the horizon for good.
+/// Stores the received checkpoint as this log's own horizon, and clears the rollback limit.
 fn adopt_received(state: &mut CompactionState, superblock: &Superblock) {
     state.horizon_lsn = state.effective_horizon_lsn(superblock);
     state.way_back_lsn = Lsn::NONE;

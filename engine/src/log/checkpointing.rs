@@ -82,7 +82,8 @@ impl Log {
         self.shared.checkpoints.needs_checkpoint()
     }
 
-    /// Whether a checkpoint has found the disk full, and a retry would not get the reserve.
+    /// Whether a checkpoint has failed because the disk is full, and a retry may not use the
+    /// reserve. A replica with streams denies the reserve to routine checkpoints (CHECKPOINTS-6).
     #[must_use]
     pub fn keeps_reserve_despite(&self, failure: &IoFailure) -> bool {
         failure.is_full() && !self.shared.checkpoints.may_use_reserve()

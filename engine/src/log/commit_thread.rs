@@ -29,7 +29,7 @@ use crate::{AppendError, IoFailure};
 /// write needs twice as many, because a busy disk gains more from fewer syncs than from more
 /// writes.
 pub(super) const PIPELINE_BYTES: usize = 64 << 10;
-/// Limits that growth for a deep queue: to 1 MiB, the default size of a batch.
+/// `PIPELINE_BYTES` doubles at most this often: to 1 MiB, the default size of a batch.
 const DOUBLINGS_MAX: usize = 4;
 
 /// Wakes the commit thread from its wait for completions, or starts it.

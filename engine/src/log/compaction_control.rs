@@ -1,6 +1,10 @@
 //! The state that compaction and erasure share with the rest of an open log: whether they are on,
 //! and what they wait for. `streams::compaction` does the work, and `horizon` keeps its checkpoint.
 //!
+//! A record is dead once it is deleted, expired or trimmed in its stream. Compaction removes dead
+//! records after the *undo window*, in which a rollback can bring them back. An erasure removes
+//! them from all files without that wait.
+//!
 //! Threads: any.
 
 use std::ops::Range;

@@ -3,9 +3,10 @@
 //! No caller waits for a buffered record. So after a loss, all appends of the program fail until a
 //! sync has reported it.
 //!
-//! That sync may be one of another transaction. So the log also notes the parties (see `caller`)
-//! that have such records in flight, and marks them if it refuses these records. A *marked* party's
-//! next append or sync fails, and removes the mark. The families of a handle are found only at the
+//! That sync may be one of another transaction. So the log also notes the *parties* (the handles,
+//! threads and tasks; see `caller`) that have such records in flight, and marks them if it refuses
+//! these records. A *marked* party's next append or sync fails, and removes the mark. The family
+//! of a handle is that handle and all clones that descend from it. Families are found only at the
 //! refusal, so they cost an append nothing.
 //!
 //! Invariants, with tests in tests/embedding/dropped.rs
@@ -29,7 +30,7 @@ use crate::{AppendError, IoFailure, Lsn};
 
 /// With more marked tasks, the next refusal forgets them. The log cannot see that a task has ended.
 const MARKED_TASKS_MAX: usize = 1 << 14;
-/// Handles that no longer exist are removed from the parties in flight from this number on.
+/// Once this many parties have records in flight, the entries of dropped handles are pruned.
 const PRUNED_PARTIES_MIN: usize = 256;
 /// The operation in the failure of a report.
 const REPORTED_OPERATION: &str = "store earlier buffered records in";

@@ -1,6 +1,6 @@
-//! The last step of an erasure: removes the copies of dead records that are not in the batches of
-//! the log, and records that the directory has none left. `stale_bytes` clears the unused parts of
-//! the files that stay.
+//! The last step of an erasure, which removes deleted records from every file of the directory.
+//! Compaction has removed them from the batches of the log. This module removes the other copies,
+//! and records that none are left. `stale_bytes` clears the unused parts of the files that stay.
 //!
 //! Invariants
 //!  ERASING-1. While an erasure is pending, no file becomes a spare, and no spare is reused.
@@ -107,7 +107,7 @@ impl LogShared {
             Name::Transfer(lsn) => lsn < self.horizon.lsn(),
             // The index has removed its own leftovers, and another thread may be writing it.
             Name::StreamIndex(..) => false,
-            // The file of a repair from another replica counts as a copy instead.
+            // `copies_before` reports the file of a segment repair, so it is no leftover.
             _ if classify(name) == Name::Temporary => !name.ends_with(SEGMENT_REPAIR_SUFFIX),
             Name::Spare(_) => true,
             Name::Segment(number) => number < first_segment,

@@ -25,7 +25,7 @@ impl FlushTimer {
         self.0.get_or_init(|| Setting { commit: Arc::clone(commit), interval });
     }
 
-    /// A batch has got its first buffered record.
+    /// Starts the timer, unless it runs. Call it when a batch gets its first buffered record.
     pub(crate) fn raise(&self) {
         if let Some(Setting { commit, interval }) = self.0.get() {
             commit.wake_after(*interval);

@@ -1,7 +1,8 @@
 //! Stores and raises the horizon of compaction, and keeps the checkpoint there.
 //!
-//! Records before the horizon can be read, but no state can be rebuilt from them. `catching_up`
-//! handles a horizon that is ahead of the log.
+//! Compaction removes the records that are dead in one checkpoint, and the horizon is the LSN of
+//! that checkpoint. Records before the horizon can be read, but no state can be rebuilt from them.
+//! `catching_up` handles a horizon that is ahead of the log.
 //!
 //! Invariants
 //!  COMPACTION-HORIZON-1. The checkpoint at the horizon stays until the horizon or the first LSN

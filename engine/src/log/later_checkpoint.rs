@@ -1,11 +1,12 @@
-//! Holds the *later checkpoint* of a full replica: one of another replica, ahead of this log.
+//! Lets a replica with a full disk free space by a *later checkpoint*: one that it has fetched from
+//! another replica, at an LSN beyond the end of its own log.
 //!
 //! A full replica cannot store the records before the deletion that would free it. The later
 //! checkpoint has that deletion, and only committed records. So what is dead in it is dead for
 //! every future leader, and this replica may remove it.
 //!
-//! Bounds: the disk has no space, so up to three checkpoints are in memory: the newest one, that of
-//! a running round, and one that is arriving.
+//! Bounds: the disk has no space, so up to three checkpoints are in memory: the newest one, the one
+//! that a round of compaction is using, and one that is arriving.
 //! Crash: nothing is stored. The replica fetches another one.
 
 use std::fmt;
@@ -20,6 +21,7 @@ const PAUSE_MS_MIN: u64 = 2000;
 /// The pause grows with the checkpoint, so that the transfers average at most 1 MB/s.
 const BYTES_PER_PAUSE_MS: u64 = 1000;
 
+/// What a later checkpoint allows this replica to drop or compact.
 pub(crate) struct LaterCheckpoint {
     pub(crate) lsn: Lsn,
     /// No stream and no consumer needs the records before this LSN.

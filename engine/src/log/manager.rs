@@ -1,4 +1,6 @@
-//! Handles that refuse the calls which would break a type that is built on the log.
+//! Keeps a program from breaking a `StateLog` or a `StreamLog` through the `Log` that these lend to
+//! it. Such a handle names its *manager*, and refuses to write checkpoints. Under a `StreamLog`, it
+//! also refuses truncations and their undo.
 
 use super::Log;
 use crate::ChangeError;

@@ -1,8 +1,10 @@
 //! The two threads that the logs of a process share: a timer, and a poller.
 //!
-//! The timer starts the threads of workers, wakes workers after a delay, and queues their periodic
-//! polls. These fall on multiples of their period, so one wake-up serves all logs. The poller
-//! makes the polls, one after the other. Both exit when the last log is closed.
+//! A worker does one kind of background work of one log, and a poll is one short step of that
+//! work on a shared thread; see `worker`. The timer starts the threads of workers, wakes workers
+//! after a delay, and queues their periodic polls. These fall on multiples of their period, so one
+//! wake-up serves all logs. The poller makes the polls, one after the other. Both exit when the
+//! last log is closed.
 //!
 //! A thread inherits its [`ThreadContext`], such as its priority, from its creator. So only the
 //! timer starts threads, and only logs that were opened in the same context share a scheduler.

@@ -20,7 +20,8 @@
 //!      `kept_records_stay_readable_during_a_truncation`.
 //!  TRUNCATE-6. An append to streams is kept or removed atomically. Test:
 //!      `a_truncation_splits_no_append_to_streams`.
-//!  TRUNCATE-7. No truncation goes before the horizon. Test: `no_rollback_goes_before_the_horizon`.
+//!  TRUNCATE-7. No truncation goes before the horizon, the checkpoint by which the log was
+//!      compacted. Test: `no_rollback_goes_before_the_horizon`.
 //!
 //! A crash leaves either the old log, perhaps with a temporary file, or the truncated log.
 //!

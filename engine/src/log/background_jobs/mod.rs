@@ -1,8 +1,9 @@
 //! [`BackgroundJobs`] owns the scrub thread, which exists only while it has work, and shares it
 //! among parity, the scrub, packing and compaction. It is the highest owner, and may call all.
 //!
-//! The maintenance thread starts it when a segment has to be protected, packed or compacted, or
-//! when a round is due. Between two rounds, an idle log therefore has no scrub thread.
+//! The maintenance thread starts it when a segment has to be protected (get its digest and
+//! parity), packed or compacted, or when a round of the scrub is due. Between two rounds, an idle
+//! log therefore has no scrub thread.
 //!
 //! The thread works in *cycles*. In each, every job that is due gets a bounded step, so none
 //! starves. `shares` decides how large the steps are.
@@ -145,12 +146,12 @@ impl BackgroundJobs {
         }
     }
 
-    /// Runs a step of the job, if one is due. Returns whether it has done anything.
+    /// Runs a step of compaction, if one is due. Returns whether it has done anything.
     fn run_job_step(&self) -> bool {
         self.compaction.due_job().is_some_and(|job| job.run_step())
     }
 
-    /// Gives the job its share of a cycle. Returns whether it has done anything.
+    /// Gives compaction its share of a cycle. Returns whether it has done anything.
     fn run_job_steps(&self) -> bool {
         let Some(job) = self.compaction.due_job() else { return false };
         let steps_max = shares(self.needs()).compaction_steps;

@@ -1,7 +1,7 @@
 //! Decides how much each job may do in one cycle of the scrub thread. No I/O, clock or lock.
 
-/// One cycle protects this many segments, or one while compaction has work or packing is urgent.
-/// The scrub and packing get one each.
+/// One cycle computes the digest and parity of this many segments, or one while compaction has work
+/// or packing is urgent. The scrub and packing get one each.
 const PROTECTED_PER_CYCLE: usize = 8;
 /// The steps of compaction in one cycle. A segment takes three: the check, the survey and the
 /// rewrite.
@@ -16,7 +16,8 @@ pub(super) struct Needs {
     /// Compaction is urgent, or behind.
     pub(super) is_compaction_hurried: bool,
     pub(super) is_packing_urgent: bool,
-    /// Nobody has asked for packing, and no compacted segment waits for it.
+    /// The log packs only by default, not because `Config::pack` is set, and no compacted segment
+    /// waits for it.
     pub(super) is_packing_optional: bool,
     /// Segments wait for their parity.
     pub(super) has_unprotected: bool,
@@ -27,10 +28,12 @@ pub(super) struct Needs {
 pub(super) struct Shares {
     pub(super) protected_segments: usize,
     pub(super) compaction_steps: usize,
-    /// Whether a segment is packed, besides those for which that is urgent.
+    /// Whether the cycle packs one segment, in addition to any urgent packing.
     pub(super) packs: bool,
 }
 
+/// Divides one cycle. Parity yields to compaction and to urgent packing, and optional packing
+/// yields to parity.
 pub(super) fn shares(needs: Needs) -> Shares {
     let parity_yields = needs.is_packing_urgent || needs.is_compaction_due;
     let packing_yields = needs.is_packing_optional && needs.has_unprotected;

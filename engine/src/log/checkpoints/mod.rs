@@ -93,7 +93,9 @@ pub(crate) struct Checkpoints {
     lock: Mutex<()>,
     /// The LSN of the checkpoint that is being written. Records from this LSN on are retained.
     pending_lsn: AtomicU64,
+    /// A rollback must be possible back to this LSN (CHECKPOINTS-5); 0 until it is known.
     undo_lsn: AtomicU64,
+    /// Streams have lost records below this LSN, and no checkpoint covers that yet; 0 if none.
     unsaved_lsn: AtomicU64,
     /// The end LSN of a segment that is due, but could not be dropped.
     due_lsn: AtomicU64,

@@ -1,5 +1,5 @@
-//! Tells the application which checkpoints to take so that the log can drop segments that are
-//! due.
+//! Tells the application which checkpoints to take so that the log can drop the segments that are
+//! due: those that retention or a trim would drop, if no checkpoint needed them.
 //!
 //! A log keeps two checkpoints by default, and all records from the older one on. A replica also
 //! keeps a checkpoint from before its newest segment. Checkpoints are normally triggered by
@@ -21,6 +21,7 @@ use crate::log::maintenance::Maintenance;
 use crate::sync::atomic::Ordering;
 
 impl Checkpoints {
+    /// Whether a new checkpoint would replace a damaged one, or let the log free space.
     pub(in crate::log) fn needs_checkpoint(&self) -> bool {
         if self.is_replacement_due.load(Ordering::Acquire) {
             return true;
@@ -37,7 +38,8 @@ impl Checkpoints {
             || self.unblocking_checkpoint_lsn(&maintenance).is_some_and(|lsn| newest_lsn <= lsn)
     }
 
-    /// CHECKPOINTS-6. Takes the maintenance lock.
+    /// Whether the next checkpoint may use the space of the reserve (CHECKPOINTS-6). Takes the
+    /// maintenance lock.
     pub(in crate::log) fn may_use_reserve(&self) -> bool {
         let is_replica_with_streams = self.config.is_replica && self.superblock.has_streams();
         !is_replica_with_streams || self.space.is_full() || self.needs_checkpoint()

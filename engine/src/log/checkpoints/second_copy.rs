@@ -3,8 +3,8 @@
 //! A log keeps an older checkpoint, and the records after it, in case the newest one is damaged.
 //! Releasing those records takes another checkpoint at a later LSN, but a full disk accepts no
 //! record. A second file of the newest checkpoint protects against damage too, and needs no record.
-//! It has the name of the copy at the horizon of compaction, so readers fall back on it, and it is
-//! removed with its checkpoint.
+//! It is named `LSN.horizon`, like the second copy that compaction makes of its checkpoint, so
+//! readers fall back on it, and it is removed with its checkpoint.
 //!
 //! Invariant SECOND-COPY-1. The older checkpoints are removed only after the copy is durable.
 //! Test: `a_power_cut_while_the_disk_is_freed`.
@@ -20,8 +20,8 @@ use crate::sync::atomic::Ordering;
 use crate::{ChangeError, Lsn};
 
 impl Checkpoints {
-    /// Whether a segment before the active one stays because the checkpoints are too old or too
-    /// few. False if the log has failed or is closed.
+    /// Whether the checkpoints keep a segment before the active one from being dropped, because
+    /// they are too old or too few. False if the log has failed or is closed.
     pub(crate) fn keep_segments(&self) -> bool {
         let Ok(maintenance) = self.maintenance.lock_for_change() else { return false };
         let Some(active) = self.reads.segments().last().filter(|_| self.reads.segments().len() > 1)

@@ -60,7 +60,8 @@ impl Checkpoints {
         self.spacing.lock().content_bytes
     }
 
-    /// The newest checkpoint, if it delays the next one. In doubt, it does not.
+    /// The newest checkpoint, if it is large and the log has grown too little for another one.
+    /// `None` also if that growth cannot be measured.
     pub(crate) fn recent_large_checkpoint(&self) -> Option<RecentCheckpoint> {
         let mut spacing = self.spacing.lock();
         let Spacing { lsn, content_bytes, first_segment, growth } = *spacing;

@@ -1,5 +1,6 @@
 //! Compacts one sealed segment of an open log: replaces its file by one without the dead records.
-//! `streams::compaction` decides which segments, and when.
+//! `streams::compaction` decides which segments, and when. The horizon is the LSN of the
+//! checkpoint that says which records are dead.
 //!
 //! Invariants
 //!  COMPACTING-1. The horizon is in the superblock before a record is removed by it. Otherwise a

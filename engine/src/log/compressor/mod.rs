@@ -1,6 +1,6 @@
-//! [`Compressor`] owns the rewriting of sealed segments. It packs them to save disk space, makes
-//! them plain again before a truncation or a downgrade, and removes dead records for compaction
-//! (`compacting`). Packing changes no segment number, LSN or offset.
+//! [`Compressor`] owns the rewriting of sealed segments. It packs (compresses) them to save disk
+//! space, makes them plain again before a truncation or a downgrade, and removes dead records for
+//! compaction (`compacting`). Packing changes no segment number, LSN or offset.
 //!
 //! `PackingQueue` says which segment is next, and `RateLimiter` how fast it may be read. It may
 //! also call `SpaceManager`, `SegmentPool` and `Scrubber`.
@@ -66,7 +66,7 @@ struct Savings {
 }
 
 impl Savings {
-    /// What it would save of other segments with this total length.
+    /// Extrapolates the savings to other segments whose total length is `bytes`.
     fn of(self, bytes: u64) -> u64 {
         let saved =
             u128::from(bytes) * u128::from(self.saved_bytes) / u128::from(self.segment_bytes);

@@ -1,12 +1,12 @@
-//! [`PackingQueue`] knows which sealed segments wait for packing, and which one is next. The
-//! `Compressor` does the work. The queue is apart from it because a new segment may have to wait
-//! for packing, and the rate of packing follows the length of the queue.
+//! [`PackingQueue`] knows which sealed segments wait for *packing* (compression), and which one is
+//! next. The `Compressor` does the work. The queue is apart from it because a new segment may have
+//! to wait for packing, and the rate of packing follows the length of the queue.
 //!
 //! A segment is ready for packing if it is sealed, is followed by a committed record, and is not
 //! the newest sealed segment. While space is short, packing does not wait for compaction.
 //!
 //! A packed file has its own parity. So a segment that will be packed soon gets no parity file, and
-//! is read only once.
+//! is read only once: packing and parity take *one pass*.
 //!
 //! It may call `SpaceManager`. Threads: any.
 
@@ -33,8 +33,9 @@ use crate::{Config, Lsn};
 /// A segment that could not be packed is retried after this delay.
 const RETRY_DELAY_MS: u64 = 60_000;
 
-/// Packing by default waits for an undo window of at most this length. During a longer one, the
-/// saved space is worth a second rewrite.
+/// Compaction may rewrite a segment when its undo window has passed. Packing that is on only by
+/// default waits for that, if the window is at most this long. During a longer one, the saved space
+/// is worth a second rewrite.
 const AWAITED_UNDO_SECONDS_MAX: u64 = 600;
 
 /// After the undo window, it waits at most this long for compaction to take up a segment.
@@ -43,9 +44,9 @@ const COMPACTION_START_SECONDS: u64 = 10;
 /// Packing that has found the disk full is retried when an eighth of a segment more is free.
 const RETRY_GROWTH_DIVISOR: u64 = 8;
 
-/// Parity waits for the packing of this many segments at most.
+/// Only this many of the oldest plain segments may go without parity until they are packed.
 const ONE_PASS_SEGMENTS_MAX: usize = 4;
-/// It waits this long for a segment to become ready.
+/// Their parity waits at most this long for them to become ready for packing.
 const ONE_PASS_WAIT_MS: u64 = 30_000;
 /// A log without an append for this time will not make a segment ready soon.
 const QUIET_MS: u64 = 1000;
@@ -134,11 +135,13 @@ impl PackingQueue {
             .any(|next| self.reads.segments().is_unprotected(&next) && self.will_pack_soon(&next))
     }
 
+    /// The segments whose parity may wait for their packing.
     fn next_for_one_pass(&self) -> impl Iterator<Item = Arc<Segment>> {
         self.reads.segments().plain_in(0..u64::MAX).take(ONE_PASS_SEGMENTS_MAX)
     }
 
-    /// Whether a segment has never had a digest, with which its records would have to be compared.
+    /// Whether packing may compute the first digest and parity of a segment. If the segment may
+    /// have had a digest before, the scrub must compare the records with it instead.
     pub(super) fn can_protect_by_packing(&self, segment: &Segment) -> bool {
         segment.digest().is_none()
             && segment.listed_digest.is_none()

@@ -1,6 +1,6 @@
 //! [`RateLimiter`] decides how fast the scrub, parity, packing and compaction may read, so that
-//! they do not delay appends and replays. `rules` has the rates, and `priority` that of their
-//! thread. It may ask `SpaceManager`, `PackingQueue` and `SegmentPool`.
+//! they do not delay appends and replays. `rules` computes the rates, and `priority` chooses the
+//! CPU priority of their thread. It may ask `SpaceManager`, `PackingQueue` and `SegmentPool`.
 //!
 //! The rate is `Config::scrub_bytes_per_second` while the log is idle. While records are appended
 //! or replayed, the rate is lower, and grows with the number of segments that wait for the scrub.

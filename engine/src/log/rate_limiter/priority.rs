@@ -1,4 +1,7 @@
-//! Chooses the priority of the scrub thread.
+//! Chooses the CPU priority of the scrub thread: the lowest, or the normal one.
+//!
+//! A thread never raises its priority again. If its work becomes urgent, it *hands over*: it exits,
+//! and maintenance starts a new thread with the normal priority.
 
 use std::cell::Cell;
 
@@ -6,8 +9,9 @@ use super::{LONG_BACKLOG, RateLimiter};
 use crate::disk::priority::set_thread_nice;
 
 /// The lowest priority, so that the scrub does not delay other threads. A log with compaction, or
-/// one that packs a short disk, keeps the normal one: on a busy machine, the thread would get too
-/// little time to free the disk. So does a log with a long backlog, or whose jobs a test awaits.
+/// one that packs while space is short, keeps the normal one: on a busy machine, the thread would
+/// get too little time to free the disk. So does a log with a long backlog, or whose jobs a test
+/// awaits.
 const NICE: i32 = 19;
 
 thread_local! {
@@ -26,7 +30,9 @@ impl RateLimiter {
         has_normal_priority
     }
 
-    /// A full replica may compact before it has the record that turns compaction on.
+    /// Whether the work is too urgent for the lowest priority. A due step of compaction counts by
+    /// itself, because a replica with a full disk may compact before it has the record that turns
+    /// compaction on.
     pub(in crate::log) fn needs_normal_priority(&self) -> bool {
         self.compaction.is_on()
             || self.packing.is_space_short()

@@ -1,4 +1,7 @@
 //! Decides how fast background jobs may read. No I/O, clock or lock.
+//!
+//! Each appended byte earns credit, which lets the jobs read some bytes without a pause. So they
+//! keep up with appends of any rate.
 
 /// While records are appended, the scrub runs at its rate divided by this number. An append may
 /// have to wait while the scrub reads and checks one chunk. The rate must be low enough that fewer
@@ -22,7 +25,8 @@ const READS_PER_WAITING_SEGMENT: u64 = 2;
 /// A shorter backlog earns no credit, so that a burst of appends is not delayed.
 const CREDITED_BACKLOG_MIN: u64 = 2;
 
-/// The credit of more appended bytes lapses, so that a pause is not followed by a long burst.
+/// The most unspent credit, in appended bytes. The rest lapses, so that a pause is not followed by
+/// a long burst.
 const CREDIT_BYTES_MAX: u64 = 4 << 20;
 
 /// What competes for the disk. Backlogs count segments.
@@ -66,8 +70,8 @@ pub(super) fn reads_per_appended_byte(backlog: u64, is_compaction_due: bool) -> 
     }
 }
 
-/// The appended bytes whose credit is spent or has lapsed, after that of `bytes` more is spent.
-/// `None` if the appends have not earned so much.
+/// Spends `bytes` of credit, and returns the new value of `spent_bytes`; `None` if less is left.
+/// `appended_bytes` is all credit ever earned, and `spent_bytes` all that was spent or has lapsed.
 pub(super) fn credit_after(appended_bytes: u64, spent_bytes: u64, bytes: u64) -> Option<u64> {
     let lapsed_bytes = appended_bytes.saturating_sub(CREDIT_BYTES_MAX.max(bytes));
     let spent_bytes = spent_bytes.max(lapsed_bytes).saturating_add(bytes);

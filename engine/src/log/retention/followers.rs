@@ -66,8 +66,9 @@ impl FollowerRetention {
             && due_bytes <= self.bytes_max.load(Ordering::Acquire)
     }
 
-    /// Like [`FollowerRetention::keeps`], for a segment of dead records. What the leader stores
-    /// needs no limit, because the leader applies its own.
+    /// Like [`FollowerRetention::keeps`], for a segment whose records were all deleted, expired or
+    /// trimmed in their streams. It is also kept while the leader still stores it. `bytes_max` does
+    /// not apply to that, because the leader applies its own limit.
     pub(crate) fn keeps_dead_segment(&self, segment: &Segment, due_bytes: u64) -> bool {
         self.keeps(segment.number(), due_bytes)
             || segment.extent().end_lsn.get() > self.dead_lsn.load(Ordering::Acquire)

@@ -58,7 +58,8 @@ impl Scrubber {
         }
     }
 
-    /// Reads one checkpoint, and repairs or disowns it. After an error, the next round tries again.
+    /// Reads one checkpoint, and repairs it or records it as damaged. After an error, the next
+    /// round tries again.
     pub(crate) fn scrub_checkpoint(&self, lsn: Lsn) {
         let Err(error) = self.check_and_repair_checkpoint(lsn) else { return };
         self.counters.lock().scrub_failures += 1;

@@ -16,16 +16,18 @@ pub(super) fn first_round_delay_ms(interval_ms: u64, age_ms: u64, random_byte: u
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Candidate {
     pub(super) is_known_damaged: bool,
-    /// A compacted segment is about to be packed, and gets its parity then.
+    /// The segment is compacted but still plain. It is about to be packed, and gets its parity
+    /// then.
     pub(super) awaits_packing: bool,
-    /// The scrub thread comes back to such a segment if it stays.
+    /// A trim will probably drop the segment soon. If it stays, the scrub thread comes back to it.
     pub(super) may_be_dropped_soon: bool,
     pub(super) is_disk_full: bool,
     /// Packing or compaction could free space, but needs the digest first.
     pub(super) needs_digest_to_shrink: bool,
 }
 
-/// On a full disk, no parity is written, and a digest is computed only if it helps to free space.
+/// Whether the segment should get its digest and parity now. On a full disk, no parity is written,
+/// and a digest is computed only if it helps to free space.
 pub(super) fn may_protect(segment: Candidate) -> bool {
     !segment.is_known_damaged
         && !segment.awaits_packing

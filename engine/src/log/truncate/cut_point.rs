@@ -1,4 +1,7 @@
 //! Finds the point at which a log is cut, and makes sure that recovery can read the log up to it.
+//!
+//! A cut always lies between two batches. If a truncation falls inside a batch, the log is cut
+//! before that batch, and the records to keep are *restored*: appended again.
 
 use crate::disk::Access;
 use crate::format::stream_runs::align_to_append_start;
