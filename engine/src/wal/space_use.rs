@@ -4,7 +4,8 @@
 //! repeats one of them never blocks a stronger remedy (FULL-3 in `writer::disk_full`). All leave
 //! space for the start of an epoch; see `writer::election`.
 //!
-//! The ends of the open transactions have space of their own, in addition to that of the kinds.
+//! The end of a transaction is its commit or abort. Space for the ends of all open transactions
+//! is kept in addition.
 //!
 //! The caller of an append states its kind. The WAL does not look into records.
 
@@ -56,7 +57,8 @@ pub(crate) fn election_segment_bytes(segment_bytes: u64, block_bytes: u32) -> Op
     (bytes < segment_bytes && segment_bytes_are_possible(bytes, block_bytes)).then_some(bytes)
 }
 
-/// The reserved end of one segment.
+/// Computes how much space at the end of one segment is kept from each kind of append. It is
+/// unrelated to the reserve file of `log::space`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reserve {
     pub(crate) segment_bytes: u64,
@@ -78,6 +80,7 @@ impl Reserve {
         self.bytes_for_later_kinds(space_use) + self.bytes_for_transactions(space_use)
     }
 
+    /// The space that this kind of append leaves for those that are more helpful.
     fn bytes_for_later_kinds(self, space_use: SpaceUse) -> u64 {
         let segment_bytes = self.segment_bytes;
         let share_bytes = self.share_bytes();
@@ -95,8 +98,9 @@ impl Reserve {
         }
     }
 
-    /// If the segment cannot hold all ends, they have to wait for free space. They must then not
-    /// block the appends that free it.
+    /// The space that this kind of append leaves for the ends of transactions. If the segment
+    /// cannot hold all ends, they have to wait for free space, and must not block the appends that
+    /// free it.
     fn bytes_for_transactions(self, space_use: SpaceUse) -> u64 {
         let leaves_space = match space_use {
             SpaceUse::Takes | SpaceUse::Positions => true,

@@ -2,12 +2,12 @@
 //!
 //! Each election appends an epoch start, and a log that cannot store one has no leader. If the last
 //! segment is nearly used up, the new leader begins an *election segment*: a short one, for which
-//! every replica gives up a part of its reserve file (`log::segment_pool::election`). A
-//! leader also begins one for a *remedy*, an append that frees most, if a large batch has left no
-//! space for that.
+//! every replica gives up a part of its reserve file (`log::segment_pool::election`). A leader also
+//! begins one for a *remedy*, if a large batch has left no space for it. A remedy is an append of
+//! the kinds that free the most space: `SpaceUse::Frees` or `SpaceUse::Compacts`.
 //!
 //! Invariant ELECTION-CAPACITY-1. Until the next ordinary segment is available, an election segment
-//! takes only epoch starts and the appends that free most. Test: `elections_outlast_the_reserve`.
+//! takes only epoch starts and remedies. Test: `elections_outlast_the_reserve`.
 
 use super::Writer;
 use crate::format::to_u64;
@@ -70,7 +70,7 @@ impl Writer {
         !self.has_refused_remedy
     }
 
-    /// Whether a remedy has lacked an election segment since the last call.
+    /// Whether a remedy was refused since the last call, because no election segment was prepared.
     pub(crate) fn take_refused_remedy(&mut self) -> bool {
         std::mem::take(&mut self.has_refused_remedy)
     }

@@ -29,7 +29,8 @@ pub struct NextSegment {
     /// The length with which this replica would begin it as the leader. `None` while that depends
     /// on what fits onto its disk.
     pub chosen_bytes: Option<u64>,
-    /// After a file has found the disk full: the longest one that is worth another attempt, or 0.
+    /// If its file did not fit on the disk: the longest shorter length that is expected to fit, or
+    /// 0 if there is none.
     pub offered_bytes: u64,
 }
 
@@ -75,7 +76,8 @@ impl Writer {
         self.segment_lengths.bytes(self.next_segment_number())
     }
 
-    /// The shortest segment that keeps its reserved end after a first batch with this payload.
+    /// The shortest segment that holds a first batch with this payload, and still has the space at
+    /// its end that is reserved for freeing the disk (FULL-3).
     pub(super) fn segment_bytes_holding(&self, payload_bytes: u64, space_use: SpaceUse) -> u64 {
         let block_bytes = u64::from(self.config.block_bytes);
         let shortest = |bytes| {
@@ -118,8 +120,8 @@ impl Writer {
         bounds.bytes_max = bounds.bytes_max.map(|bytes_max| bytes_max.max(bytes));
     }
 
-    /// Handles that no quorum can hold more than `bytes_max` bytes of the segment `number`. Returns
-    /// whether that segment needs a shorter file now.
+    /// Call this when no quorum can hold more than `bytes_max` bytes of the segment `number`.
+    /// Returns whether that segment needs a shorter file now.
     pub(crate) fn shorten_next_segment(&mut self, number: u64, bytes_max: u64) -> bool {
         if !self.leads || number != self.next_segment_number() {
             return false;
@@ -146,8 +148,8 @@ impl Writer {
         self.length_bounds.bytes_max.is_some() && !self.can_roll() && !self.has_election_segment()
     }
 
-    /// Handles that the file of the next segment could not be made. Records that need a long one
-    /// must not keep others from getting a short one.
+    /// Call this when the file of the next segment could not be made. Forgets the length that
+    /// waiting records need, so that they do not keep other records from getting a shorter segment.
     pub(crate) fn handle_not_prepared(&mut self, offered_bytes: u64) {
         self.length_bounds.needed_bytes = 0;
         self.length_bounds.offered_bytes = offered_bytes;

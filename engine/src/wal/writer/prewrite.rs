@@ -26,15 +26,18 @@ use crate::wal::steps::{Content, PreparedSegment, Prewrite};
 /// The load is heavy if, on average, a write starts with this many bytes in flight, including its
 /// own. Zeros would then cost more time than they save.
 const HEAVY_LOAD_BYTES: usize = 24 << 10;
-/// A replica that writes more at once is catching up.
+/// A follower with more bytes in flight is catching up, so all of them count as its load. With
+/// fewer, the average size of its batches counts; see `load_of`.
 const JOINED_BYTES_MAX: usize = 256 << 10;
 /// Each write contributes one part in this many to the average.
 const AVERAGED_WRITES: usize = 16;
 /// A program that opens the log for fewer writes than this gains nothing from zeros.
 const WRITES_BEFORE_ZEROS: u64 = 6;
-/// `Config::prewrite_bytes` has this many parts. A chunk has up to half of them.
+/// The length of a chunk of zeros is a multiple of `Config::prewrite_bytes / PARTS`, called a
+/// *part*. A chunk has at most `PARTS / 2` parts.
 const PARTS: u64 = 8;
-/// A chunk has one part for this much load. By default, it then lasts for 32 writes.
+/// A chunk grows by one part for each this many bytes of load. By default, it then lasts for 32
+/// writes.
 const LOAD_BYTES_PER_PART: usize = 2 << 10;
 /// The largest write of zeros. The sync of an append can wait for one such write.
 pub(crate) const ZERO_CHUNK_BYTES: usize = 4 << 20;
@@ -119,7 +122,7 @@ impl Writer {
         self.ready.front().is_some_and(|next| self.prewriting.blocks(next))
     }
 
-    /// Makes all writes that have not started wait as for zeros in their range, or ends that.
+    /// While `holds_writes` is set, no further write starts. An erasure needs that to write zeros.
     pub(crate) fn hold_writes(&mut self, holds_writes: bool) {
         self.prewriting.holds_writes = holds_writes;
     }

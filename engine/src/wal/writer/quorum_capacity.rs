@@ -1,8 +1,9 @@
 //! Keeps a leader from writing further than a quorum of replicas can follow.
 //!
-//! Replicas store the same bytes in the same segments, and preallocate each segment. So their
-//! capacity is the number of a segment, and all bytes in flight count by their position. The length
-//! of the next segment is chosen in `next_length`.
+//! Replicas store the same bytes in the same segments, and preallocate each segment. So the
+//! capacity of a quorum is the number of the last segment that it can store. Normally that is the
+//! last one which it has allocated. An *extension* adds one for which it only has free space. The
+//! length of the next segment is chosen in `next_length`.
 //!
 //! Invariants
 //!  QUORUM-CAPACITY-1. The last segment of the quorum has the same reserves as the last one of a
@@ -26,7 +27,7 @@ pub(super) struct QuorumCapacity {
     expected_segment: u64,
     /// The last segment to which the limit was extended.
     extended_segment: u64,
-    /// The length of the next segment for which the quorum was counted.
+    /// The length of the next segment that was assumed when the capacity was computed.
     next_bytes: u64,
     /// Whether records were turned away since `last_segment` or `next_bytes` has changed.
     is_used_up: bool,
@@ -50,6 +51,8 @@ impl QuorumCapacity {
 }
 
 impl Writer {
+    /// Sets the last segment that a quorum has allocated, and the last one for which it has free
+    /// space, if the next segment has `next_bytes`. An extension lasts while that space is free.
     pub(crate) fn set_quorum_room(
         &mut self,
         allocated_segment: u64,
@@ -108,7 +111,8 @@ impl Writer {
         self.quorum_capacity.is_used_up
     }
 
-    /// Whether the quorum takes these records. If it lacks capacity, that is remembered. Otherwise
+    /// Whether these records may be appended now, as far as the quorum is concerned. If the quorum
+    /// lacks capacity, `is_quorum_room_used_up` becomes true. Any other false result means that
     /// they wait for a longer file of this replica, or for the open batch to close.
     pub(crate) fn check_quorum_capacity(
         &mut self,
