@@ -1,4 +1,8 @@
-//! How far this replica can store the log, and how far it may write as the leader.
+//! The methods of `Replica` about disk space: how far this replica can store the log, and how far
+//! it may write as the leader.
+//!
+//! Replicas preallocate the same segments, so capacity (*room* in names) is counted in segment
+//! numbers. `wal::writer::quorum_capacity` keeps a leader within that of its quorum.
 
 use std::ops::RangeInclusive;
 
@@ -59,9 +63,9 @@ impl Replica {
         self.shared().has_only_reserve()
     }
 
-    /// After an append that frees much has found no capacity: prepares a short segment for it, with
-    /// the space of the reserve if there is no other. Returns whether the append should be
-    /// repeated.
+    /// Call this when an append has found no capacity. If it was a *remedy*, such as a large
+    /// deletion, this prepares a short segment for it, with the space of the reserve if there is no
+    /// other. Returns whether the append should be repeated.
     #[must_use]
     pub fn make_room_for_remedy(&self) -> bool {
         let shared = self.shared();
@@ -123,8 +127,8 @@ impl Replica {
     }
 
     /// Sets the last segment that a quorum has allocated, and the last one for which it has free
-    /// space. Submissions that never block find no capacity beyond the former. `next_bytes` is the
-    /// length of this replica's next segment for which both were counted.
+    /// space. Non-blocking submissions find no capacity beyond `allocated_segment`. Both numbers
+    /// assume that this replica's next segment has `next_bytes`.
     pub fn set_quorum_room(&self, allocated_segment: u64, expected_segment: u64, next_bytes: u64) {
         let mut state = self.shared().state.lock();
         state.writer.set_quorum_room(allocated_segment, expected_segment, next_bytes);

@@ -2,8 +2,9 @@
 //! another replica. The caller moves the bytes.
 //!
 //! A log needs the checkpoint of another replica in two cases:
-//! - A damaged segment can only be repaired with batches of a later horizon. The damage may keep
-//!   this replica from ever reaching that LSN by itself.
+//! - A damaged segment can only be repaired with batches that were compacted by a later checkpoint
+//!   than its own horizon, the checkpoint by which it compacts. The damage may keep this replica
+//!   from ever making that checkpoint by itself.
 //! - It has dropped or compacted records, and all checkpoints after them are damaged or missing.
 //!
 //! With compaction, the received checkpoint becomes the horizon. Unlike in `log::catching_up`, the

@@ -2,6 +2,9 @@
 //! for followers that lag. The newest writes are sent from the in-memory replication buffer
 //! instead.
 //!
+//! A gap is the place of batches that compaction has removed. The compacted batch before it
+//! covers it. A follower's log may end inside a gap, so a reader can start there.
+//!
 //! Invariants
 //!  RAW-READER-1. A reader starts only at a position that this log contains.
 //!     Test: `a_position_of_another_log_is_refused`.

@@ -1,7 +1,10 @@
 //! Keeps what the readers of sealed segments need again: open files, the frame tables of packed
-//! files, and unpacked frames. Opens files with short reads through the page cache.
+//! files, and unpacked frames. A packed file is a compressed segment, and a frame is a piece of
+//! it that is compressed separately. This module also opens files for readers, with short reads
+//! through the page cache.
 //!
-//! The scrub, repair, recovery and verification must see the medium, and use `open` instead.
+//! The scrub, repair, recovery and verification must see what is really on the disk, and use `open`
+//! instead.
 //!
 //! Invariants
 //!  READ-CACHE-1. A kept file is used only while it has the name of its segment. Test:

@@ -33,6 +33,7 @@ pub(crate) struct Totals {
     pub(crate) parity_bytes: u64,
 }
 
+/// The totals, and the numbers of the segments that are still *plain*: not packed.
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) totals: Totals,
@@ -134,7 +135,8 @@ impl Segment {
     /// The part of the uncompressed length that holds nothing: the space between the last batch and
     /// the footer, or what compaction has freed. 0 until the segment is sealed.
     ///
-    /// Retention deletes records by the rest, so in doubt the result is too high.
+    /// Retention subtracts this from the size of the log. In doubt the result is too high, so that
+    /// no record is dropped early.
     pub(crate) fn unused_bytes(&self) -> u64 {
         if !self.is_sealed() {
             return 0;

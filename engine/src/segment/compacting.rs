@@ -39,7 +39,7 @@ pub(crate) struct Estimate {
     pub(crate) file_bytes: u64,
     /// The expected length of the new file.
     pub(crate) new_file_bytes: u64,
-    /// Live records whose death outdates the estimate.
+    /// A sample of the live records. The estimate is outdated once one of them is dead.
     pub(crate) watched: WatchedRecords,
     /// The digest of the records that were read, if the segment had none.
     pub(crate) digest: Option<Digest>,

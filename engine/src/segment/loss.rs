@@ -1,4 +1,4 @@
-//! Finds the lost records that directly precede an LSN.
+//! Finds the records directly before an LSN that a repair has marked as lost.
 //!
 //! Their times are lost with them. Whatever depends on age counts them as being as young as the
 //! record after them, so that nothing expires early.

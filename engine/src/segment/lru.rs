@@ -1,4 +1,7 @@
-//! A short list of values that belong to segments, which evicts the least recently used one.
+//! A small LRU cache of values that belong to segments, such as open files.
+//!
+//! Each value has a *cost*. A list may hold values up to its own *allowance*, and takes the cost of
+//! further ones from a budget that the lists of all logs share.
 //!
 //! Invariants
 //!  LRU-1. The lists that share a [`Budget`] hold at most that budget together, beyond their own

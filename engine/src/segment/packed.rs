@@ -1,5 +1,6 @@
-//! Presents a packed segment as if it were the plain file, with the same bytes at the same offsets,
-//! so that readers need not know the difference.
+//! Presents a packed (compressed) segment as if it were the plain file, with the same bytes at
+//! the same offsets, so that readers need not know the difference. The file consists of frames,
+//! which are compressed separately, so that a read can start anywhere.
 //!
 //! `open` decides whether a file is packed, `parity` rebuilds damaged parts, and `rewriter` writes
 //! packed files. `format::packed` has their layout.

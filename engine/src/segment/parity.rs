@@ -1,5 +1,8 @@
 //! Parity of sealed segments: loads it, checks a segment against it, and rebuilds damaged units.
 //!
+//! A unit is 4 KiB of a segment. Up to 1024 units form a slab, which has its own Reed-Solomon
+//! parity units.
+//!
 //! A plain segment has a separate parity file (`format::parity`), whereas a packed segment embeds
 //! its parity. `writer` computes it, and `rebuilt_file` rebuilds units during reads.
 //! `log::scrubber` decides when parity is written, and replaces damaged segments.

@@ -3,6 +3,8 @@
 //! Replicas compact independently, so the result need not equal the old file. All batches are
 //! fetched, and only their chain and the bounds of the segment are checked.
 //!
+//! The horizon of a log or of a batch is the LSN of the checkpoint by which it was compacted.
+//!
 //! Invariants
 //!  COMPACTED-REPAIR-1. A compacted batch is accepted only if the horizon of this log is at or
 //!     after that of the batch, and the log has reached it. Otherwise a rollback could revive a

@@ -1,4 +1,5 @@
-//! Computes the parity units of a slab while its data units arrive one after the other.
+//! Computes the Reed-Solomon parity of a slab (up to 4 MiB of a segment) while the slab's data
+//! units (4 KiB each) arrive one after the other.
 //!
 //! The encoder of `reed-solomon-simd` holds a whole slab (4 MiB) in memory. To use less memory,
 //! this encoder collects a chunk of about as many data units as there are parity units, applies the

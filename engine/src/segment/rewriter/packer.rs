@@ -1,5 +1,8 @@
 //! Writes a packed file: the compressed frames of a segment, their table, and the parity.
 //!
+//! An ordinary frame holds up to 64 KiB of the segment. A sparse frame holds batches of a
+//! compacted segment without the zeros between them, so it spans more.
+//!
 //! Bounds: one chunk of [`CHUNK_BYTES`], the table of frames, and a `ParityWriter`.
 
 use std::io;
