@@ -3,9 +3,10 @@
 //! Terms of this module:
 //!  - A segment file is *started* once a header or a batch has been written to it. Files after the
 //!    last segment of the log are *unused*.
-//!  - A header beyond the end of the chain is *recognized* if it is valid, and its log id, segment
-//!    and offset match where it was found.
-//!  - *Leftovers* are blocks after the end of the log that start with a header of this log.
+//!  - The chain is the sequence of valid batches. A header beyond its end is *recognized* if it
+//!    is valid, and its log id, segment and offset match where it was found.
+//!  - *Leftovers* are blocks after the end of the log that start with a header of this log. Those
+//!    that an unfinished truncation has already discarded are void.
 //!
 //! This file holds the decision table ([`decide`], DURABILITY.md), which yields the verdict.
 //! `recovery::examine` reads the directory, and `recovery::cut` removes what follows the end of the

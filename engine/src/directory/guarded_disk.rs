@@ -1,8 +1,8 @@
 //! A view of a disk that remembers each failed read, whatever the caller does with the error.
 //!
 //! Code that reads a damaged log goes on after a failed read: with a second copy, with parity, or
-//! with the next block. That is right only if the block is lost for good. So such code runs on a
-//! [`GuardedDisk`], and `lost_blocks` then decides whether its result counts.
+//! with the next block. That is right only if the block is lost: unreadable for good. So such
+//! code runs on a [`GuardedDisk`], and `lost_blocks` then decides whether its result counts.
 //!
 //! Invariants
 //!  GUARDED-1. While a failure is not explained by a lost block, the view changes no file. It only
@@ -97,7 +97,7 @@ fn copy_of(error: &io::Error) -> io::Error {
     }
 }
 
-/// See the module.
+/// Passes calls on to `disk`, and records the reads that fail (GUARDED-1).
 #[derive(Debug)]
 pub(crate) struct GuardedDisk<'a> {
     disk: &'a dyn Disk,

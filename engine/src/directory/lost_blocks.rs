@@ -1,7 +1,8 @@
-//! Tells the blocks that a disk has lost from reads that fail only for a while.
+//! Distinguishes blocks that a disk has lost for good from reads that fail only for a while.
 //!
-//! A block is lost if the device reports that it cannot read it, at two moments between which the
-//! caller's [`Patience`] lies, while it reads other blocks. Every other failure is an error.
+//! A block is lost if the device fails to read it twice, with a pause in between, although it
+//! reads other blocks. The caller's [`Patience`] sets the length of that pause. Every other failure
+//! is an error.
 //!
 //! Invariants
 //!  LOSTBLOCKS-1. [`read_reliably`] returns a result only if each read that failed for it contains

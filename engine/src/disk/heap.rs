@@ -4,9 +4,10 @@
 //! arena keep twice as much. There are eight arenas for each core. The threads of the scrub and of
 //! the backup come and go, so in time each arena would keep a few objects of the backup.
 //!
-//! Large blocks are therefore maps. But a new map costs a fault for each page, so the arenas keep
-//! such blocks while large appends arrive. What they keep is bounded, because both the size of
-//! these blocks and the number of arenas have a limit.
+//! Each large block therefore gets an `mmap` of its own, a *map*, which `free` returns to the
+//! system. But a new map costs a fault for each page, so the arenas keep such blocks while large
+//! appends arrive. What they keep is bounded, because both the size of these blocks and the number
+//! of arenas have a limit.
 //!
 //! Threads: any. The settings apply to the whole process.
 #![allow(unsafe_code)]
@@ -24,6 +25,7 @@ const ARENAS_MAX: i32 = 16;
 
 static LARGE_BLOCKS: Mutex<LargeBlocks> = Mutex::new(LargeBlocks::Unmanaged);
 
+/// Whether large blocks are maps (`Mapped`), or come from the arenas (`Needed` and `Kept`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LargeBlocks {
     /// The program has never called [`trim_heap`], so its allocator is left alone.

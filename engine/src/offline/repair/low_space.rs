@@ -1,8 +1,8 @@
 //! Repairs a segment on a disk that has no space for a plain copy of it; see `space`.
 //!
-//! Invariant LOWSPACE-1. In place, a byte of an intact batch is only ever overwritten with itself,
-//! and what proves a loss is overwritten only after the lost range is durable. So a repair that was
-//! interrupted can run again. Test: `a_power_cut_during_a_low_space_repair`.
+//! Invariant LOWSPACE-1. A repair in place changes no byte of an intact batch. It overwrites the
+//! evidence that records are lost only after the batch that marks them as lost is durable. So a
+//! repair that was interrupted can run again. Test: `a_power_cut_during_a_low_space_repair`.
 
 use std::io;
 use std::ops::Range;

@@ -35,7 +35,7 @@ pub(super) enum Method {
     Plain,
 }
 
-/// What the free space means for a plan.
+/// Which kind of repair the free space allows.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RepairMode {
     KeepOriginals,
@@ -155,7 +155,7 @@ impl Files {
         }
     }
 
-    /// The space for the new files.
+    /// The space for the new files of a repair that keeps the old ones.
     fn usual_bytes(&self, plan: &Plan) -> u64 {
         let mut bytes = 0;
         let mut interim_bytes = 0;

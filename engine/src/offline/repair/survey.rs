@@ -1,9 +1,9 @@
 //! Finds everything valid in a damaged log.
 //!
 //! The *survey* is one pass over all segments that continues after damage. Valid batches keep their
-//! positions, and each damaged part becomes a lost range (`walk`). The survey only reads. It
-//! bypasses the page cache, and rebuilds what it can from parity. `repair::rebuild` writes the
-//! result.
+//! positions, and each damaged part becomes a lost range (`walk`): a batch that marks its records
+//! as lost. The survey only reads. It bypasses the page cache, and rebuilds what it can from
+//! parity. `repair::rebuild` writes the result.
 //!
 //! Bounds: one read buffer, and one entry for each damaged range.
 

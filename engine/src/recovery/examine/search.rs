@@ -3,7 +3,8 @@
 //! The headers that it recognizes are the input of the decision table: they show that a write was
 //! torn, or that records before them were durable and are now damaged. The search never writes.
 //!
-//! It also records the leftovers, which `recovery::cut` zeroes later.
+//! It also records the leftovers: the blocks that start with such a header. `recovery::cut`
+//! zeroes them later.
 
 use std::io;
 use std::ops::Range;

@@ -1,6 +1,8 @@
 //! Decides whether an unreadable block at or after the end of the log is harmless, is damage, or is
 //! an I/O error.
 //!
+//! A block is void if it lies after the cut of an unfinished truncation, which discards it.
+//!
 //! The rules are in DURABILITY.md, "Unreadable blocks". An unreadable block cannot be dismissed as
 //! a torn write, because a torn write leaves readable bytes, and the block may hide evidence. It is
 //! ignored only if readable blocks show that nothing was written there, or if it lies after an

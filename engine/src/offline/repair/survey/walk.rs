@@ -1,6 +1,7 @@
 //! Walks over one segment, and divides it into intact and lost regions.
 //!
-//! A repair copies the intact regions, and replaces each lost region with a lost range.
+//! A repair copies the intact regions, and replaces each lost region with a lost range: a batch
+//! that marks its records as lost.
 //!
 //! Invariants
 //!  WALK-1. The regions of a segment are in order, do not overlap, and cover the segment from its
