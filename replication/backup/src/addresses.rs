@@ -131,7 +131,8 @@ impl BackupPlace {
         save_known_backups(directory, &known).map(|()| true)
     }
 
-    /// The digest at its end covers the values and this place.
+    /// Encodes the entry for an extent. It ends with a digest of the values and of this backup's
+    /// lineage and URL.
     fn extent_entry(&self, extent: KnownExtent) -> String {
         let KnownExtent { end_lsn, last_ms, complete_ms, is_broken } = extent;
         let values = format!("{EXTENT_PREFIX}{end_lsn}:{last_ms}:{complete_ms}:{is_broken}");

@@ -1,9 +1,12 @@
 //! Compacts a backup: replaces old objects by objects that have only their live records.
 //!
-//! The oldest checkpoint that the backup keeps decides which records a [`Round`] removes. Its LSN
-//! becomes the horizon of the new objects. `check` verifies that checkpoint, `history` decides
-//! which objects a prune reads, `object` rewrites one of them, and `unlisted` deletes what no
-//! manifest lists.
+//! A [`Round`] is one run of compaction. It removes the records that are dead in the oldest
+//! checkpoint that the backup keeps. The LSN of that checkpoint is called the horizon of the new
+//! objects. The round's cut removes the part of the backup that is too old to keep. An outline is
+//! the manifest as it is held in memory, without the entries of most old objects.
+//!
+//! `check` verifies the checkpoint, `history` decides which objects a prune reads, `object`
+//! rewrites one of them, and `unlisted` deletes what no manifest lists.
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs
 //!  COMPACT-1. A round verifies its checkpoint before it removes any record or earlier checkpoint:
@@ -59,8 +62,8 @@ pub(super) use object::{Filter, summarize};
 use object::{Gain, Rewritten, Uploaded};
 pub(super) use unlisted::delete_late_uploads;
 
-/// New objects are listed this often. Each change of the manifest makes a running copier repeat its
-/// last step. If space is short, each is listed at once.
+/// New objects are added to the manifest this often. Each change of the manifest makes a running
+/// copier repeat its last step. If space is short, each is added at once.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(30);
 /// The search for a readable segment header tries the oldest one, and this many of the newest.
 const NEWEST_HEADERS_MAX: usize = 8;

@@ -4,9 +4,14 @@
 //! written before the manifest lists them. So a copy that stops at any point leaves an intact
 //! backup, which the next copy continues, from any node.
 //!
-//! This file has the steps of a copy. `head` loads and saves the head of the manifest, `batches`
-//! copies the batches of the log, and `checkpoints` its checkpoints. `lease` keeps clones out,
-//! and `slots` limits the uploads that run at the same time.
+//! This file has the steps of a copy. `head` loads and saves the head of the manifest, which is the
+//! object `manifest.json`. `batches` copies the batches of the log, and `checkpoints` its
+//! checkpoints. `lease` keeps out a server that runs on a copy of this one's disk, and `slots`
+//! limits the uploads that run at the same time.
+//!
+//! A span is a part of the log that the backup has without gaps. The horizon of a compacted object
+//! is the LSN of the checkpoint that decided which of its records were dead. A restore cannot
+//! rebuild the state from such an object, so it needs that checkpoint or a later one.
 //!
 //! Invariants, with their tests in tests/backup.rs
 //!  COPY-1. A backup never holds batches of two logs or lineages: the manifest is replaced only if
@@ -19,9 +24,11 @@
 //!          Test: `a_backup_keeps_what_the_log_has_lost`.
 //!  COPY-5. A copy that adds compacted objects also adds a checkpoint at or after their horizon, or
 //!          fails. Test: `a_copy_through_gaps_brings_its_checkpoint` in tests/backup_compaction.rs.
-//!  COPY-6. No replay can check that checkpoint, so it is the one that the log has checked itself.
+//!  COPY-6. Replaying compacted objects cannot verify that checkpoint. So the copier takes the one
+//!          by which the log was compacted, which the log verified before.
 //!          Test: `a_checkpoint_behind_gaps_is_checked` in tests/backup_compaction.rs.
-//!  COPY-7. A copy that fails deletes its objects if an erasure may have passed them meanwhile.
+//!  COPY-7. A copy that fails deletes those of its uploads that can never be listed. They may have
+//!          arrived after an erasure cleaned the store, and hold erased records.
 //!          Test: `a_late_copy_leaves_no_erased_text` in tests/backup_compaction.rs.
 
 mod batches;
@@ -113,7 +120,8 @@ impl Copied {
 pub struct Copier {
     store: Arc<dyn Store>,
     upload_limit: UploadLimit,
-    /// The nice value of an upload that is all that the backup lacks. `None` to leave it alone.
+    /// The CPU priority (nice value) of the upload thread when the backup lacks only one object, so
+    /// that there is no hurry. `None` keeps the priority.
     unhurried_nice: Option<i32>,
     compression: Compression,
     /// `None` until the manifest is loaded, and after an attempt has failed.
@@ -229,8 +237,8 @@ impl Copier {
         self.head_bytes
     }
 
-    /// Until when the backup of this log was complete when this copier first read it. Later values
-    /// may come from a clone.
+    /// The manifest's `complete_ms` when this copier first read it: the backup had every record
+    /// before that time. Later values may have been written by a clone of this server.
     pub fn found_complete_ms(&self) -> Option<u64> {
         self.found_complete_ms
     }
@@ -302,7 +310,7 @@ impl Copier {
                     }
                 }
                 Err(error) => {
-                    // COPY-7. After an error, the next prune or erasure deletes them.
+                    // COPY-7. If this fails, the next prune or erasure deletes the uploads.
                     let _ = delete_late_uploads(&*self.store, uploaded);
                     error
                 }

@@ -1,5 +1,10 @@
-//! Deletes the objects of a backup. Every deletion passes through [`Deleter::delete`], but for the
-//! two files that a full disk costs: the reserve and the spare copy of the manifest.
+//! Deletes the objects of a backup, after checking that the manifest does not list them.
+//!
+//! Every deletion passes through [`Deleter::delete`], except for two files that are given up to
+//! free space on a full disk: the reserve and the spare copy of the manifest.
+//!
+//! The head is `manifest.json`. The manifest's older entries are in pages, which are separate
+//! objects. A page is abridged if only a few of its entries are in memory.
 //!
 //! Invariants
 //!  BACKUPDELETE-1. Nothing is deleted that the stored manifest lists, as this process has last

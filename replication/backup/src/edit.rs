@@ -1,7 +1,11 @@
 //! Changes the manifest of a backup while a copier may extend the backup.
 //!
-//! Nobody holds a lock for longer than one write. Each change is applied to the newest manifest,
-//! and stored by compare-and-swap. A copier then finds its own version outdated, and reloads it.
+//! Nobody holds a lock for longer than one write. Each change, or edit, is applied to the newest
+//! manifest, and stored by compare-and-swap. A copier then finds its own version outdated, and
+//! reloads it. Both manifests are written: `manifest.json` and its spare copy.
+//!
+//! An edit works on an outline: the manifest without the entries of most old objects. These stay in
+//! pages, which are separate objects.
 //!
 //! Invariants
 //!  EDIT-1. An object is deleted only after both manifests have stopped listing it. An edit gets
@@ -38,7 +42,7 @@ type Apply<'a> = dyn Fn(&mut Manifest) -> Result<(), BackupError> + 'a;
 pub(super) struct Change<'a> {
     /// The objects with these records may change, or become the first ones of their span.
     lsns: Vec<Lsn>,
-    /// Gets a sparse manifest that has those objects.
+    /// Makes the change. Its manifest has the entries of those objects, but may lack others.
     apply: Box<Apply<'a>>,
 }
 
@@ -134,7 +138,8 @@ impl Unlisted {
         }
     }
 
-    /// Stores the names in removal lists, and returns the entries for [`Manifest::removed`].
+    /// Stores the names in removal lists, which are objects with names that wait for deletion.
+    /// Returns the entries for [`Manifest::removed`].
     fn fold(
         &self,
         store: &dyn Store,

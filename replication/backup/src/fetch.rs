@@ -1,4 +1,7 @@
 //! Reads the objects and the manifest of a backup, and verifies their checksums.
+//!
+//! An outline is the manifest as it is held in memory, without the entries of most old objects.
+//! Those are in pages, which are separate objects.
 
 use std::io::{self, Cursor, Read};
 
@@ -74,7 +77,7 @@ fn is_damage(error: &BackupError) -> bool {
 }
 
 /// For a read that the caller can do without. `None` if the object is missing, damaged or refused.
-/// An error that may pass stays an error, because it proves none of these.
+/// A transient error stays an error, because it proves none of these.
 pub(super) fn if_usable<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
         Ok(value) => Ok(Some(value)),

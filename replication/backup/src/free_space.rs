@@ -1,13 +1,14 @@
 //! Lets a prune or an erasure work in a backup whose disk or bucket is full.
 //!
 //! Both have to write before they free anything: a manifest, and the compacted form of an object.
-//! So a copier keeps a reserve beside its objects ([`Uploader`]). If a write finds no space, a
-//! [`SpaceMaker`] deletes what can go without a write, in this order:
+//! So a copier keeps a reserve beside its objects: a file that only takes space ([`Uploader`]). If
+//! a write finds no space, a [`SpaceMaker`] deletes what can go without a write, in this order:
 //!
 //! 1. the reserve;
 //! 2. what failed uploads have left, and replaced objects that wait for their deletion;
 //! 3. for the write of a manifest on a disk, its spare copy;
-//! 4. the objects that the cut removes, although the manifest still lists them.
+//! 4. the objects before the cut, where the prune lets the backup begin, although the manifest
+//!    still lists them.
 //!
 //! A bucket may count its usage late, or keep deleted objects as versions. The write then fails
 //! after all these steps, and a later prune completes the work. So a bucket keeps its spare

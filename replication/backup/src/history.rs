@@ -1,8 +1,9 @@
 //! Reads single streams from the backup of a log, without building that log.
 //!
 //! A *replay* follows the table of streams through the objects, and finds each generation of the
-//! wanted streams. An *extraction* then reads the records of the chosen ones. Both continue after
-//! damage, and report it: the caller decides whether it matters.
+//! wanted streams: a name gets a new one when it is deleted and created again. An *extraction* then
+//! reads the records of the chosen ones. Both continue after damage, and report it: the caller
+//! decides whether it matters.
 //!
 //! Tests: cli/tests/backup/single_streams.rs.
 //!
@@ -118,7 +119,7 @@ impl<'a> LogBackup<'a> {
         self.outline.estimate_bytes(|_, _| true)
     }
 
-    /// Only those of the outline.
+    /// The objects whose entries are in memory. Most old ones are left out.
     fn objects(&self) -> impl DoubleEndedIterator<Item = &Object> {
         self.outline.sparse.spans.iter().flat_map(|span| &span.objects)
     }

@@ -1,4 +1,8 @@
-//! Finds the live records that a backup lacks, because a prune has cut them off.
+//! Finds the live records that a backup lacks, because a prune has removed its oldest part. That
+//! removal is called a cut.
+//!
+//! A plan names the objects and checkpoints that a restore reads. A span is a part of the log that
+//! the backup has without gaps.
 //!
 //! Bounds: a backup that has the first record of its log costs no request. Any other one costs a
 //! checkpoint. Only if a stream may begin before the backup does the search read batches: those

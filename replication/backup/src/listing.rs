@@ -1,4 +1,7 @@
-//! Lists the objects in a store, one *stretch* of segments at a time.
+//! Lists the objects in a store, one *stretch* at a time: a range of segments whose object names
+//! fit into memory.
+//!
+//! An outline is the manifest as it is held in memory, without the entries of most old objects.
 //!
 //! Bounds: the names and the entries of about [`STRETCH_OBJECTS`] objects.
 

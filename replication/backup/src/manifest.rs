@@ -8,7 +8,8 @@
 //! An object may be compressed: it then begins with `CLpk`. The name, length and digest in the
 //! manifest always describe the uncompressed content.
 //!
-//! An object may be compacted: it then lacks records that are dead at its horizon.
+//! An object may be compacted. It then lacks records that are dead in a certain checkpoint, whose
+//! LSN is called the horizon of the object.
 //!
 //! Invariants
 //!  MANIFEST-1. For any input, decoding returns either an error or a manifest whose objects are

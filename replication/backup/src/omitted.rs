@@ -37,8 +37,8 @@ use super::outline::Outline;
 use super::pages::{describe_object, read_head, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
-/// A prune stores the manifest within this time after it has dated its removals, and a server after
-/// it has dated its lease.
+/// The longest time from the timestamp that a writer puts into the manifest to the write itself. A
+/// prune dates its removals, and a server its lease.
 const EDIT_MS_MAX: u64 = 60_000;
 /// A leader that stops can store the manifest this long before its successor lists an upload.
 const HANDOVER_MS: u64 = 1000;

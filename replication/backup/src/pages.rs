@@ -1,5 +1,9 @@
-//! Reads the outlines of manifests. `writing` moves entries into pages, `removal` deletes pages,
-//! `salvage` does without lost ones, and `tail` reads only those after a cursor.
+//! Reads a manifest from the store: its head, which is `manifest.json`, and its pages, which are
+//! separate objects with the older entries. The result is an outline, in which most pages of
+//! objects are abridged to a few entries.
+//!
+//! `writing` moves entries into pages, `removal` deletes pages, `salvage` does without lost ones,
+//! and `tail` reads only those after a cursor.
 //!
 //! Invariants, with their tests in pages/tests.rs
 //!  BACKUPPAGE-1. A page is stored before a head lists it, and never changes.

@@ -56,8 +56,9 @@ pub(super) fn try_each<T: Sync, E: Send>(
     in_order(store.requests_max(), items, request, |results| results.collect())
 }
 
-/// Like [`in_order`], for a test that lets the caller skip its own look at an item. No item passes
-/// if `width` is 1, because the test would then save no time.
+/// Like [`in_order`], for a quick check in parallel: the caller may skip each item that `passes`,
+/// and examines the others itself. With a `width` of 1 the check would save no time, so it is not
+/// run, and no item passes.
 pub(super) fn screen<T: Sync, X>(
     width: usize,
     items: &[T],

@@ -1,6 +1,11 @@
 //! Decides which objects a restore reads, and which objects pruning may delete. Pure: no I/O.
 //!
-//! Only the backup of an embedder has a `cell`, which distinguishes it from that of a server.
+//! A span is a part of the log that the backup has without gaps. A cut removes the oldest part of a
+//! backup. The horizon of a compacted object is the LSN of the checkpoint that decided which of its
+//! records were dead.
+//!
+//! Only the backup of an embedded log has a `cell`, the program's metadata. That distinguishes it
+//! from the backup of a server.
 //!
 //! Invariants
 //!  RESTOREPLAN-1. A plan has all records from its start to its end, and a checkpoint of the log's

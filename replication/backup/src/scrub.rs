@@ -15,7 +15,7 @@
 //!      of older versions, see `repair`.
 //!  BACKUPSCRUB-3. The read-back reads no old object, and of the pages only the newest.
 //!      Test: `each_object_is_read_back_once`.
-//!  BACKUPSCRUB-4. An error that may pass is not recorded as damage, and causes no repair.
+//!  BACKUPSCRUB-4. An error that may be transient is not recorded as damage, and causes no repair.
 //!      Test: `a_passing_error_is_no_damage`.
 //!
 //! Bounds: the checkpoints, the entries and names of one stretch of the listing, and a few objects.
@@ -131,7 +131,7 @@ impl<'a> Round<'a> {
             let had_more_damage = self.state.has_more_damage;
             let unnamed = self.state.unnamed;
             if begins_pass || !reads || self.state.listing_finds_unnamed() {
-                // What has found this damage finds it again.
+                // Forget the damage beyond `DAMAGED_MAX`: this listing or pass finds it again.
                 self.state.has_more_damage = false;
                 self.state.unnamed = None;
             }

@@ -1,5 +1,6 @@
-//! Checks the checkpoint by which a backup is compacted: replays the objects before it, and
-//! compares the two tables of streams.
+//! Verifies the checkpoint that decides which records a compaction removes from a backup. It
+//! replays the records before the checkpoint, and compares the resulting table of streams with the
+//! one in the checkpoint.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
@@ -53,8 +54,9 @@ pub(super) fn check_checkpoint(
     Err(BackupError::TableDiffers(lsn))
 }
 
-/// The earliest table from `start_lsn` on. `None` if the checkpoint at `lsn` is the earliest, so
-/// that nothing can check it.
+/// The table of streams at which the replay begins: that of an empty log, or that of the first
+/// checkpoint from `start_lsn` on. `None` if there is no such checkpoint before the one at `lsn`,
+/// which then cannot be checked.
 fn table_from(
     store: &dyn Store,
     span: &Span,

@@ -4,6 +4,9 @@
 //! A running copy also has objects that are not listed yet. So only those in the settled part are
 //! deleted: before the oldest checkpoint, where no copy adds anything.
 //!
+//! The horizon of a compacted object is the LSN of the checkpoint that decided which of its records
+//! were dead.
+//!
 //! Invariants
 //!  UNLISTED-1. An object that another process may be about to list stays.
 //!              Test: `an_erasure_deletes_unlisted_objects` in tests/backup_compaction.rs.
@@ -77,8 +80,8 @@ pub(crate) fn delete_late_uploads(
     Settled { manifest, horizon_lsn, last_segment }.delete_unlisted(store, names, &|_, _| Ok(true))
 }
 
-/// Whether one of `names` precedes the newest checkpoint or the newest segment. The entries of the
-/// head suffice for this, so a copy that loses a race at the end of the log reads no page.
+/// Whether one of `names` precedes the newest checkpoint or the newest segment. `manifest.json`
+/// alone tells that, so a copy that loses a race at the end of the log reads no older entries.
 fn may_be_settled(recent: &Manifest, names: &[String]) -> bool {
     let Some(span) = recent.spans.last() else { return false };
     let checkpoints = recent.spans.iter().flat_map(|span| &span.checkpoints);

@@ -1,9 +1,13 @@
 //! Loads and saves the head of the manifest, and decides how often.
 //!
+//! The head is `manifest.json`. A save moves its older entries into pages, which are separate
+//! objects, so that the head stays small.
+//!
 //! Invariants
 //!  COPY-8. Pages only make a save cheaper, so a save goes on without them.
 //!          Test: `the_copy_goes_on_without_pages` in pages/tests.rs.
-//!  COPY-9. A pause exceeds the interval by at most [`PAUSE_EXTENSION_MAX`].
+//!  COPY-9. The pause between two copies exceeds the configured interval by at most
+//!          [`PAUSE_EXTENSION_MAX`].
 //!          Test: `a_stall_does_not_count_as_cost`.
 
 use std::time::{Duration, Instant};

@@ -1,9 +1,10 @@
 //! Keeps a clone of a server from taking over its backup.
 //!
-//! A clone has the same log as its original, so whichever of them copied a new record first would
-//! own the backup. A server therefore puts a [`Lease`] into each manifest that it saves. It
-//! continues a backup at once if the lease is its own, that of a node of its cluster, or given up.
-//! The writer of any other lease has crashed or still runs, and only time tells which.
+//! A clone is a server that runs on a copy of another one's disk. It has the same log as its
+//! original, so whichever of them copied a new record first would own the backup. A server
+//! therefore puts a [`Lease`] into each manifest that it saves. It continues a backup at once if
+//! the lease is its own, that of a node of its cluster, or given up. Any other lease is foreign:
+//! its writer has crashed or still runs, and only time tells which.
 //!
 //! Invariants, with their tests below
 //!  LEASE-1. A server changes nothing in a backup until a foreign lease has expired.
@@ -22,7 +23,7 @@ use crate::BackupError;
 use crate::manifest::Lease;
 use crate::source::Source;
 
-/// What a lease allows for the requests of one copy, besides the pauses between two saves.
+/// The time that a lease includes for the requests of one copy, besides the pause between saves.
 const COPY_TIME: Duration = Duration::from_secs(10);
 /// A lease that has expired this long ago by the wall clock needs no watching.
 const CLOCK_SKEW_MS_MAX: u64 = 300_000;

@@ -35,7 +35,7 @@ struct Usage {
 #[derive(Debug)]
 pub(super) struct UploadLimit {
     slots: UploadSlots,
-    /// What the link to the store carries, as far as the last uploads show.
+    /// How many uploads at a time the link to the store carries, judging by the last ones.
     window: usize,
     /// The number of slots that this copier occupies.
     held: usize,

@@ -1,5 +1,8 @@
-//! Visits the batches of a backup in the order of the log, across its spans, and tells of the
-//! records between them that the backup lacks.
+//! Visits the batches of a backup in the order of the log, and reports the ranges of records that
+//! are absent or damaged between them.
+//!
+//! An outline is the manifest as it is held in memory, without the entries of most old objects.
+//! Those are read one page at a time.
 //!
 //! Invariant PIECES-1. The visited pieces cover the requested LSNs without a gap.
 //!
@@ -52,7 +55,8 @@ impl Walk<'_> {
         self.skip_to(self.lsns.end, UnseenCause::Gap)
     }
 
-    /// Returns the present outline if a copier or a prune has replaced an object or a page.
+    /// Visits the wanted objects of `outline`. If a copier or a prune has replaced an object or a
+    /// page meanwhile, stops and returns the new outline to continue with.
     fn visit_outline(
         &mut self,
         outline: &Outline,

@@ -1,11 +1,11 @@
 //! The *head* of a manifest: the content of `manifest.json`. No I/O.
 //!
-//! The oldest objects, checkpoints and epochs of each span are in *pages*, which the head only
-//! names.
+//! A span is a part of the log that the backup has without gaps. The entries of its oldest objects,
+//! checkpoints and epochs are in *pages*: separate objects, which the head only names.
 //!
 //! Invariants
-//!  HEAD-1. The head keeps the newest entry of each list, and all objects that a new one can
-//!          absorb. So a copier needs no page to continue the backup.
+//!  HEAD-1. The head keeps the newest entry of each list, and all objects that a copier may still
+//!          merge into a new one. So a copier needs no page to continue the backup.
 //!          Test: `a_round_writes_and_reads_little` in pages/tests.rs.
 
 use std::fmt;
@@ -25,7 +25,7 @@ const PAGE_DIGEST_DIGITS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// The number of edits. A copier does not change it.
+    /// How often a prune or an erasure has changed the manifest. A copier does not change it.
     pub(crate) generation: u64,
     /// The manifest without the entries that are in pages.
     pub(crate) recent: Manifest,
@@ -33,7 +33,8 @@ pub(crate) struct Head {
     pub(crate) pages: Vec<SpanPages>,
     /// `None` if no server has written the backup, or an older version has replaced the manifest.
     pub(crate) lease: Option<Lease>,
-    /// An older version ignores these notes, and drops them if it replaces the manifest.
+    /// The periods in which records were dated ahead of the clock. An older version ignores them,
+    /// and drops them if it replaces the manifest.
     pub(crate) dates_ahead: NotedDates,
 }
 

@@ -1,4 +1,9 @@
-//! What an outline keeps of a page of objects.
+//! Summarizes one page of the manifest, so that its entries need not stay in memory.
+//!
+//! A page is a stored list of older objects. The summary keeps their number, size and times, and
+//! the few entries, called landmarks, that tell to which points the backup can be restored. The
+//! horizon of a compacted object is the LSN of the checkpoint that decided which of its records
+//! were dead.
 
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,11 @@
-//! Deletes pages, and keeps the names that wait for deletion out of the head.
+//! Deletes the pages of a manifest, and keeps the names that wait for deletion out of its head.
 //!
-//! A copier replaces about one object in each round, so hundreds of names wait at any time. A
-//! *removal list* takes the place of several of them in [`Manifest::removed`].
+//! The head is `manifest.json`, and pages are separate objects with its older entries. An edit is a
+//! change by a prune or an erasure. Each edit starts a new generation of the head.
+//!
+//! A copier replaces about one object in each copy, so hundreds of names wait at any time. A
+//! *removal list* is an object with several of them, and takes their place in
+//! [`Manifest::removed`].
 //!
 //! Invariants
 //!  BACKUPPAGE-4. A head lists only pages of its own generation, and pages of the head that it

@@ -1,4 +1,5 @@
-//! Reads a manifest that has lost both copies of a page, for a restore that salvages.
+//! Reads a manifest that has lost both copies of a page, for a restore that salvages. A page is an
+//! object with older entries of the manifest. The newest ones are in its head, `manifest.json`.
 //!
 //! The entries of objects are rebuilt from the objects themselves. Those of checkpoints and epochs
 //! are left out: the head has the newest checkpoint, and without the entry of an epoch, the

@@ -1,9 +1,10 @@
-//! Moves the finished entries of a head into pages.
+//! Moves the older entries of a manifest out of its head, `manifest.json`, into separate objects
+//! called pages. An entry is finished, and may move, once a copier no longer needs it (HEAD-1).
 //!
 //! New pages are small, so that the head stays small. They are merged in two steps, so that a
 //! reader needs few requests. A copier thus writes an entry into about three pages.
 //!
-//! Crash: leaves pages that no head lists. An edit deletes them.
+//! Crash: leaves pages that no head lists. The next edit, by a prune or an erasure, deletes them.
 
 use std::collections::BTreeMap;
 

@@ -55,7 +55,7 @@ pub(super) struct Builder<'a> {
 
 /// The result of a build.
 pub(super) enum Built {
-    /// The log is complete. `is_packed` tells whether the layout has made it pack segments.
+    /// The log is complete. `is_packed` tells whether segments were compressed to save space.
     Done { is_packed: bool, survey: Box<Survey> },
     /// An earlier build has left a log with another start or other gaps, which cannot be continued.
     Misfit,
@@ -153,8 +153,8 @@ impl<'a> Builder<'a> {
         self.plan.objects.partition_point(|object| disk_order(object.end) <= disk_order(position))
     }
 
-    /// If the log gets compacted batches, makes the oldest intact checkpoint that covers them its
-    /// horizon (RESTORE-6).
+    /// If the log gets compacted batches, installs the oldest intact checkpoint that covers them.
+    /// No state can be rebuilt from such batches, so the log needs it (RESTORE-6).
     fn install_horizon(&self, replica: &Replica) -> Result<(), RestoreError> {
         let horizon_lsn = match &self.job.thinning {
             Some(thinning) if thinning.compaction.is_some() => thinning.checkpoint_lsn,

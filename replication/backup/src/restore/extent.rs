@@ -1,4 +1,4 @@
-//! What a restore would build, without building it.
+//! Computes which records a restore would give each log, without building the logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

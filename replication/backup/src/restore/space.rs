@@ -46,7 +46,7 @@ struct Estimate {
     least_bytes: u64,
 }
 
-/// An object that stands for `bytes` of the objects to restore.
+/// An object of the sample. It represents `bytes` of the objects to restore.
 struct Probe<'a> {
     job: &'a Job<'a>,
     object: &'a Object,

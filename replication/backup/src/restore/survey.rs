@@ -1,6 +1,5 @@
-//! Learns what a restore must know about a log from the batches that it writes: the lost records,
-//! and the state of the streams. Otherwise it would read the log again, from its newest checkpoint
-//! on for each question about streams.
+//! Collects facts about a restored log while its batches are written: which records are lost, and
+//! the state of the streams. Otherwise the restore would have to read the finished log again.
 //!
 //! Invariants, with their tests in tests/backup_compaction/surveying.rs
 //!  SURVEY-1. A restore reports every lost range of its log, also one that the source already had,
@@ -23,7 +22,8 @@ use crate::BackupError;
 use crate::elements::ElementCursor;
 use crate::fetch::{if_usable, read_checkpoint};
 
-/// What is `None` has to be read from the finished log. The default knows nothing.
+/// The facts collected so far. A field that is `None` has to be read from the finished log. In the
+/// default, all are unknown.
 #[derive(Default)]
 pub(super) struct Survey {
     first_lsn: Lsn,

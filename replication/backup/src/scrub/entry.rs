@@ -50,7 +50,7 @@ impl Entry<'_> {
         matches!(self.origin, Origin::Batches(object) if object.is_compacted())
     }
 
-    /// The latest cursor whose tail has this entry.
+    /// The latest cursor from which a read of the manifest still returns this entry.
     pub(super) fn cursor_before(&self) -> Cursor {
         match self.origin {
             Origin::Batches(Object { start, .. }) => {

@@ -1,7 +1,12 @@
-//! Probes a backup: a quick look at what it can restore, between the listings of the scrub.
+//! Checks quickly what a backup can restore. This probe runs between the scrub's full listings of
+//! the store.
 //!
-//! It checks that the objects at both ends exist. That notices an emptied folder, and a rule of the
-//! store that deletes by age. It changes nothing: the next listing repairs what it finds.
+//! It checks that the oldest and the newest object of the last span exist, and the newest
+//! checkpoint. That notices an emptied folder, and a rule of the store that deletes by age. It
+//! changes nothing: the next listing repairs what it finds.
+//!
+//! A span is a part of the log that the backup has without gaps. The head is `manifest.json`, which
+//! has the newest entries of each span. Older entries are in pages, which are separate objects.
 //!
 //! Invariants, with their tests in scrub/tests/probing.rs
 //!  BACKUPPROBE-1. A probe lists nothing, and downloads no page that the last probe has read. It
@@ -37,11 +42,12 @@ pub struct Point {
 pub struct Findings {
     /// How far the backup reaches.
     pub copied: Copied,
-    /// The LSNs between the spans.
+    /// The records that the backup lacks between its spans.
     pub gaps: Vec<Range<u64>>,
     /// The oldest record of the last span.
     pub start_lsn: u64,
-    /// From here on, each point can be restored. `None` while the last span lacks a checkpoint.
+    /// The earliest point from which on every point can be restored. `None` while the last span
+    /// needs a checkpoint for that, and has none.
     pub first: Option<Point>,
     /// The newest checkpoint of the last span.
     pub checkpoint: Option<Point>,
@@ -77,7 +83,8 @@ struct Pages<'a> {
 }
 
 impl Probe {
-    /// Fails with [`BackupError::Busy`] if another process has changed the backup meanwhile.
+    /// Probes the backup, and looks a second time if something is missing (BACKUPPROBE-2). Fails
+    /// with [`BackupError::Busy`] if another process has changed the backup meanwhile.
     pub fn run(&mut self, store: &dyn Store, lineage_id: u128) -> Result<Findings, BackupError> {
         let first = self.look(store, lineage_id)?;
         if first.missing.is_none() {
@@ -88,6 +95,8 @@ impl Probe {
         if is_settled { Ok(second) } else { Err(BackupError::Busy) }
     }
 
+    /// Reads the manifest once, derives the restorable points of its last span, and checks that the
+    /// objects at both ends of that span exist.
     fn look(&mut self, store: &dyn Store, lineage_id: u128) -> Result<Findings, BackupError> {
         let head = read_head(store, MANIFEST)?;
         if head.recent.lineage_id != lineage_id {
@@ -105,6 +114,9 @@ impl Probe {
         let objects = pages.objects_at_both_ends(span, &paged.objects)?;
         let oldest = objects.first();
         let horizon_lsn = head.last_horizon_lsn().get();
+        // A span that begins with the log's first record, and is not compacted, can be restored to
+        // any point. Any other needs a checkpoint at or after its horizon, which is the LSN up to
+        // which compaction may have removed records.
         let first = if span.start.is_none() && horizon_lsn == 0 {
             let object = objects.iter().find(|object| object.end.lsn > Lsn::FIRST);
             let time_ms =
@@ -215,7 +227,8 @@ fn first_record_ms(
     time_ms
 }
 
-/// Begins with what every restore to the end needs.
+/// The first of these that the store lacks: the newest object, the first part of the newest
+/// checkpoint, and `oldest`. The first two come first, as every restore to the end needs them.
 fn find_missing(
     store: &dyn Store,
     span: &Span,

@@ -1,5 +1,8 @@
 //! What the scrub of a backup has done and found. It is stored in the backup, so that any leader
 //! continues with it.
+//!
+//! A listing compares the names in the store with the manifest. A pass reads all objects. Pages are
+//! the objects that hold the older entries of the manifest.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +37,8 @@ impl ScrubSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScrubState {
-    /// Whether a version with the scrub has created the backup.
+    /// Whether passes run in a bucket without a configured interval. Set if the backup was created
+    /// by a version that has the scrub.
     pub(super) reads_by_default: bool,
     /// The objects up to here were read once, or the current pass reads them.
     pub(super) read_back: Cursor,
@@ -51,7 +55,7 @@ pub struct ScrubState {
     pub(super) unreadable: Option<Unreadable>,
     /// What could not be repaired, by name.
     pub(super) damaged: BTreeMap<String, Damage>,
-    /// Whether `damaged` had no space for an object.
+    /// Whether more objects are damaged than `damaged` may name.
     pub(super) has_more_damage: bool,
     /// Describes those objects. `None` also if an older version has saved the state.
     pub(super) unnamed: Option<Unnamed>,
