@@ -1,9 +1,9 @@
 //! Lets one of two replicas continue alone while the other replica is unavailable.
 //!
-//! This mode needs a register, because both replicas could try to continue. The leader requests an
-//! epoch in which it is the only voter, and the register grants such an epoch to only one of the
-//! two. The other replica cannot lead until it has caught up. Without a register, two replicas wait
-//! for each other, or for an operator.
+//! Both replicas could try to continue, so this mode needs a register: the store that grants each
+//! epoch to one node. The leader requests an epoch in which it is the only voter, and the register
+//! grants such an epoch to only one of the two. The other replica cannot lead until it has caught
+//! up. Without a register, two replicas wait for each other, or for an operator.
 //!
 //! Invariants
 //!

@@ -1,6 +1,9 @@
 //! What a candidate does: it promises itself an epoch, collects votes, fetches the records that it
 //! lacks, and starts the epoch. The `failover` module or an operator decides when a node campaigns.
 //!
+//! To promise an epoch is to vote for its leader, and to refuse all earlier epochs. A set is one
+//! version of the membership. After a change of members, several sets may have to vote.
+//!
 //! Invariant ELECTION-1: an epoch starts only after two conditions hold. A vote quorum of each set
 //! that may have committed records has promised the epoch. And this log contains, on disk, every
 //! record that one of these voters had. Test: `no_promise_is_broken` in `tests/cluster.rs`.

@@ -1,9 +1,9 @@
 //! Decides when a replica campaigns without an operator, and for which epoch.
 //!
 //! A replica whose election timeout has expired checks whether the others have timed out too
-//! (PreVote). If enough agree, it requests the next epoch from the register, and campaigns for it.
-//! A leader steps down when no quorum responds to its heartbeats. To change the members, a leader
-//! requests a new epoch.
+//! (PreVote). If enough agree, it requests the next epoch from the register, the store that grants
+//! each epoch to one node, and campaigns for it. A leader steps down when no quorum responds to its
+//! heartbeats. To change the members, a leader requests a new epoch.
 //!
 //! `election` collects the votes, `coordination` stores the register, `handover` replaces a leader
 //! whose disk is full or slow, `resignation` one that is ahead of full followers, and `timeouts`
@@ -129,8 +129,8 @@ enum Step {
         /// The voters that should lead rather than this one (FAILOVER-7).
         preferred: BTreeSet<NodeId>,
     },
-    /// Enough replicas agree, but may go first: one has more records or a higher priority, or this
-    /// node is impaired.
+    /// Enough replicas agree, but this node lets another one go first: that one has more records or
+    /// a higher priority, or this node cannot serve clients.
     Waiting { until_ms: u64 },
     /// Waits for the register's response to the request with this number.
     AcquiringEpoch { number: u64, until_ms: u64, mode: CampaignMode },

@@ -1,5 +1,6 @@
-//! Starts and drives the replication flows that this node sends: as a leader to every peer, or as a
-//! voter to the candidate that fetches from it. `outbound` holds the state of one flow.
+//! Sends this node's log to its peers: as a leader to every peer, or as a voter to the candidate
+//! that fetches from it. Each such transfer, from one position on, is called a flow. `outbound`
+//! holds the state of one flow.
 //!
 //! A flow starts in three steps. The driver looks up the position where both logs diverge, the node
 //! offers the flow from there, and the peer reports that its log now ends there. Then the node

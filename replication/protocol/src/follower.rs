@@ -3,6 +3,10 @@
 //!
 //! This file ensures that the node accepts nothing from an epoch before its promise (NODE-1), and
 //! records only from the promised leader or, as a candidate, from a voter (NODE-2).
+//!
+//! A flow is the transfer of one node's log to a peer, in order, from one position on. A slice is
+//! the part of it that one message carries. A promise is this node's stored vote: the newest epoch
+//! that it accepts, and that epoch's leader.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;

@@ -1,12 +1,15 @@
 //! Sends a compacted log to a replica that lacks a part of it.
 //!
-//! No state can be rebuilt from a compacted batch. So before a flow sends one, it pauses and asks
-//! for the receiver's horizon. If that is too early, the sender offers a checkpoint. The receiver
-//! fetches it in chunks as for a snapshot (`snapshot_install`), but keeps its log. This can happen
-//! several times in one flow, because the sender may compact meanwhile.
+//! No state can be rebuilt from a compacted batch, so a replica needs a checkpoint that covers it.
+//! The LSN of that checkpoint is the replica's horizon. Before a flow (a transfer of the log) sends
+//! such a batch, it pauses and asks for the receiver's horizon. If that is too early, the sender
+//! offers a checkpoint. The receiver fetches it in chunks as for a snapshot (`snapshot_install`),
+//! but keeps its log. This can happen several times in one flow, because the sender may compact
+//! meanwhile.
 //!
-//! If two logs diverge inside a gap of the sender, only the receiver still knows the LSN and the
-//! checksum there. The sender asks for them, and checks them against the gap.
+//! A gap is a range of batches that compaction has removed. If two logs diverge inside a gap of the
+//! sender, only the receiver still knows the LSN and the checksum there. The sender asks for them,
+//! and checks them against the gap.
 //!
 //! Invariants
 //!
@@ -42,7 +45,7 @@ layout! {
         2 => Horizon {
             /// Number of the flow.
             flow: u64,
-            /// The horizon of the sender; 0 without one.
+            /// The horizon of the node that receives the flow; 0 without one.
             lsn: Lsn,
         },
         /// The receiver should fetch this checkpoint with [`Message::RequestChunk`], and make it
@@ -66,7 +69,8 @@ layout! {
         5 => Position {
             /// Number of the request.
             number: u64,
-            /// The start of the log if no batch of the sender ends at the requested offset.
+            /// The receiver's position at the requested offset. The start of the log if none of its
+            /// batches ends there.
             position: LogPosition,
         },
     }

@@ -1,5 +1,8 @@
 //! The requests that a node sends to the register of epochs, and the register's responses.
 //! `failover` sends them, and `register` decides on them.
+//!
+//! The register is the store that grants each epoch to one node. It also has the sets that must
+//! vote for that node. A set is one version of the membership.
 
 use std::collections::BTreeMap;
 

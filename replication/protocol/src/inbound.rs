@@ -1,5 +1,8 @@
 //! The receiving end of a replication flow. It tracks positions; the log itself checks the bytes.
 //!
+//! A flow is the transfer of one node's log to a peer, in order, from one position on. A slice is
+//! the part of it that one message carries.
+//!
 //! Invariants
 //!
 //! - INBOUND-1. A slice is accepted only if it continues the previous one. Test:

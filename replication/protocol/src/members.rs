@@ -1,6 +1,8 @@
-//! The membership of a cluster. Each set has one directory for each node, and is valid from some
-//! epoch on. A member counts unless it has a *lost directory*, which was restored from an older
-//! copy.
+//! The membership of a cluster: which nodes vote, each with one particular data directory.
+//!
+//! A set is one version of the membership. It is valid from some epoch on. A directory is
+//! identified by its incarnation, a random id. A member counts for quorums unless it has a *lost
+//! directory*, which was restored from an older copy.
 //!
 //! Invariants
 //!

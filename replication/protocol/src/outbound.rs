@@ -1,6 +1,10 @@
 //! The sending end of a replication flow: the slices in flight to one replica, and what that
 //! replica has acknowledged.
 //!
+//! A flow is the transfer of one node's log to a peer, in order, from one position on. A slice is
+//! the part of it that one message carries. Before a slice of compacted batches, the receiver needs
+//! a checkpoint at or after an LSN that is called their horizon (see `gaps`).
+//!
 //! Invariants
 //!
 //! - OUTBOUND-1. At most `window_bytes` are in flight, plus one slice. `handle_sent` asserts it.

@@ -1,4 +1,4 @@
-//! Paces the flows to the followers that commits do not wait for.
+//! Delays records for a few milliseconds on their way to followers that commits do not wait for.
 //!
 //! A *spare follower* had not acknowledged the newest commit when the leader made it. While small
 //! appends follow each other closely, it gets them together, once in `INTERVAL_MS`. That saves
@@ -19,7 +19,8 @@ use super::node_id::NodeId;
 
 /// The first append after this time goes to all followers at once.
 const INTERVAL_MS: u64 = 5;
-/// A little longer, so that usually an append ends the wait, and all followers compete for it.
+/// The longest delay of a record. It exceeds `INTERVAL_MS`, so that usually the next append ends
+/// the wait. That append goes to all followers at once, and the fastest ones commit it.
 const HOLD_MS_MAX: u64 = INTERVAL_MS + 2;
 /// A write of this size gains little from growing further.
 const HELD_BYTES_MAX: u64 = 512 << 10;

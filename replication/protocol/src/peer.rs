@@ -29,7 +29,7 @@ pub(super) struct Peer {
     pub(super) is_foreign: bool,
     /// The `commit_lsn` of this node when the peer connected.
     pub(super) connected_lsn: Lsn,
-    /// The start of the peer's log in its last answer to a question.
+    /// The first LSN of the peer's log, from its last answer to a `Message::Question`.
     pub(super) answered_first_lsn: Lsn,
     /// How often this node has asked the peer to resume a checkpoint since the last chunk.
     pub(super) resume_requests: u32,

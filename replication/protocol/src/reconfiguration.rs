@@ -1,5 +1,8 @@
 //! Decides which membership change a leader should make next. `failover` requests the epoch
 //! for the change from the register, and `election` campaigns for it.
+//!
+//! A set is one version of the membership. It names the data directory of each member, so a node
+//! that returns with a wiped disk votes only after a new set has admitted it.
 
 use std::collections::BTreeMap;
 

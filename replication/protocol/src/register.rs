@@ -1,5 +1,8 @@
-//! The content of the register: which node leads which epoch, and the sets that must vote.
-//! `coordination` stores it.
+//! Decides the requests to the register, the store that grants each epoch to one node. The register
+//! holds the newest epoch, its leader, and the sets that must vote. `coordination` stores it.
+//!
+//! A set is one version of the membership. An epoch is active once its leader has committed a
+//! batch, and has recorded that here.
 //!
 //! Invariants
 //!

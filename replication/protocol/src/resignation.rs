@@ -20,8 +20,8 @@ use super::node::Node;
 
 /// The followers get this long to find space for the leader's records.
 const PATIENCE_MS: u64 = 3000;
-/// The same before a leader's first commit, when its records may have been acknowledged below
-/// quorum by an earlier leader. Its own election could already have discarded those.
+/// The same before a leader's first commit. It is longer, because an earlier leader may have
+/// acknowledged these records below `quorum`. An election may discard such records anyway.
 const NEW_LEADER_PATIENCE_MS: u64 = 10_000;
 /// The others get this long to elect a successor.
 const ABSTENTION_MS: u64 = 15_000;

@@ -4,6 +4,9 @@
 //! A deletion takes effect only after all records before it. So a leader must not accept records
 //! that no quorum can store. Safety does not depend on the reports.
 //!
+//! Replicas allocate the file of a segment before they write to it. A leader announces the number
+//! and the length of its next segment, because each follower needs a file of that same length.
+//!
 //! Invariants
 //!
 //! - CAPACITY-1. Records are refused only because of full disks. For a follower that lags, they
@@ -43,9 +46,10 @@ layout! {
         /// The length of the file of `room.allocated_segment`; 0 if that segment is in use. `None`
         /// without a limit.
         pub allocated_bytes: Option<u64>,
-        /// If the disk is full: the longest file that it may still hold for the following segment.
+        /// If the disk is full: the greatest length that may still fit for the segment after
+        /// `room.allocated_segment`.
         pub next_bytes_max: u64,
-        /// Set by a leader, while a peer reports a limit.
+        /// The sender's next segment, if it leads and a peer reports a limit.
         pub announcement: Option<Announcement>,
     }
 }
@@ -83,7 +87,7 @@ impl RoomReport {
         Room { is_full: room.is_full && !may_hold, ..room }
     }
 
-    /// The longest file that this replica may hold for the leader's next segment.
+    /// The greatest length of the leader's next segment that may fit on this replica's disk.
     fn bytes_max_for(&self, next: Announcement) -> u64 {
         if !self.room.is_full || self.room.allocated_segment >= next.segment {
             return u64::MAX;
@@ -111,7 +115,7 @@ pub struct CapacityLimit {
     pub allocated_segment: u64,
     /// The last segment for which enough followers have capacity.
     pub last_segment: u64,
-    /// The longest file that enough followers may hold for the next segment (CAPACITY-4).
+    /// The greatest length of the next segment that may fit on enough followers (CAPACITY-4).
     pub next_bytes_max: u64,
     /// The nodes whose full disks keep the limit from rising. Empty if it rises by itself.
     pub full_nodes: Vec<NodeId>,

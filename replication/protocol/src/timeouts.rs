@@ -3,6 +3,9 @@
 //!
 //! These timeouts affect only liveness. Safety depends on the lease duration, which never changes.
 //!
+//! The register is the store that grants each epoch to one node. In a PreVote, a node asks whether
+//! the others have timed out too, before it campaigns.
+//!
 //! Invariants
 //!
 //! - TIMEOUTS-1. A node whose peers repeatedly respond late waits long enough for them. Tests:

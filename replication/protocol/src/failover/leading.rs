@@ -1,6 +1,9 @@
 //! What `failover` does while the node leads: it marks the epoch as active in the register, changes
 //! the members, hands over, and decides when the leader steps down. In a cluster of two, it also
 //! decides when the leader continues alone, as the only voter.
+//!
+//! The register is the store that grants each epoch to one node. An epoch is active once its leader
+//! has committed a batch, and has recorded that there.
 
 use std::collections::BTreeMap;
 
