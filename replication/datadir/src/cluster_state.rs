@@ -1,5 +1,6 @@
-//! Encodes the members and their histories (`protocol::rollback_detection`) for the cell of the
-//! superblock.
+//! Encodes the members of a cluster, and what each has promised and acknowledged (its history, see
+//! `protocol::rollback_detection`). A node stores this in the cell, the part of the superblock that
+//! belongs to the application.
 //!
 //! Format, with sizes in bytes: magic (4), then the members in their wire encoding. The history of
 //! each member follows, in the same order: start counter (8), nonce (16), promised epoch (8), the

@@ -1,4 +1,5 @@
-//! Decides whether a time can be mapped to a position in a log.
+//! Detects records that a wrong clock has dated in the future, and decides whether a restore or a
+//! rollback to a time can still find the right position.
 //!
 //! The dates of records never decrease. After a clock was ahead, all records get its last date
 //! until that date has come. They seem to be later than any time in between, whenever they arrived.
@@ -54,7 +55,7 @@ pub struct DoubtfulTime {
 }
 
 impl DatesAhead {
-    /// Whatever is dated ahead of a clock that shows this time.
+    /// Describes all records that are dated later than `now_ms`, by more than `SKEW_MS_MAX`.
     #[must_use]
     pub fn of_clock(now_ms: u64) -> DatesAhead {
         DatesAhead { first_seen_ms: now_ms, last_seen_ms: now_ms, dated_ms: u64::MAX }

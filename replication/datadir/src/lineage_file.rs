@@ -1,4 +1,5 @@
-//! Persists the lineages that a node knows. The file exists only if the log has several lineages.
+//! Persists the lineages that a node knows: the histories of its log, of which a restore, a
+//! rollback or a forced promotion each start one. The file exists only if there are several.
 //!
 //! A separate file is needed because the lineages may not fit in the superblock.
 //!

@@ -1,6 +1,7 @@
 //! Decides which lineage a node with `serve --adopt` joins. No I/O.
 //!
-//! An *open lineage* is one that no operator has given up.
+//! A lineage is one history of a log: a restore, a rollback or a forced promotion starts a new one,
+//! and gives up the old ones. An *open lineage* is one that no operator has given up.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
 //! Encodes and decodes the table of producers, which a checkpoint stores so that retried appends
-//! are still detected after a restart.
+//! are still detected after a restart. A stretch is a series of one producer's records with
+//! consecutive LSNs.
 //!
 //! | field | bytes |
 //! | --- | --- |

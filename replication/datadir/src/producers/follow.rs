@@ -1,4 +1,7 @@
 //! Rebuilds a replica's table of producers from its checkpoints and its log.
+//!
+//! That table recognizes retried appends. Compaction may remove what it is built from, so a replay
+//! cannot begin before the horizon: the LSN of the checkpoint by which the log was compacted.
 
 use std::io::{BufReader, Read};
 use std::sync::Arc;
