@@ -1,4 +1,4 @@
-//! Futures without a type of their own.
+//! Boxed futures, which keep compile times and code size down.
 //!
 //! An `async fn` is compiled again in each crate that polls it, with all that it awaits. So large
 //! futures with many callers come from a function that returns a [`BoxFuture`], and is neither

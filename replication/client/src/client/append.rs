@@ -1,5 +1,8 @@
 //! A single append: its limits and retries. Pipelined appends are in `appender`.
 //!
+//! A producer is an id under which appends get sequence numbers, so that the leader recognizes a
+//! retry. An append is in doubt if an earlier attempt may have been stored.
+//!
 //! Invariants
 //!  CLIENT-APPEND-1. An append with an unknown outcome is retried only with a sequence number.
 //!      Tests: `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`.
@@ -9,8 +12,8 @@
 //!      `numbers_count_on`, `an_append_without_effect_keeps_its_producer`.
 //!  CLIENT-APPEND-4. The first append of a producer is retried only if the servers have not
 //!      forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
-//!  CLIENT-APPEND-5. The announcement of a leader does not turn a refusal into an unknown outcome,
-//!      if the node that got the append before refuses it too. Test:
+//!  CLIENT-APPEND-5. If the client moves an append to a new leader before the old node responds,
+//!      and both refuse it, the caller gets the refusal and not an unknown outcome. Test:
 //!      `a_refusal_stays_final_if_the_leader_is_announced_first`.
 //!  CLIENT-APPEND-6. If an uncommitted append of the client's own producer is lost, the next append
 //!      of that producer fails. Test: `a_gap_is_not_taken_for_a_forgotten_producer`.

@@ -1,6 +1,8 @@
 //! Decides whether, where and when a failed request is retried. No I/O and no clock; the caller
-//! provides random numbers. A *hint* is the address of the presumed leader, which takes precedence
-//! over that order.
+//! provides random numbers.
+//!
+//! A route tries the configured servers in turn. A *hint* is the address of the presumed leader,
+//! which takes precedence over that order.
 //!
 //! Invariants
 //!  RETRY-1. A request that may have been carried out is retried only if it is idempotent. A

@@ -1,4 +1,5 @@
-//! Lists streams at a standby that has lost its leader.
+//! Lists streams at a standby that has lost its leader. A standby is a node that copies the log,
+//! but does not vote.
 
 use cairnlog_engine::streams::StreamInfo;
 use tokio::task::JoinSet;

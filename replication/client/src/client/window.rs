@@ -17,8 +17,8 @@
 //!      be the leader. Test: `only_the_first_moves`.
 //!  WINDOW-6. An append is resent under a new producer only if it was never accepted under the old
 //!      one. Test: `nothing_in_doubt_changes_its_name`.
-//!  WINDOW-7. Appends are withdrawn only if none is in doubt. Test:
-//!      `nothing_in_doubt_is_withdrawn`.
+//!  WINDOW-7. Sent appends are handed back to the task only if no earlier attempt of them may have
+//!      been stored. Test: `nothing_in_doubt_is_withdrawn`.
 //!
 //! Bounds: the appender's budget, whose permits (`G`) an append holds until it has its result.
 

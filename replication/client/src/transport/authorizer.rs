@@ -1,4 +1,5 @@
-//! Applies the rules of `trust` to the connections of an endpoint, in both directions.
+//! Checks the certificate of the other side of each QUIC connection, incoming or outgoing, and
+//! closes the connection when that certificate loses its access. `trust` has the rules.
 //!
 //! Bounds: one task for each open connection.
 

@@ -1,5 +1,5 @@
-//! The hosts for which the certificate of HTTPS and Kafka must stay valid: those that the node
-//! advertises, and those at which clients have reached it with TLS.
+//! Refuses a renewed certificate for HTTPS and Kafka that lacks a host name which clients need: one
+//! that the node advertises, or one at which clients have reached it with TLS.
 //!
 //! Bounds: at most [`USED_HOSTS_MAX`] hosts of clients are remembered, until the process ends.
 
@@ -14,7 +14,7 @@ use super::error::{TransportError, file_error};
 use super::pem::KeyPair;
 use super::validity::{CertificateStatus, now_ms};
 
-/// Only a certificate with a wildcard is valid for more.
+/// The most hosts that are remembered. Only a certificate with a wildcard is valid for more.
 const USED_HOSTS_MAX: usize = 256;
 /// A certificate that expires within this time is replaced whatever hosts the new one has, because
 /// it is about to lock everybody out.

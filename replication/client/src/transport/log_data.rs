@@ -1,4 +1,5 @@
-//! The frames of a data stream. Each is a [`Message::Batches`], whose bytes may be compressed.
+//! Encodes and decodes the frames in which one node sends its log to another. Each is a
+//! [`Message::Batches`], whose bytes may be compressed. Its head is the part before these bytes.
 
 use bytes::Bytes;
 use cairnlog_protocol::message::Message;
@@ -10,7 +11,8 @@ use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 /// The length of a [`Message::Batches`] header: the message kind, and the fields `flow`, `after`,
 /// `end` and `commit_lsn`.
 pub(super) const HEAD_BYTES: usize = 4 + 8 + 2 * 8 + 36 + 8;
-/// The byte of a head that is 1 if the bytes are compressed. It is the highest one of the kind.
+/// The offset in the head of the flag for compressed bytes. It is the highest byte of the message
+/// kind, which is otherwise 0.
 const COMPRESSED_AT: usize = 3;
 
 /// Encodes a [`Message::Batches`] without bytes, followed by `body`. The frame is returned in

@@ -1,6 +1,10 @@
 //! Decides which files in a folder of certificates a process uses, at its start and when they
 //! change.
 //!
+//! The names are the content of `names.toml`, which lists the certificates of nodes and
+//! administrators. A foreign CA is one that `cairnlog cert create` has not made, and which may
+//! therefore also sign for strangers.
+//!
 //! Invariants
 //!  RELOAD-1. A file that would lock the process out is refused, and the previous one stays in use.
 //!      Test: `a_wrong_file_is_refused`.

@@ -1,7 +1,9 @@
 //! The sending half of a connection between nodes.
 //!
-//! Each flow has a number, and a QUIC stream of its own. A flow with a higher number supersedes the
-//! previous one. If the queue is empty and flow control allows it, the caller writes to the stream
+//! A flow is one ordered transfer of data, such as the log from one position on. Each has a number,
+//! and a QUIC stream of its own. A flow with a higher number supersedes the previous one.
+//!
+//! If the queue is empty and QUIC's flow control allows it, the caller writes to the stream
 //! directly, which saves a task switch. Otherwise the data is queued, and the writer's background
 //! task sends it. That task also lets another thread compress the data that needs it.
 //!
@@ -59,7 +61,8 @@ struct WriterState {
 /// Data that waits for the writer's task.
 enum Queued {
     Buffers(Vec<Bytes>),
-    /// It makes the buffers, which takes too long for the thread of the network.
+    /// A function that makes the buffers. It runs in another thread, because it takes too long for
+    /// the thread of the network.
     Work(Box<dyn FnOnce() -> Vec<Bytes> + Send>),
 }
 

@@ -1,5 +1,5 @@
-//! The fields of requests about claims, and their responses. Unlike other JSON requests, these
-//! ignore unknown fields.
+//! The fields of requests about claims, and their responses. A claim reserves records of a stream
+//! for one worker, for a limited time. Unlike other JSON requests, these ignore unknown fields.
 //!
 //! The JSON of a [`Claim`] refuses unknown fields, so [`HeldClaim`] carries further ones beside it.
 

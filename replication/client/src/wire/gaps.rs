@@ -1,4 +1,5 @@
-//! Reads of a log in which compaction has left gaps, and of a stream with holes.
+//! Tells a reader which records a read has skipped: a gap is a range of LSNs that compaction has
+//! removed from the log, and a hole is a range of offsets without records in a stream.
 //!
 //! A reader of the log sends a `Request::ReadWithGaps`. The responses then have
 //! [whole](super::envelopes::RecordForm::Whole) records, and a *marker* in the place of each gap.

@@ -51,7 +51,8 @@ use super::request::{
 };
 use super::streams::StreamPart;
 
-/// Higher kinds select the format of all responses on a lane, so only its first request has one.
+/// The highest kind of a request that is not the first on its lane. Higher kinds select the format
+/// of all responses on a lane, so only its first request has one.
 const SUBSEQUENT_KIND_MAX: u32 = 43;
 
 layout! {

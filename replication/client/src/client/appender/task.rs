@@ -46,8 +46,9 @@ pub(super) struct AppenderTask {
     submissions: Option<mpsc::UnboundedReceiver<Submission>>,
     results: mpsc::UnboundedSender<AppendResult>,
     lane: Option<Lane>,
-    /// The lane that was left for an announced leader, if it has the only earlier attempt of the
-    /// first append. Its response can still prove that this attempt was not stored.
+    /// The previous lane, which the task left when it learned of a new leader. It is kept if it has
+    /// the only earlier attempt of the first append: its response can still prove that this attempt
+    /// was not stored.
     left_lane: Option<Lane>,
     opening_lane: Option<BoxFuture<'static, Result<Lane, ClientError>>>,
     /// The request for the longest record that the servers accept, which `grouper` needs.
