@@ -44,7 +44,8 @@ pub(crate) struct RepairWorker {
     repair: Option<SegmentRepair>,
     cached: Option<CachedRange>,
     received_checkpoint: Option<CheckpointRepair>,
-    /// The parts so far of the checkpoint by which a full log frees space.
+    /// The bytes received so far of a peer's checkpoint. A follower with a full disk fetches it to
+    /// learn of the deletions that it has no space to receive as records.
     later_checkpoint: Vec<u8>,
     sent_checkpoints: SnapshotSender,
 }

@@ -3,7 +3,7 @@
 //! events, and exits when the event loop ends.
 //!
 //! The node's throttle limits the rate of segment reads, except for peers that a quorum waits for.
-//! Other lookups run at once. If no other read waits, the thread reads the next slice of a flow
+//! Other lookups run at once. If no other read waits, the thread reads the next slice for a peer
 //! ahead, so that disk and network work at the same time.
 //!
 //! Limits: for each peer that catches up, one open segment and one slice that was read ahead. After

@@ -1,4 +1,8 @@
-//! Limits the bytes in flight to a replica that catches up beside appends. The time is passed in.
+//! Limits the bytes in flight to a replica that catches up while clients append. The time is passed
+//! in.
+//!
+//! A flow is one transfer of the log to one peer. It is sent in slices, and its window is the
+//! number of bytes that may be unacknowledged.
 //!
 //! A flow with a large window fills every queue on its way: in the network thread, the network and
 //! the replica's disk. Appends that share one of these queues wait behind it. So the window follows
@@ -28,9 +32,9 @@ struct SentSlice {
     end: SegmentOffset,
     bytes: u64,
     sent_ms: u64,
-    /// What was in flight with it, including itself.
+    /// The unacknowledged bytes when the slice was sent, including its own.
     in_flight_bytes: u64,
-    /// The rate to which the flow gives way at most.
+    /// The lowest rate to which the flow may be slowed in favor of appends.
     bytes_per_second_min: u64,
 }
 

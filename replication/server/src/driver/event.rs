@@ -1,4 +1,8 @@
 //! The events that the event loop receives, and the link through which it sends messages to a peer.
+//!
+//! A flow is one transfer of the log to one peer. Flows, lookups and connections are numbered, so
+//! that the loop recognizes a late event of an earlier one. The register is the store that grants
+//! epochs.
 
 use cairnlog_client::wire::compressed::Part;
 use cairnlog_datadir::storage_error::StorageError;
@@ -22,7 +26,8 @@ use super::storage::{Done, Slice};
 pub(crate) trait Link: Send {
     /// Queues a message. Never blocks.
     fn send(&self, message: Message);
-    /// Queues a [`Message::Batches`] without bytes, as one that has those of `parts`.
+    /// Queues one [`Message::Batches`]. `head` is that message with its field `bytes` left empty,
+    /// and `parts` are sent as the content of that field.
     fn send_batches(&self, head: Message, parts: Vec<Part>);
     /// Ends the connection.
     fn close(&self);
@@ -68,7 +73,7 @@ pub(crate) enum Event {
         /// `None` if no batch ends at the requested offset.
         position: Option<LogPosition>,
     },
-    /// Result of `Lookup::Position` if the offset lies in a gap.
+    /// Result of `Lookup::Position` if the offset lies in a gap that compaction has left.
     GapFound { peer: NodeId, number: u64 },
     /// Result of `Lookup::PositionForSender`.
     OwnPositionFound { peer: NodeId, number: u64, position: Option<LogPosition> },
@@ -100,7 +105,8 @@ pub(crate) enum Event {
         request: ReadRequest,
         /// `None` at the end of the log.
         slice: Option<Slice>,
-        /// If the flow gives way to appends: its lowest rate, in bytes per second.
+        /// The lowest rate, in bytes per second, to which the flow may be slowed in favor of
+        /// appends. `None` if there are no appends to slow it for.
         gives_way_to: Option<u64>,
     },
     /// A read or lookup for a peer has failed.
@@ -138,7 +144,8 @@ pub(crate) enum Event {
     },
     /// An operator wants this node to lead.
     Promote {
-        /// The nodes whose version does not drain on request.
+        /// The nodes of an older release. If one of them leads, it does not pause its appends to
+        /// let this node catch up first.
         older_nodes: Vec<NodeId>,
         /// Receives the epoch, or the reason why the node did not become leader.
         response: oneshot::Sender<Result<Epoch, String>>,

@@ -4,7 +4,8 @@
 //! replica that keeps up follows the appends, and says nothing about its link or disk. So the rate
 //! is measured only since it fell behind: from then on, it has always had records to store.
 //!
-//! Times are milliseconds of the event loop's clock. Positions are bytes from the start of the log.
+//! A flow is one transfer of the log to one peer. Times are milliseconds of the event loop's clock.
+//! Positions are bytes from the start of the log.
 
 use super::node_status::IN_SYNC_MS;
 
@@ -117,7 +118,8 @@ impl Lag {
         self.reached_ms.is_some() && self.waited_ms() < IN_SYNC_MS
     }
 
-    /// The time until the replica is in sync, while appends continue. `None` if it does not gain.
+    /// The time until the replica is in sync, while appends continue. `None` if its lag does not
+    /// shrink.
     pub(super) fn catch_up_ms(&self) -> Option<u64> {
         if self.is_in_sync() {
             return Some(0);

@@ -1,7 +1,8 @@
 //! Decides which writes may be compressed on their way to the followers, and lets the followers
 //! share the result. No I/O or clock.
 //!
-//! Bounds: the compressed forms of [`KEPT_BYTES_MAX`], until the second sweep.
+//! Bounds: compressed copies are kept for at most [`KEPT_BYTES_MAX`] of writes. The second call of
+//! `sweep` after a write drops its copy.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -9,18 +10,19 @@ use std::ops::RangeInclusive;
 use cairnlog_client::wire::compressed::{Compression, SharedLz4};
 use cairnlog_engine::replica::LogPosition;
 
-/// A shorter write would gain less than its two trips to other threads cost, so a lone append of
-/// the usual size is sent at once. A longer one would delay its first packet for too long.
+/// The sizes of the writes that may be compressed. For a shorter write, the trip to another thread
+/// and back costs more than compression saves. Compressing a longer one would delay its first
+/// packet for too long.
 const LARGE_BYTES: RangeInclusive<usize> = 64 << 10..=4 << 20;
 /// Enough for a follower that gets its data a few milliseconds later.
 const KEPT_BYTES_MAX: usize = 4 << 20;
-/// After a write that did not shrink, so many are sent without an attempt.
+/// After a write that did not shrink, this many large writes are sent uncompressed.
 const SKIPPED_WRITES: u32 = 32;
 
 struct LargeWrite {
     end: LogPosition,
     bytes: usize,
-    /// `None` if it was skipped.
+    /// The compressed copy that the followers share. `None` if the write is sent uncompressed.
     lz4: Option<SharedLz4>,
     has_seen_sweep: bool,
 }
@@ -34,8 +36,8 @@ pub(super) struct LargeWrites {
 }
 
 impl LargeWrites {
-    /// How to compress the data of this length before `end`. That position includes the checksum of
-    /// its last batch, so the data of another leader is never taken for the same.
+    /// How to compress the write that is `bytes` long and ends at `end`. That position includes the
+    /// checksum of its last batch, so the data of another leader is never taken for the same.
     pub(super) fn compression_of(&mut self, end: LogPosition, bytes: usize) -> Compression {
         if !LARGE_BYTES.contains(&bytes) {
             return Compression::None;

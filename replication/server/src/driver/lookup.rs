@@ -1,5 +1,8 @@
 //! Runs a [`Lookup`] on the log, and turns its result into an event. The catch-up thread and the
 //! simulator share this code.
+//!
+//! A lookup is a request of the protocol that needs the disk, mostly a read for a peer. A flow is
+//! one transfer of the log to one peer.
 
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::{LogPosition, Replica};

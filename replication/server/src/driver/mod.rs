@@ -1,6 +1,9 @@
 //! Runs a node: passes events to the state machines in `protocol`, and carries out their actions on
 //! disk, network and clock.
 //!
+//! In this folder, a flow is one transfer of the log to one peer, and a slice is the bytes of one
+//! of its messages. The register is the store that grants epochs.
+//!
 //! - `node_loop` is the event loop, without threads, sockets and clock. On a server, `event_loop`
 //!   runs it with a `clock`. In tests, the simulated cluster in `sim` runs it.
 //! - A server creates the loop from a `setup`, and controls it through a `handle`. The loop's

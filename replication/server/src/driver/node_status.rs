@@ -54,7 +54,8 @@ pub(crate) struct NodeStatus {
     pub(crate) learners_behind_bytes: BTreeMap<u64, u64>,
     /// For the same nodes: as [`FollowerStatus::catch_up_ms`].
     pub(crate) learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
-    /// For the same nodes: for how long the oldest record that they lack has waited in their flow.
+    /// For the same nodes: how long the oldest record that they lack has waited, at most since the
+    /// present transfer of the log to them began.
     pub(crate) learners_behind_ms: BTreeMap<u64, u64>,
     /// On a leader: the voters that the log should have.
     pub(crate) voters: Option<Voters>,

@@ -44,7 +44,7 @@ pub(super) struct StatusSource {
     /// The other members' progress in that epoch.
     progress: BTreeMap<NodeId, Progress>,
     degradation: Degradation,
-    /// The lag of each replica to which this leader has a flow.
+    /// The lag of each replica to which this leader is sending its log.
     lags: BTreeMap<NodeId, Lag>,
     shared: Option<Shared>,
     /// See [`AckProgress::awaits_members`].

@@ -17,9 +17,10 @@
 const FLOOR_BYTES_PER_SECOND: u64 = 32 << 20;
 /// The read rate beside heavy appends, as a multiple of the append rate.
 const APPEND_RATE_FACTOR: u64 = 2;
-/// That rate falls while appends have less than this part of their recent peak.
+/// The read rate beside heavy appends falls while the append rate is below this percentage of its
+/// recent peak.
 const KEPT_PERCENT_MIN: u64 = 75;
-/// Reads may exceed the capacity by this much, so that they find out if it has grown.
+/// Reads may use this percentage of the measured capacity, so that they find out if it has grown.
 const CAPACITY_PERCENT: u64 = 150;
 /// Reads give way by this many bytes for each byte of [`Appended::work_bytes`]. Appends that
 /// compete with reads show only a part of their demand. And each is received, written, and sent to
@@ -36,7 +37,8 @@ const SAMPLE_US: u64 = 200_000;
 const SAMPLE_US_MAX: u64 = 2_000_000;
 /// At this interval, reads are unlimited for one sample, which measures the capacity again.
 const PROBE_INTERVAL_US: u64 = 10_000_000;
-/// Reads that are late by up to this time make up for it.
+/// If a read begins later than the rate allowed, the next reads may use up to this much of the
+/// unused time.
 const LATENESS_US_MAX: u64 = 10_000;
 
 /// The size of a read beside appends, so that it delays them only briefly.
@@ -180,8 +182,8 @@ impl CatchUpThrottle {
         FLOOR_BYTES_PER_SECOND.max(self.gain.read_rate)
     }
 
-    /// The rate to which a flow may fall in order to keep the queues short for appends. `None`
-    /// without appends.
+    /// The rate to which the transfer to a replica may fall in order to keep the queues short for
+    /// appends. `None` without appends.
     pub(super) fn gives_way_to(&self, now_us: u64) -> Option<u64> {
         let rate = self.fixed_bytes_per_second.unwrap_or_else(|| self.lowest_rate());
         (now_us < self.short_reads_until_us).then_some(rate)

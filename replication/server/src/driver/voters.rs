@@ -37,7 +37,7 @@ pub(crate) enum VoterState {
     Counts {
         drain_ms: u64,
     },
-    /// It has fallen behind, or its flow has just started, and it has stored nothing since.
+    /// It has fallen behind, or has just begun to receive the log, and it has stored nothing since.
     Unmeasured,
     /// It has stored nothing for so long that the level `all` does not wait for it.
     OutOfService,

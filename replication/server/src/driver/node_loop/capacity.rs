@@ -1,6 +1,8 @@
-//! Reports the capacity of this replica to its peers, and limits its log to the capacity of a
-//! quorum. Also passes the length of the next segment between the leader's log and those of its
-//! followers.
+//! Keeps a leader from accepting records for which no quorum has disk space.
+//!
+//! Each replica reports its capacity to its peers: up to which segment its disk can store the log.
+//! The loop limits its own log to the capacity of a quorum. A leader's report also announces the
+//! number and the file length of its next segment, so that the followers prepare the same length.
 //!
 //! Followers keep the limit up to date too, so that it holds from the start of their epoch.
 
@@ -23,7 +25,8 @@ pub(super) struct CapacityReports {
     own: RoomReport,
     /// Whether the operator lets a leader acknowledge records that no quorum stores.
     may_degrade: bool,
-    /// Since when this follower refuses the first records that are not committed.
+    /// Since when this follower refuses records while its leader has committed nothing beyond the
+    /// end of this follower's log. The next commit may then be waiting for this follower.
     refuses_commit_since_ms: Option<u64>,
 }
 
@@ -69,7 +72,7 @@ impl NodeLoop {
         }
     }
 
-    /// Notes since when this follower refuses the first records that are not committed.
+    /// Starts or clears the timer `refuses_commit_since_ms`.
     fn track_refusal_of_commit(&mut self, now_ms: u64) {
         let refuses_commit = self.refusal_pause.is_waiting()
             && self.node.leader().is_some()
@@ -85,7 +88,8 @@ impl NodeLoop {
     /// more segment may suffice for that.
     fn is_needed_for_commit(&self, announced: Option<Announcement>, now_ms: u64) -> bool {
         let Some(since_ms) = self.capacity.refuses_commit_since_ms else { return false };
-        // The announced segment is one after the last that the leader has begun.
+        // The leader writes to the segment before the announced one. If that is two or more after
+        // this follower's segment, one more segment does not reach the leader's end.
         let lacks_more = announced.is_some_and(|next| next.segment > self.durable.segment + 2);
         now_ms >= since_ms + NEEDED_AFTER_MS && !lacks_more
     }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::NodeLoop;
 
-/// Why a promotion beside a running leader has failed.
+/// The error of a promotion that has not caught up with a leader that is still running.
 const NOT_DRAINED: &str = "this node has not caught up with the leader in time, so the leader \
                            continues, and no record is lost. Try again when `cairnlog status` \
                            shows less lag, or choose another node";

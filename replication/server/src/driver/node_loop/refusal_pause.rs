@@ -1,5 +1,6 @@
 //! Delays refusals of a leader's flow while this node's log cannot accept records, for example
-//! because its disk is full.
+//! because its disk is full. A flow is one transfer of the leader's log to this node, and a refusal
+//! is the message that ends it.
 //!
 //! When a follower refuses a flow, the leader resends the same data at once, so immediate refusals
 //! would cause a busy loop. While the refusal is held back, the leader sends no more than its send

@@ -1,4 +1,6 @@
-//! Sends the log to peers.
+//! Sends the log to peers, from the log's buffers in memory or through the catch-up thread.
+//!
+//! A flow is one transfer of the log to one peer. A slice is the bytes of one of its messages.
 
 use bytes::Bytes;
 use cairnlog_client::wire::compressed::{Compression, Part};

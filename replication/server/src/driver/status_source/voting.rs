@@ -29,7 +29,8 @@ pub(super) struct Shared {
 }
 
 impl StatusSource {
-    /// Takes a sample of each flow. This node's log ends at `end`.
+    /// On a leader, measures the lag of each peer that is receiving the log. On any node, notes how
+    /// much of the log another voter has. This node's log ends at `end`.
     pub(in crate::driver) fn measure_lags(&mut self, node: &Node, end: LogPosition, now_ms: u64) {
         // With several members, another voter has each committed record.
         let knows_commit = node.role() == RoleKind::Follower || node.has_committed();
@@ -55,8 +56,8 @@ impl StatusSource {
             {
                 progress.last_caught_up_ms = progress.last_caught_up_ms.max(reached_ms);
             }
-            // A leader that is the only member commits alone, so only an acknowledgement shows
-            // that.
+            // A leader that is the only member commits alone, so only an acknowledgement shows that
+            // another voter has a record.
             if node.members().count() == 1
                 && node.intended_voters().contains(&peer.node)
                 && self.shared.is_none_or(|shared| shared.end_lsn <= acked.lsn)
@@ -67,7 +68,8 @@ impl StatusSource {
         }
     }
 
-    /// The time until a replica is in sync. `None` if it does not gain, or has no flow.
+    /// The time until a replica is in sync. `None` if its lag does not shrink, or it is not
+    /// receiving the log.
     pub(super) fn catch_up_ms(&self, peer: NodeId) -> Option<u64> {
         self.lags.get(&peer)?.catch_up_ms()
     }

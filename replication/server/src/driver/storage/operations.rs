@@ -87,15 +87,16 @@ impl Storage {
         *self.flow_promise.lock() = Some(promised);
     }
 
-    /// Whether a flow has started under the current promise.
+    /// Whether a flow (a transfer of the log to this node) has started under the current promise.
     fn has_started_flow(&self) -> bool {
         let promised = self.metadata.lock().promised;
         *self.flow_promise.lock() == Some(promised)
     }
 
-    /// Notes that an offer starts before committed records. Returns whether it is the first such
-    /// offer of another leader, which may rest on a summary from before the promise. The refusal
-    /// brings that leader a new summary, so only a real conflict comes again.
+    /// Notes that the log has refused to truncate committed records for a sender. Returns true the
+    /// first time under a promise to another node, when this need not be reported: that leader may
+    /// have used an outdated summary of this log. The refusal brings it a new summary, so only a
+    /// real conflict comes again.
     fn note_first_conflict(&self) -> bool {
         let promised = self.metadata.lock().promised;
         let earlier = self.conflict_promise.lock().replace(promised);

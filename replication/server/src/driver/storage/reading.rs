@@ -1,4 +1,4 @@
-//! Reads the log for the replication flows to other nodes.
+//! Reads the log for other nodes. A flow is one transfer of the log to one peer.
 //!
 //! Invariant READING-1: a flow reads the current log, even if the log was truncated since the
 //! flow's last read. Test: `a_stream_notices_a_truncation`.
