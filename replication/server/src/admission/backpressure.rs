@@ -1,7 +1,9 @@
 //! Notices backlogs that grow, and limits the rate of appends while one of them puts data at risk.
 //! No I/O or clock.
 //!
-//! The appends then get two thirds of the rate at which the backlog is worked off, so it shrinks.
+//! A backlog is the bytes that background work has yet to process: parity, packing, or the catch-up
+//! of a follower. While one is a risk, appends get two thirds of the rate at which the backlog is
+//! worked off, so it shrinks.
 //!
 //! Invariants
 //!  BACKPRESSURE-1. The limit changes gradually, and is never below [`FLOOR_BYTES_PER_SECOND`].
@@ -17,7 +19,8 @@ const FLOOR_BYTES_PER_SECOND: u64 = 8 << 20;
 const STEP_DIVISOR: u64 = 4;
 /// A limit that is no longer needed rises, and ends at this multiple of the rate of appends.
 const UNUSED_FACTOR: u64 = 2;
-/// The rate of the work moves to that of a sample by this fraction. Segments end in bursts.
+/// A new sample has a weight of 1 / this number in the average rate of the work. Single samples
+/// vary much, because the work completes whole segments.
 const SMOOTHING_DIVISOR: u64 = 4;
 /// A backlog that limits nothing is reported after this time. Until then, it may be a burst.
 const BURST_MS_MAX: u64 = 60_000;
@@ -26,7 +29,7 @@ const CAUGHT_UP_BYTES: u64 = 64 << 20;
 
 /// An append waits no longer than this, so that it does not time out.
 const DELAY_US_MAX: u64 = 2_000_000;
-/// Appends that are late by up to this time make up for it.
+/// If appends have stayed below the limit, later ones may use up to this much of the unused time.
 const LATENESS_US_MAX: u64 = 10_000;
 
 /// Background work that follows the appends.
@@ -53,7 +56,7 @@ impl Work {
 pub(crate) struct Backlog {
     pub(crate) work: Work,
     pub(crate) waiting_bytes: u64,
-    /// Rises with the work.
+    /// A running total of the bytes that the work has processed.
     pub(crate) done_bytes: u64,
     /// The backlog may grow by this much before the work counts as behind.
     pub(crate) tolerated_bytes: u64,
@@ -96,7 +99,8 @@ impl Trend {
         let growth_bytes = backlog.waiting_bytes - self.lowest_bytes;
         let has_recovered = match backlog.work {
             Work::Parity | Work::Packing => growth_bytes <= backlog.tolerated_bytes / 4,
-            // Otherwise the lag would grow again each time, and the catch-up would never end.
+            // The limit holds until the follower has caught up. If it ended earlier, the lag would
+            // grow again each time, and the catch-up would never end.
             Work::CatchUp(_) => backlog.waiting_bytes < CAUGHT_UP_BYTES,
         };
         if has_recovered {
@@ -115,7 +119,8 @@ impl Trend {
         self.progress_ms.is_some_and(|progress_ms| now_ms < progress_ms + self.last.work.stall_ms())
     }
 
-    /// A follower without progress has another cause than the load, and its own problem.
+    /// Whether the status shows this backlog. It omits a follower without progress: the load is not
+    /// the cause of that, and it is reported as a problem of its own.
     fn is_reported(&self, now_ms: u64) -> bool {
         let is_lasting = self.behind_since_ms.is_some_and(|ms| now_ms >= ms + BURST_MS_MAX);
         let is_stalled_follower =
