@@ -14,7 +14,7 @@ impl NodeStreams {
         Some(Arc::clone(&self.process().ok()?.traffic))
     }
 
-    /// The `max` noisiest clients of this node.
+    /// The `max` clients of this node with the most traffic.
     #[must_use]
     pub fn own_clients(&self, max: usize) -> ClientList {
         let Ok(process) = self.process() else { return ClientList::default() };

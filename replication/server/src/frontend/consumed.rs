@@ -1,4 +1,5 @@
-//! [`ConsumedStreams`], which finds the streams of consumers in all logs.
+//! [`ConsumedStreams`]: lists the streams in which consumers have a position, in all logs, one page
+//! at a time.
 //!
 //! Bounds: one page of descriptions, about 2 MiB.
 

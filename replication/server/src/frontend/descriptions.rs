@@ -21,20 +21,22 @@ use super::log_handle::request_permit;
 use super::node_streams::search_log_of;
 use super::route::{Need, local_log, with_time_limit};
 
-/// Lets [`NodeStreams::look_at_changed`] leave out unchanged streams. The default leaves out none.
+/// What [`NodeStreams::look_at_changed`] remembers from one call to the next, for each log, so that
+/// it can leave out unchanged streams. The default leaves out none.
 #[derive(Debug, Default)]
 pub struct LastLook(BTreeMap<u32, WatchedStreams>);
 
-/// The streams of one log, by their index among the names.
+/// The requested streams that are in one log. An index is a position in the caller's list of names.
 #[derive(Debug, Default)]
 struct WatchedStreams {
     indices: Arc<Vec<usize>>,
-    /// When this node's replica last had all of them.
+    /// The point in the table of streams up to which changes were already taken.
     mark: Option<ChangeMark>,
     index_by_id: HashMap<Lsn, usize>,
 }
 
-/// Results by their index among the names. A result is `None` if the replica cannot decide.
+/// Results by their index among the names. A result is `None` if this node's replica cannot
+/// describe the stream on its own.
 type Found<T> = Vec<(usize, Option<Result<T, ClientError>>)>;
 
 /// What a caller wants to know.
@@ -47,7 +49,7 @@ struct Question<F> {
 }
 
 impl WatchedStreams {
-    /// The indices of the streams that may have changed since the mark, which this moves.
+    /// Returns the indices of the streams that may have changed since `mark`, and advances `mark`.
     fn take_changed(&mut self, streams: &ReplicaStreams) -> Vec<usize> {
         let (ids, mark) = streams.changed_since(self.mark.as_ref());
         self.mark = Some(mark);
@@ -65,7 +67,7 @@ impl WatchedStreams {
 }
 
 impl<F> Question<F> {
-    /// `None` if the replica cannot decide.
+    /// Describes a stream from this node's replica. `None` if the replica alone cannot tell.
     fn describe(
         &self,
         streams: &ReplicaStreams,

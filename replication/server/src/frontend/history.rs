@@ -1,4 +1,8 @@
-//! Gives the positions of a front end's clients their history, and checks such positions.
+//! Creates and checks the positions from which the clients of a front end resume reading.
+//!
+//! A restore, a rollback or a forced promotion starts a new lineage, in which new records get the
+//! LSNs of lost ones. So a position names a lineage besides an LSN. The history of a log lists its
+//! lineages, and shows whether the record before a position has survived.
 //!
 //! A node takes the history of a log from the replica that serves its reads. A witness, and a node
 //! that does not keep up, asks the leader, and keeps the response until it learns of a new lineage.

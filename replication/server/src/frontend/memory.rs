@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 const DEFAULT_CAPACITY_BYTES: usize = 128 << 20;
-/// The most that requests hold which need more memory before they are complete.
+/// The limit for the total memory of the requests that are still arriving, and will need more.
 const PARTIAL_BYTES_MAX: usize = 24 << 20;
 /// How many requests of unknown length may reserve their whole limit in advance.
 const ADVANCES_MAX: usize = 2;

@@ -1,4 +1,5 @@
-//! Deletes a basin with its streams.
+//! Deletes a basin (a group of streams, whose names begin with `BASIN/`) with its streams. The
+//! basin's note is the hidden entry in log 1 that stores its configuration.
 //!
 //! The caller's request does all the work. A task in the background could resume after a rollback,
 //! and delete streams that were created since.

@@ -1,7 +1,8 @@
-//! Basins: creates, lists and configures them. `deletion` deletes them.
+//! Creates, lists and configures basins. `deletion` deletes them.
 //!
-//! Streams can use a basin that was never created. A created basin is a note in log 1 with its
-//! [`BasinConfig`].
+//! A basin is S2's name for a group of streams: those whose names begin with the basin's name and
+//! `/`. Streams can use a basin that was never created. Creating one stores its [`BasinConfig`] in
+//! a note: a named text in a hidden stream of log 1 (see `notes`).
 //!
 //! Invariants
 //!  BASINS-1. Creating, changing or deleting a basin needs the permission for all of its streams.

@@ -1,7 +1,7 @@
 //! Tokens that clients issue, for example an application server for the pages of its users.
 //!
-//! Each is a note in log 1, which expires with the token. An *issuer* is a token of the token file
-//! with `issue = true`.
+//! Each token is stored in a note, which is a named text in a hidden stream of log 1. The note
+//! expires with the token. An *issuer* is a token of the token file with `issue = true`.
 //!
 //! Invariants, with their tests in cli/tests/http/s2/tokens.rs
 //!  ISSUED-1. Only an issuer issues tokens, and it lists and revokes only its own. Test:

@@ -2,8 +2,9 @@
 //! with, takes the checkpoints while this node leads log 1 or the leader does not take them, and
 //! reports each round to the status of the node.
 //!
-//! Bounds: a checkpoint is due only when the records after the last one count as much as that one.
-//! So each record causes at most its own length and one block in checkpoints of a steady state.
+//! Bounds: a checkpoint is due only when the records after the last checkpoint, each with one block
+//! of padding, are at least as large as that checkpoint. So while the state does not grow, each
+//! record causes at most its own length and one block of checkpoint writes.
 
 use std::sync::Arc;
 use std::time::Duration;
