@@ -1,7 +1,8 @@
 //! Pauses the server's `retain_seconds` while the expiry of streams is paused, so that a restored
 //! log keeps its old records. The limits of further logs come from the list of logs instead.
 //!
-//! A log without streams has no pause: resuming it takes an operation, which would raise its level.
+//! In a log without streams, the limit is never paused: resuming would append an operation, which
+//! would raise the log's format level.
 
 use cairnlog_engine::Config;
 use cairnlog_engine::replica::Replica;
@@ -10,7 +11,8 @@ use cairnlog_engine::streams::server::ReplicaStreams;
 /// Keeps the age limit of the engine in step with the table of streams.
 #[derive(Default)]
 pub(super) struct AgeLimit {
-    /// Whether expiry is enabled on this timeline. It then stays so until the log is closed.
+    /// Whether expiry is known to be in effect. It then stays so until the log is closed, and
+    /// `update` has nothing more to do.
     is_final: bool,
 }
 

@@ -15,8 +15,9 @@ use super::error::RequestError;
 use super::peers::Peers;
 use super::requests::json;
 
-/// While a peer does not report these facts, 0.1.5 pages no backup, and omits the history from
-/// event IDs and the epoch from offsets.
+/// The names of the facts (see `peers::facts`) by which a node tells 0.1.5 what it supports. While
+/// a peer does not report them, 0.1.5 pages no backup, and omits the history from event IDs and the
+/// epoch from offsets.
 const ABILITIES: [&str; 3] = ["backup_pages", "checks_history", "checks_epochs"];
 
 /// The facts that 0.1.5 expects of a current node.
@@ -24,14 +25,16 @@ pub(super) fn expected_facts() -> [(String, String); 3] {
     ABILITIES.map(|name| (name.to_owned(), "yes".to_owned()))
 }
 
-/// The peers that do not drain when they lead and a follower requests the leadership.
+/// The peers that run 0.1.5. As leaders, they do not drain: they do not pause their appends so that
+/// a follower that requests the leadership can catch up.
 pub(super) fn nodes_without_drain(peers: &Peers) -> Vec<NodeId> {
     let older = peers.versions().into_iter().filter(|(_, version)| *version == VERSION_MIN);
     older.map(|(node, _)| node).collect()
 }
 
-/// After any final error of `TakeClaim`, `RenewClaim` or `ListPage`, a client of 0.1.5 sends the
-/// predecessor of that request, and reports the second error. So that error must be the real one.
+/// An older form of `TakeClaim`, `RenewClaim` or `ListPage`. After any final error of one of those,
+/// a client of 0.1.5 retries with the older form, and reports the error of that retry. So the node
+/// serves the older form too, in order to return the real error again.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ResentRequest {

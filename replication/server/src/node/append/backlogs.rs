@@ -29,7 +29,7 @@ const USUAL_SEGMENT_BYTES: u64 = 64 << 20;
 /// The backpressure of one log.
 pub(in crate::node) struct Backlogs {
     backpressure: Mutex<Backpressure>,
-    /// Spares an append the lock.
+    /// Whether appends are limited now. While they are not, an append need not take the lock.
     has_limit: AtomicBool,
     began: Instant,
 }

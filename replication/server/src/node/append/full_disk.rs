@@ -1,4 +1,5 @@
-//! Makes space for a change that is meant to free a full disk, or else names the way out.
+//! Handles a deletion or trim that a full disk has refused: makes space for it, or else tells the
+//! client what an operator can do.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,8 +15,8 @@ const WAY_OUT: &str = "the disk is full, and the space that is reserved for this
                        restart the leader, or free other space on the disk";
 
 impl Log {
-    /// Handles the refusal of an append that has found no space. Returns `Ok` if it frees much, and
-    /// has space now.
+    /// Handles the refusal of an append that has found no space. Returns `Ok` if the append would
+    /// free much space, and the log has now made room for it, so that the caller should repeat it.
     pub(super) async fn make_space_or_fail(
         self: &Arc<Self>,
         refusal: Failure,

@@ -49,7 +49,7 @@ impl Survey {
         request: JsonRequest,
     ) -> Result<T, String> {
         if self.log.protocol_status().foreign.contains(&node) {
-            // Its LSNs are those of other records.
+            // On that node, the same LSNs stand for other records.
             return Err("it has another log, or another history of this log".to_owned());
         }
         if !self.log.context.is_connected(node) {

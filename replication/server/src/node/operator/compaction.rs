@@ -87,9 +87,10 @@ impl<'a> Compaction<'a> {
         Ok(nodes)
     }
 
-    /// A backup copies the start of an epoch only when a record follows it. So if the starts of
-    /// epochs have begun a new segment, the backup of an idle log would need the previous one
-    /// forever. An empty erasure is such a record, and removes nothing.
+    /// Appends a record without effect (an empty erasure), if compaction waits for the backup and
+    /// the newest segment has no record yet. That segment then holds only starts of epochs, which a
+    /// backup copies only when a record follows. So the backup of an idle log would need the
+    /// previous segment forever.
     async fn release_segment_held_for_backup(self) {
         let log = self.log;
         let has_no_record = log.replica().newest_segment_lsn() >= log.engine().end_lsn();

@@ -1,5 +1,6 @@
 //! Finds the peers that are connected to this node, but not to each other. They could not elect a
-//! successor together. Each node reports its connections in the fact [`CONNECTED`].
+//! successor together. Each node reports its connections in [`CONNECTED`], one of the name-value
+//! pairs (`facts`) that nodes exchange.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
-//! The history of this node's log, and where a reader from another history resumes.
+//! Derives the history of this node's log, and finds where a reader from another history resumes.
+//!
+//! The history lists the lineages of the log. A restore, a rollback or a forced promotion starts a
+//! new lineage, in which new records get the LSNs of lost ones.
 
 use std::sync::{Arc, OnceLock};
 

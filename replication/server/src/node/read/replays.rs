@@ -1,4 +1,5 @@
-//! Lets the replays of a log take turns, so that they leave processors and permits to live reads.
+//! Lets replays, which are reads far behind the end of the log, take turns. That leaves processors
+//! and permits to the live reads near the end.
 //!
 //! A read first runs without a replay permit. If it finds itself far behind the end of the log, it
 //! reads nothing, gives up its other permits, and waits for a replay permit.

@@ -1,4 +1,5 @@
-//! Drives the cleaner on a leader whose log has streams that keep the last record of each key.
+//! Runs the engine's cleaner on a leader. In the streams that keep only the last record of each
+//! key, a pass of the cleaner finds the superseded records, and this task appends their removal.
 //!
 //! Bounds: the logs of a node take turns, so only one pass has memory at a time.
 //! Threads: a task, whose steps run in blocking threads.
@@ -19,13 +20,15 @@ use crate::node::streams::DueAppend;
 
 /// The longest time for which the task does not notice that it should end.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// A pass whose log takes or commits nothing for this time leaves the permit to other logs.
+/// A pass is abandoned if its log accepts or commits nothing for this time, so that other logs get
+/// their turn.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// The task of the cleaner. Dropping this ends it.
 #[derive(Default)]
 pub(super) struct Cleaning {
-    /// Whether a stream has the option. Retention sets it, so other logs wake no further thread.
+    /// Whether any stream keeps only the last record of each key. The retention job in `upkeep`
+    /// sets this, so a log without such streams needs no task to find out.
     pub(super) is_needed: Arc<AtomicBool>,
     task: Option<JoinHandle<()>>,
 }

@@ -136,7 +136,8 @@ struct Task {
     clock: Clock,
     health: Health,
     age_limit: AgeLimit,
-    /// Whether the directory is known to request no fence for the transactional producers.
+    /// False while the directory may still hold a request to fence Kafka's transactional producers,
+    /// as after a restore from a snapshot of the disk.
     is_fence_settled: bool,
 }
 

@@ -1,7 +1,7 @@
-//! Decides whether a log that does not continue its backup is a fault.
+//! Decides whether to report a divergence: the backup has records that this log does not have.
 //!
 //! A leader that was paused or cut off finds the records of its successor in the backup, before it
-//! learns that it is deposed.
+//! learns that it is deposed. That is no fault of the backup.
 //!
 //! Invariants
 //!  DEPOSED-1. Only a node whose leadership is confirmed reports a divergence.
@@ -15,7 +15,8 @@ use crate::node::Log;
 pub(super) enum Divergence {
     #[default]
     NotFound,
-    /// Another node may have led at this time, which is on the clock of the event loop.
+    /// A divergence was found at `found_ms`, on the clock of the event loop. No quorum has
+    /// confirmed yet that this node still led then.
     Suspected {
         found_ms: u64,
     },

@@ -1,4 +1,4 @@
-//! What the status, the events and the retention learn of the backup.
+//! Reports the progress and the errors of the backup: in the status, as events, and to retention.
 
 use std::time::Instant;
 

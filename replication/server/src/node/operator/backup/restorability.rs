@@ -1,5 +1,8 @@
-//! Decides whether the log can be restored from its backup, from the results of the steps, the
-//! probes and the scrub. No I/O and no clock.
+//! Decides whether the log can be restored from its backup, from what this node has observed in the
+//! store. No I/O and no clock.
+//!
+//! There are three sources. A step copies new records, or reads the manifest. A probe checks that
+//! the objects at both ends of the backup exist. The scrub verifies and repairs all objects.
 //!
 //! Invariants
 //!  RESTORABLE-1. A backup is restorable only after a probe, and when the results of the scrub are

@@ -1,4 +1,8 @@
-//! Runs the scrub of the server's own backup, in turns with prunes and erasures.
+//! Runs the scrub, which verifies and repairs the server's own backup, in turns with prunes and
+//! erasures.
+//!
+//! The scrub works in rounds. A round may begin with a listing, which compares the names in the
+//! store with the manifest. A probe is the quicker check between the rounds: see `watching`.
 //!
 //! Threads: at most one verifying thread for each log, with a low priority. It stops early if the
 //! node no longer leads, or if an erasure is requested.
@@ -32,7 +36,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 pub(super) struct Verifier {
     pause: Duration,
     thread: Option<JoinHandle<Result<Reading, BackupError>>>,
-    /// Whether a round has succeeded since this node began to lead, or a probe found damage.
+    /// False while a listing is owed: from when this node begins to lead, or starts a round because
+    /// a probe has found damage, until a round succeeds.
     has_listed: bool,
     /// Whether a probe has found damage since the last round began.
     is_listing_requested: bool,
@@ -60,7 +65,7 @@ impl Verifier {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Whether a round runs that has begun with a listing out of turn.
+    /// Whether a round is running that began with an owed listing; see `has_listed`.
     pub(super) fn is_listing(&self) -> bool {
         self.is_running() && !self.has_listed
     }

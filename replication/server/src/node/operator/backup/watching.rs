@@ -1,5 +1,9 @@
-//! Probes the backup between the steps, and notes next to the log how far the backup extends. So a
-//! node that restarts during an outage of the store still knows what the backup lacks.
+//! Keeps track of what the backup can restore, between the steps in which the backup thread copies
+//! records or reads the manifest.
+//!
+//! A probe is a quick check that the objects at both ends of the backup exist. The note is stored
+//! in the log's directory, and says how far the backup extends. With it, a node that restarts
+//! during an outage of the store still knows what the backup lacks.
 //!
 //! Crash: the note is up to [`NOTE_INTERVAL`] old. The status then overstates the age and the loss.
 
@@ -40,6 +44,7 @@ pub(super) struct Watcher {
     noted_at: Option<Instant>,
 }
 
+/// The outcome of the last step of the backup thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Step {
     /// A probe would tell nothing new: there is no backup, or it is not this log's.
@@ -52,7 +57,7 @@ enum Step {
 }
 
 impl Watcher {
-    /// Gives the status what the note says.
+    /// Creates the watcher, and initializes the status of the backup from the stored note, if any.
     pub(super) fn resume(log: &Log, place: BackupPlace) -> Watcher {
         let noted = place.extent_in(&log.context.config.directory);
         if let Some(noted) = noted {
@@ -75,7 +80,8 @@ impl Watcher {
         self.awaits_edit = true;
     }
 
-    /// Writes the note if it is due. After a failure or a stop, its values are final.
+    /// Writes the note if it is due. After a failed step or at a shutdown it is due at once,
+    /// because the backup will not advance for a while.
     pub(super) fn note_extent(&mut self, log: &Log, is_stopping: bool) {
         let extent = log.backup.known_extent();
         let is_due = is_stopping
