@@ -51,7 +51,8 @@ impl Process {
         client: &Client,
         request: &NewLogs,
     ) -> Result<LogChange, Failure> {
-        // A dry run has no number.
+        // `confirm` is the number of the first new log, or `None` in a dry run, which is not
+        // logged.
         let Some(first) = request.confirm else { return self.add_logs(request).await };
         let pending = self.begin_change(client, Change::of_log(Action::AddLogs, first));
         pending.finish(self.add_logs(request).await)

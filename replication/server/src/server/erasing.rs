@@ -1,4 +1,4 @@
-//! Logs the requests that compact or erase, with their client.
+//! Serves an operator's requests to compact or erase, and logs who made them.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// In the order of clients, a request weighs as much as this many bytes.
+/// Clients are sorted by their traffic, the noisiest first. There a request counts as this many
+/// bytes.
 const REQUEST_WEIGHT_BYTES: f64 = 1024.0;
 
 /// The clients of one or more nodes.

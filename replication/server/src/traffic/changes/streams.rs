@@ -1,7 +1,8 @@
 //! Finds the changes in an append that operators should see as events, because they can remove
 //! data: trims, deletions, erasures and new limits.
 //!
-//! A part shows its changes only in its description, which is JSON and part of the protocol.
+//! An append has one part for each stream. The changes of a part are visible only in its
+//! description, which is JSON and belongs to the protocol.
 
 use std::collections::BTreeMap;
 
