@@ -1,4 +1,5 @@
 //! Authorizes a request that carries an issued token, in its `Authorization` header or in its URL.
+//! Such a token was created through `/v1/access-tokens`, and is not in the server's token file.
 //!
 //! Invariants, with their tests in tests/http/s2/tokens.rs
 //!  URLTOKEN-1. Proxies log URLs, so a URL carries only an issued token that reads, lasts at most

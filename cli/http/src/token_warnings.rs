@@ -1,5 +1,6 @@
-//! Finds the parts of a token that probably match nothing. They are valid, because the name of a
-//! stream may contain `*`, `,` and `.`, and because an issuer may gain permissions later.
+//! Warns about the permissions of a token that probably match no stream. They are not errors,
+//! because the name of a stream may contain `*`, `,` and `.`, and because the issuer of a token may
+//! gain permissions later.
 
 use std::collections::BTreeSet;
 

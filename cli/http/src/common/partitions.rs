@@ -1,5 +1,6 @@
-//! Resolves the name `NAME~0`, and refuses a request that would take partition 0 for its topic.
-//! [`NamedStream`] has the rule.
+//! Keeps an HTTP request from affecting only partition 0 of a Kafka topic by mistake. That
+//! partition's stream has the name of the topic. So if there are further partitions, some requests
+//! are refused unless they name it as `NAME~0`. [`NamedStream`] has the rule.
 //!
 //! Call a check only after the client's permission is checked: a refusal describes the topic.
 
@@ -21,7 +22,7 @@ const STREAM_OPERATIONS: [Operation; 8] = [
     Operation::DeleteStream,
 ];
 
-/// A request that must not reach one of several partitions unasked.
+/// The kinds of requests that are refused if they name a topic with several partitions.
 #[derive(Clone, Copy)]
 pub(crate) enum Action {
     AppendKey,
@@ -82,7 +83,8 @@ pub(crate) async fn resolve(context: &Context<'_>, name: String) -> Result<Named
     Ok(NamedStream::resolve(&name, own.as_ref(), first))
 }
 
-/// For frequent requests: costs a lookup only if this node's replica cannot rule the refusal out.
+/// Refuses the `action` if `name` is a topic with several partitions. It is cheap enough for
+/// frequent requests: it looks up the stream only if this node's replica cannot rule that out.
 pub(crate) async fn check(
     streams: &NodeStreams,
     name: &NamedStream,

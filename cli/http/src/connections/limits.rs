@@ -1,6 +1,6 @@
 //! Limits on the number and the duration of connections, which apply across all threads.
 //!
-//! Idle time is measured in sweeps.
+//! Idle time is measured in sweeps, which are the periodic checks of all connections for idleness.
 
 use std::time::Duration;
 

@@ -74,7 +74,8 @@ impl GroupLag {
     }
 }
 
-/// Gives the greatest lag of the groups that it does not name to the empty name.
+/// Renders the metric. The groups that it does not name share one sample with an empty name, which
+/// has the greatest of their lags.
 fn render(rows: &[GroupRow], may_see: impl Fn(&GroupRow) -> bool) -> String {
     let mut exposition = Exposition::default();
     let mut add = |group: &str, lag: u64| {

@@ -1,4 +1,5 @@
-//! The order of the records of several partitions.
+//! Orders the records of all partitions of a topic for a search: by stream time, then by LSN,
+//! partition and offset.
 
 use cairnlog_replication::Lsn;
 use serde::{Deserialize, Serialize};

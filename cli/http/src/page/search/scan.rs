@@ -32,14 +32,16 @@ const BYTES_MAX: u64 = 64 << 20;
 const FIRST_RECORDS: u64 = 400;
 /// A step that has not filled its page is followed by one that is this many times as long.
 const GROWTH: u64 = 4;
-/// The oldest record of a window may follow unread ones, so it holds the other partitions back.
+/// The fewest records in a window. A step reports only records that are newer than the oldest one
+/// of each window that leaves records unread, so one record is too few.
 const WINDOW_RECORDS_MIN: u64 = 2;
-/// A match has this much of its key, and of its body.
+/// The preview of a match has this many bytes of its key, and of its body.
 const PREVIEW_BYTES: usize = 256;
 /// Covers the matches, and the copies with which the filter searches a part of a record.
 const FIXED_MEMORY_BYTES: usize = 1 << 20;
 
-/// What is left of a search. It comes from the client, so any value must be harmless.
+/// The offsets that a search has not covered yet. The client sends this back for the next step, so
+/// any value must be harmless.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Cursor {
     pub(super) parts: Vec<Unsearched>,
@@ -72,7 +74,7 @@ impl Cursor {
         Cursor { parts, records: wanted.min(records_that_fit(bytes, records)) }
     }
 
-    /// How many records the next step reads in each part.
+    /// How many records the next step reads in each partition.
     fn window_lengths(&self) -> Vec<u64> {
         let mut chosen: Vec<(usize, &Unsearched)> =
             self.parts.iter().enumerate().filter(|(_, part)| part.start < part.end).collect();
