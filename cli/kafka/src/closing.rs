@@ -1,5 +1,5 @@
 //! Decides when to close a connection on which a transactional producer would fail, or stay stuck,
-//! after a change of leader.
+//! after a change of leader. It works around the behavior of three client libraries:
 //!
 //! - If the last coordinator of its group has left the metadata, `send_offsets_to_transaction` of
 //!   librdkafka waits without a time limit (its issue 5511). It looks for the new coordinator only

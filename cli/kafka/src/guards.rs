@@ -86,7 +86,8 @@ impl Guards {
         guards
     }
 
-    /// Those that an older version has stored in partition 0.
+    /// The guards that are in the settings of partition 0, but are not in force, because an older
+    /// version has stored them.
     pub(super) fn not_in_force(first: &StreamInfo) -> Guards {
         let in_force = Guards::of(first);
         let mut stored = Guards::given_in(&Configs::of(first));

@@ -1,4 +1,5 @@
-//! Translates between the policy `compact` and the option `keys` of a topic's partitions.
+//! Translates between Kafka's setting `cleanup.policy=compact` and the stream option `keys`, with
+//! which each partition of a topic keeps only the last record of each key.
 //!
 //! Invariants, tested in tests/kafka/keys.rs
 //!  KAFKAKEYS-1. The policy and the option of all partitions change in one append, and only at a
@@ -20,7 +21,7 @@ pub(super) const LACKS_FLAG: &str =
 pub(super) const LACKS_RETENTION: &str = "cleanup.policy=compact removes no records by key, \
     because the log has retention and the topic has none: set retention.ms";
 
-/// The times that these settings ask for.
+/// The option `keys` for these settings: how long superseded records and tombstones are kept.
 pub(super) fn options_of(configs: &Configs) -> KeyOptions {
     let defaults = KeyOptions::default();
     let seconds = |name: &str| configs.0.get(name).and_then(|text| seconds_in(text));
@@ -51,7 +52,8 @@ pub(super) fn report(configs: &mut Configs, keys: KeyOptions, retention: Retenti
     }
 }
 
-/// What a change of the settings leaves of a partition's option (CONFIGS-2).
+/// A partition's option `keys` after a change of the settings. Only the times that the change
+/// touches are replaced (CONFIGS-2). `None` if the topic is no longer compacted.
 pub(super) fn changed(change: &ConfigsChange<'_>, mut keys: KeyOptions) -> Option<KeyOptions> {
     let wanted = options_of(change.after);
     if change.changes(KEY_LAG_MS) {

@@ -1,4 +1,5 @@
-//! The ids of producers, and the transactions that their requests name.
+//! Creates the ids of Kafka's producers, and validates the transactional id, producer id and epoch
+//! in their requests.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,7 +15,8 @@ use super::wire::ErrorCode;
 static NEXT_SERIAL: LazyLock<Option<AtomicU32>> =
     LazyLock::new(|| u32::try_from(random_number()? >> 32).ok().map(AtomicU32::new));
 
-/// No id may repeat, because the records of the later producer would pass for duplicates.
+/// Returns a new producer id, or `None` if the system has no random numbers. No id may repeat,
+/// because the records of the later producer would be taken for duplicates.
 pub(super) fn new_producer_id(broker: &Broker) -> Option<u64> {
     let serial = NEXT_SERIAL.as_ref()?.fetch_add(1, Ordering::Relaxed);
     Some(ProducerBatch::producer_id(now_ms(), broker.cluster.status().node_id, serial))
@@ -25,7 +27,8 @@ pub(super) fn producer_epoch(producer_id: i64, epoch: i16) -> Option<ProducerEpo
     Some(ProducerEpoch { producer: producer_id.try_into().ok()?, epoch: epoch.try_into().ok()? })
 }
 
-/// Checks the fields by which a request names its transaction.
+/// Returns the transaction that a request names. Fails if the client may not use the transactional
+/// `id`, or if the producer id or the epoch is negative.
 pub(super) fn permitted_transaction(
     client: &Client,
     id: &str,

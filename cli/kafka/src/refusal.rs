@@ -5,7 +5,8 @@ use cairnlog_server::frontend::{MemoryExhausted, TransactionFault};
 
 use super::wire::ErrorCode;
 
-/// An error code, with a message for the requests that have capacity for one.
+/// An error for a client: Kafka's error code, and a message for the responses that have a field for
+/// one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) code: ErrorCode,
@@ -25,7 +26,9 @@ impl Refusal {
         Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id")
     }
 
-    /// Turns errors that pass into those of a coordinator, because its clients retry only these.
+    /// The code for a response of a coordinator. A temporary error becomes
+    /// `COORDINATOR_NOT_AVAILABLE`, because the clients of a coordinator retry only its own kinds
+    /// of errors.
     pub(super) fn code_of_coordinator(&self) -> ErrorCode {
         if self.is_retriable() && self.code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
             ErrorCode::COORDINATOR_NOT_AVAILABLE

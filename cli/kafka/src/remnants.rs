@@ -1,4 +1,5 @@
-//! Recognizes the partitions of a topic that has lost partition 0, and with it their number.
+//! Finds the remaining partitions of a topic whose partition 0 was deleted. Partition 0 stores the
+//! number of partitions, so that number has to be inferred from the other streams.
 //!
 //! Invariants
 //!  REMNANTS-1. Its name alone does not make a stream a partition, because any program may use a
@@ -13,7 +14,7 @@ use super::broker::Client;
 use super::names::partition_of_stream;
 use super::refusal::Refusal;
 
-/// Marks a stream as a partition, and has its number.
+/// The name of the note that marks a stream as a partition. Its text is the partition's index.
 const NOTE: &str = "kafka.partition";
 /// How many streams are listed at a time.
 const PAGE_STREAMS: usize = 1000;
@@ -34,7 +35,8 @@ impl Candidate {
     }
 }
 
-/// The options for a new partition above 0. Notes cost memory, so only the outermost get one.
+/// Adds the mark to the options of a new partition above 0. Notes cost memory, so only partition 1
+/// and the last partition get one.
 pub(super) fn with_mark(options: OptionsChange, partition: i32, count: i32) -> OptionsChange {
     if partition == 1 || partition == count - 1 {
         return options.note(NOTE, partition.to_string());
@@ -42,8 +44,9 @@ pub(super) fn with_mark(options: OptionsChange, partition: i32, count: i32) -> O
     options
 }
 
-/// The number of partitions, up to the last candidate that is marked or was created together with
-/// its predecessor. The latter also finds the topics of versions that mark none.
+/// Infers the number of partitions from the highest candidate that is marked, or that was created
+/// in the same millisecond as the one before it. The second rule also finds the topics of versions
+/// that set no marks.
 pub(super) fn count_of(candidates: &[Candidate]) -> i32 {
     let created: BTreeSet<(i32, u64)> =
         candidates.iter().map(|found| (found.partition, found.created_ms)).collect();

@@ -1,7 +1,8 @@
 //! Finds a record of a partition by its timestamp.
 //!
-//! Timestamps are in any order, so a search bisects the stream time, and reads on from there.
-//! `skew` says how much earlier it has to begin.
+//! The timestamps of producers can be in any order. So a search bisects by the stream time, which
+//! never decreases, and then reads on until it finds the timestamp. A timestamp can be ahead of the
+//! stream time: the module `skew` says by how much, and the search begins that much earlier.
 //!
 //! Bounds: a search reads about [`SEARCHED_BYTES_MAX`] at most, whatever the age of the log.
 
@@ -16,7 +17,7 @@ use super::skew::{self, SKEW_MS_MAX};
 use super::wire::ErrorCode;
 
 const SEARCHED_BYTES_MAX: u64 = 256 << 20;
-/// What a record adds to a search besides its content.
+/// What each record counts towards `SEARCHED_BYTES_MAX`, besides its content.
 const RECORD_OVERHEAD_BYTES: u64 = 64;
 /// Other front ends and older versions note no skew. For their records, a search begins up to this
 /// many records earlier, or this many bytes.

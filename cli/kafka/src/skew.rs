@@ -3,7 +3,9 @@
 //! A search by time bisects the stream time, which is capped at a record's arrival. So it must
 //! begin earlier by this *skew*. Assuming an hour everywhere would make it read an hour of records.
 //!
-//! Each class of skew has a note of its own, so concurrent producers cannot lower the class.
+//! The skew is rounded up to one of three classes, and stored as a note, which is a named text in
+//! the options of a stream. Each class has its own note, so that concurrent producers cannot
+//! replace a greater skew by a smaller one.
 //!
 //! Invariants
 //!  SKEW-1. The note is stored before the batch that needs it. Test:
@@ -11,10 +13,10 @@
 
 use cairnlog_replication::StreamInfo;
 
-/// This much is assumed for every partition.
+/// The skew that a search allows for in every partition, in addition to the noted one.
 const USUAL_MS: u64 = 1000;
-/// A batch needs a note from here on. The rest of [`USUAL_MS`] is for the difference between the
-/// clocks of this node and of the leader.
+/// A batch needs a new note if its skew exceeds the noted one by more than this. The rest of
+/// [`USUAL_MS`] is for the difference between the clocks of this node and of the leader.
 const UNNOTED_MS_MAX: u64 = 500;
 /// A greater skew is not noted. One timestamp in microseconds would slow all later searches.
 pub(super) const SKEW_MS_MAX: u64 = 3_600_000;

@@ -1,7 +1,7 @@
-//! The fields of which snapshots are made. Each number is a little-endian `u64`.
+//! Writes and reads the fields of a snapshot, which is the stored form of a group.
 //!
-//! So are lengths, flags and the marks of options. The codecs of `layout!` give these 1 or 4 bytes,
-//! so none of them reads a stored snapshot.
+//! Each number is a little-endian `u64`, and so are lengths, flags and the marks of options. The
+//! macro `layout!` cannot be used for this format, because its codecs give these 1 or 4 bytes.
 
 use bytes::{BufMut, Bytes};
 

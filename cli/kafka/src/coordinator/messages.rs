@@ -1,4 +1,4 @@
-//! What goes into the coordinator, and what comes out.
+//! The types of the coordinator's settings, requests, responses and errors.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ const SCARCE_BYTES_MAX: usize = 1 << 20;
 const RESPONSE_BYTES_MIN: usize = 64 << 10;
 /// A consumer is slow if a response waits longer than this for it.
 pub(crate) const SEND_TIME_MAX: Duration = Duration::from_secs(1);
-/// It no longer is after so many quick responses in a row.
+/// A slow consumer counts as fast again after this many quick responses in a row.
 const QUICK_RESPONSES_MIN: u32 = 16;
 
 /// How much of the memory for responses is in use.
@@ -26,7 +26,7 @@ pub(super) enum Scarcity {
 /// How fast a connection takes its responses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
-    /// It is expected to take a response of this length in time.
+    /// The length of a response that the consumer is expected to receive within `SEND_TIME_MAX`.
     proven_bytes: usize,
     /// After a slow response: how many quick ones it still needs.
     quick_responses_needed: u32,

@@ -1,8 +1,11 @@
-//! Finds out how a consumer with an old version of Fetch steps past markers and holes.
+//! Decides how to move a consumer with an old version of Fetch past offsets that have no record for
+//! its application, such as those of removed records.
 //!
-//! kafka-go would pass a marker to its application, so such a consumer first gets a batch that only
-//! spans the offsets. sarama ignores the span, and advances by one offset for each Fetch. That
-//! gives it away, and its connection gets markers from then on.
+//! There are two ways. A marker is a control record, like the one that ends a transaction. A span
+//! is a batch whose range of offsets is extended over the gap, without a record for it. kafka-go
+//! would pass a marker to its application, so an old consumer first gets spans. sarama ignores a
+//! span, and advances by only one offset for each Fetch. A connection that does so gets markers
+//! from then on.
 
 use cairnlog_replication::Lsn;
 
@@ -23,7 +26,8 @@ struct Span {
 }
 
 impl Spans {
-    /// Chooses markers for the partitions of a request, if spans do not move the consumer.
+    /// Switches all partitions to markers, from the first request on that has advanced by only one
+    /// offset into the last span.
     pub(super) fn handle_request(&mut self, sources: &mut [Source<'_>]) {
         if let Some(Span { key, start }) = self.last.take() {
             let has_stepped = |one: &Source<'_>| one.key() == key && one.from == start + 1;

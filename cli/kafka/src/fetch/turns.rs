@@ -1,14 +1,15 @@
-//! Chooses the partitions that a Fetch serves although others have older records.
+//! Chooses which partitions get the rest of a Fetch response, after the oldest records have filled
+//! its first part. This is round 3 in `response`.
 //!
-//! An equal share for every partition would read a stored batch for each, and send a sliver of it.
-//! So a few get a large share, and they take turns.
+//! With an equal share for every partition, the server would read a whole stored batch for each,
+//! and send only a little of it. So a few partitions get a large share, and they take turns.
 
 use std::cmp::Reverse;
 
 /// The free part of a response is divided into at most this many shares.
 const SHARES_MAX: usize = 8;
 
-/// A partition that the oldest records have crowded out. The sizes are estimates.
+/// A partition that has records to send, but none in the response yet. The sizes are estimates.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
     pub(super) index: usize,
@@ -23,8 +24,8 @@ pub(super) fn share_of(free_bytes: usize, count: usize) -> usize {
     free_bytes / count.clamp(1, SHARES_MAX)
 }
 
-/// The indices of the partitions that fit: first those that need no more than a share, then those
-/// that have waited longest, then the first ones of the request.
+/// Returns the indices of the partitions that fit into `free_bytes`. It prefers those that need no
+/// more than a share, then those that have waited longest, then those that take the fewest bytes.
 pub(super) fn choose(
     mut candidates: Vec<Candidate>,
     mut free_bytes: usize,

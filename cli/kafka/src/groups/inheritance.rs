@@ -1,4 +1,6 @@
-//! Tells the connections when a term begins with open transactions.
+//! Signals that this node has become the coordinator while transactions are open: its term, the
+//! epoch in which it leads log 1, inherits them. The module `closing` then closes older connections
+//! that may belong to kafkajs, which would otherwise fail to end its transaction.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -11,7 +13,8 @@ use super::{Groups, TICK_INTERVAL};
 use crate::broker::Client;
 
 impl Groups {
-    /// Runs beside the keeper of a term, which begins with the connection of this number.
+    /// Checks once, at the start of the term `epoch`, whether a transaction is open, and if so
+    /// signals that. `connection` is the number of the term's first connection. Never returns.
     pub(super) async fn announce_inheritance(&self, epoch: Epoch, connection: u64) -> Infallible {
         let streams = &self.broker.streams;
         let open = loop {

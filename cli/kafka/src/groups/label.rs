@@ -1,4 +1,5 @@
-//! What a group has committed, as the position of a consumer.
+//! Converts between the offset and metadata that a Kafka group commits, and the position of a
+//! consumer, as which the log stores them.
 //!
 //! Usually the position is the offset, and its metadata is that of the client. What a position
 //! cannot express is in a label before the metadata: `[cairnlog.kafka evictable offset=-2]`.

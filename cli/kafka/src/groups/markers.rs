@@ -1,7 +1,8 @@
-//! Finds the commits after which only the markers of erasures follow.
+//! Finds the committed offsets that are followed only by markers: commands that take an offset,
+//! such as the one that an erasure leaves, but that no application sees.
 //!
-//! kafkajs commits the offset after the last record that its application got. Its group would have
-//! a lag until the next record.
+//! kafkajs commits the offset after the last record that its application got. Its group would show
+//! a lag until the next record arrives, so `commits` stores the end of the stream instead.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ impl MergedVisitor for Skipper {
     }
 }
 
-/// The streams and offsets from which only markers are left. A failed read finds none.
+/// Returns those `commits`, as stream name and offset, after which the stream has only markers.
+/// Returns none if the read fails.
 pub(super) async fn finished<'a>(
     client: &Client,
     commits: &[(&'a StreamInfo, u64)],

@@ -1,4 +1,5 @@
-//! What operators need from the coordinator, on a node that may have none.
+//! Gives the requests of operators access to the coordinator of groups. This node may have none,
+//! because it does not lead, or has no listener for Kafka's clients.
 
 use tokio::sync::OwnedRwLockWriteGuard;
 
@@ -33,8 +34,8 @@ impl Groups {
         Err(Refusal::new(ErrorCode::LEADER_NOT_AVAILABLE, text))
     }
 
-    /// Waits until all members of the group are known. Its clients cannot commit or read offsets
-    /// while the result lives.
+    /// Waits until all members of the group are known, and locks its offsets: its clients cannot
+    /// commit or read them until the guard is dropped. `None` if this node serves no Kafka clients.
     pub(crate) async fn hold_offsets(&self, group: &str) -> Option<OwnedRwLockWriteGuard<()>> {
         if self.serves_clients() { Some(self.lock_group_after_adoption(group).await) } else { None }
     }

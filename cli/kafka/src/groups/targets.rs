@@ -22,7 +22,7 @@ const TOPICS_AT_ONCE: usize = 1_000;
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Groups {
-    /// Never returns.
+    /// Looks up the topics of the groups whenever the coordinator asks for that. Never returns.
     pub(super) async fn keep_topics(&self) {
         loop {
             self.lookup_due.notified().await;
@@ -36,7 +36,7 @@ impl Groups {
         }
     }
 
-    /// Never returns.
+    /// Runs the assignor for each group whose members need new targets. Never returns.
     pub(super) async fn keep_targets(&self) {
         loop {
             self.targets_due.notified().await;

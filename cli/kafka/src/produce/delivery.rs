@@ -1,4 +1,5 @@
-//! Carries the batches of a request to the writer, and their results back, all at once.
+//! Passes the batches of a Produce request to the connection's writer task in one message, a
+//! delivery. Their results come back in one message too, when the last batch has its result.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ struct Shared {
     _frame_memory: Arc<Reservation>,
 }
 
-/// The promise of a result for one batch.
+/// The handle with which the writer reports the result of one batch.
 pub(super) struct Reply {
     shared: Arc<Shared>,
     index: usize,

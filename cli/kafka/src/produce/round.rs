@@ -1,5 +1,6 @@
-//! Stores the oldest batches of many partitions with few appends, so that a request costs what it
-//! carries.
+//! One round of the writer: stores the oldest waiting batches of each partition. It joins many
+//! partitions into few appends, so that the cost of a request depends on its bytes, and not on its
+//! number of partitions. A part is the batches of one partition in an append.
 //!
 //! An append is atomic, but each batch needs its own result. So after a refusal, which has stored
 //! nothing, each partition is tried alone, and then each of its batches.
@@ -26,12 +27,12 @@ use super::description::Description;
 use crate::broker::Broker;
 use crate::refusal::Refusal;
 
-/// A round has about this much of one partition.
+/// A round stores at most about this many bytes for one partition.
 const PART_BYTES_MAX: usize = 2 << 20;
 /// The most records that a follower can forward in one append.
 const PART_RECORDS_MAX: usize = 65_536;
-/// For an append to several partitions. A longer one would need a batch of its own in the log,
-/// which each of its readers reads whole.
+/// The size limit for an append to several partitions. A longer append would need a batch of its
+/// own in the log, which the reader of each partition would have to read whole.
 const JOINT_BYTES_MAX: usize = 768 << 10;
 const PARTS_MAX: usize = 1024;
 const APPENDS_AT_ONCE_MAX: usize = 64;

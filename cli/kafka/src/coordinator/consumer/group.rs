@@ -1,4 +1,5 @@
-//! One consumer group: its members, its epochs and timers, and the moves of its partitions.
+//! The state of one group with the new consumer protocol (KIP-848): its members, epochs and timers,
+//! and the moves of partitions between members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,15 +10,17 @@ use super::messages::{Partition, Subscription, TopicName, TopicShape};
 use crate::coordinator::group::{Context, GROUP_BYTES, MEMBERS_MAX};
 use crate::coordinator::messages::{GroupError, MemberRef};
 
-/// librdkafka reads a member id up to the first byte of the epoch, which must therefore be 0. One
-/// request can take an epoch for each member.
+/// At this epoch, the group forgets its members and starts again. librdkafka reads a member id up
+/// to the first byte of the epoch, so that byte must be 0, and epochs must stay below 2^24. The
+/// margin is for one request, which can take an epoch for each member.
 pub(super) const EPOCH_MAX: i32 = (1 << 24) - 2_000;
 /// A group begins below this epoch. Above it, each conversion uses up only a few epochs.
 const FIRST_EPOCH_MAX: i32 = 1 << 23;
 const FIRST_EPOCHS_MIN: i32 = 1 << 12;
-/// A newcomer that has not asked again for this long has given up.
+/// A `Rival` that has not repeated its join for this long has given up.
 const RIVAL_MS: u64 = 10_000;
-/// Two heartbeats, by which reachable members have learned that they are forgotten.
+/// The length of a quarantine: after a group has forgotten its members, it grants no partition for
+/// two heartbeat intervals, in which the reachable ones learn that they have to stop reading.
 pub(super) const QUARANTINE_MS: u64 = 6_000;
 /// Estimates of what is allocated beside strings. A partition is in a target, is held by a member,
 /// and is in the group's set. A subscribed name pays for its entry among the group's topics.
@@ -26,7 +29,8 @@ const PARTITION_BYTES: usize = 160;
 const SUBSCRIPTION_BYTES: usize = 512;
 const TOPIC_BYTES: usize = 160;
 
-/// The progress of work that the driver does for a group.
+/// The state of a slow job that the driver (the module `groups`) does for a group: a lookup of its
+/// topics, or a run of its assignor.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Work {
     pub(super) is_due: bool,
@@ -54,7 +58,7 @@ pub(in crate::coordinator) struct ConsumerGroup {
     /// While the group returns to the classic protocol: the epoch that all members have to reach.
     pub(super) common_epoch: Option<i32>,
 
-    // The snapshot lacks the following.
+    // The following fields are not stored in the group's snapshot.
     pub(super) lookup: Work,
     pub(super) targeting: Work,
     /// No target is computed before this.
@@ -68,8 +72,9 @@ pub(in crate::coordinator) struct ConsumerGroup {
     due_ms: u64,
 }
 
-/// A random number from `generation` on, so that a member that returns to a forgotten group gets no
-/// epoch again. The generation alone will not do: a group can adopt it from one of its members.
+/// The first epoch of a new group: a random number from `generation` on, so that a member that
+/// returns to a forgotten group does not get one of its old epochs again. The generation alone will
+/// not do: a group can adopt it from one of its members.
 pub(super) fn first_epoch(generation: i32, context: &Context<'_>) -> i32 {
     let choices = u64::from(
         FIRST_EPOCH_MAX.saturating_sub(generation.max(0)).max(FIRST_EPOCHS_MIN).unsigned_abs(),
@@ -94,7 +99,8 @@ impl ConsumerGroup {
         !self.members.is_empty()
     }
 
-    /// Without members, it is needed only for a quarantine that outlasts that of all new groups.
+    /// Whether the coordinator must keep the group. An empty one is kept only if its quarantine
+    /// ends after the adoption period, during which every new group is in quarantine anyway.
     pub(in crate::coordinator) fn is_needed(&self, context: &Context<'_>) -> bool {
         self.has_members() || self.quarantine_end_ms > Some(context.adoption_end_ms)
     }

@@ -46,8 +46,9 @@ fn changed_subscription(old: &Subscription, request: &Heartbeat) -> Option<Subsc
     })
 }
 
-/// A member that has never received an offer sees no change in its revocation, and so sends no
-/// list. It has to join again, or it would get nothing until its rebalance timeout.
+/// Whether the member seems to have missed the offer of a partition that was revoked since. It then
+/// sees no change in its assignment, and never confirms the release. It has to join again, or it
+/// would get nothing until its rebalance timeout.
 fn has_missed_offer(member: &Member, request: &Heartbeat, now_ms: u64) -> bool {
     request.listed.is_none()
         && member.withdrawn_ms.is_some_and(|since_ms| now_ms >= since_ms + WITHDRAWAL_MS)
@@ -55,7 +56,8 @@ fn has_missed_offer(member: &Member, request: &Heartbeat, now_ms: u64) -> bool {
 }
 
 impl ConsumerGroup {
-    /// `id` is the id in the request, or a new one if that is empty.
+    /// Handles a heartbeat, with which a member joins, stays or leaves. `id` is the member id in
+    /// the request, or a new one if that is empty.
     pub(in crate::coordinator) fn heartbeat(
         &mut self,
         id: &str,

@@ -1,4 +1,5 @@
-//! One member of a consumer group, and the partitions that it holds.
+//! The state of one member in a group with the new consumer protocol (KIP-848): the partitions that
+//! it holds, those that it should get (its target), and its timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub(super) enum Stage {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Holding {
-    /// The epoch of the grant.
+    /// The epoch in which the member was given the partition.
     pub(super) granted: i32,
     pub(super) stage: Stage,
 }
@@ -50,12 +51,13 @@ pub(super) enum Protocol {
     /// A static member of the new protocol that has left, and whose successor has not joined.
     Suspended,
     Classic {
-        /// As for a member of a classic group.
+        /// An earlier coordinator may have expelled it, so it must not commit in a transaction.
         may_be_expelled: bool,
     },
 }
 
-/// A newcomer with the instance id of a member that may still be running.
+/// A client that asks to join with the instance id of a member that may still be running. It has to
+/// retry until it is known whether that member is alive.
 #[derive(Debug)]
 pub(super) struct Rival {
     /// A digest of its member id.
@@ -70,7 +72,7 @@ pub(super) struct Member {
     pub(super) protocol: Protocol,
     pub(super) instance_id: Option<String>,
     pub(super) rack_id: Option<String>,
-    /// Only a classic member has protocols in it.
+    /// What the member said in its join. `Profile::protocols` is empty unless it is classic.
     pub(super) profile: Profile,
     pub(super) assignor: Option<Assignor>,
     pub(super) subscription: Arc<Subscription>,
@@ -79,7 +81,7 @@ pub(super) struct Member {
     pub(super) held: BTreeMap<Partition, Holding>,
     pub(super) target: BTreeSet<Partition>,
 
-    // The snapshot lacks the following.
+    // The following fields are not stored in the group's snapshot.
     /// The number of the coordinator's last change that concerned this member.
     pub(super) change: u64,
     /// When its session last began anew.
@@ -125,7 +127,8 @@ impl Member {
         MEMBER_BYTES + rack_bytes + self.profile.bytes(id, self.instance_id.as_deref())
     }
 
-    /// Older epochs pass, because responses get lost.
+    /// Whether the member has had this epoch since it joined. Earlier epochs than the current one
+    /// are accepted, because the response with a new epoch can get lost.
     pub(super) fn has_had(&self, epoch: i32) -> bool {
         self.protocol != Protocol::Suspended && (self.join_epoch..=self.epoch).contains(&epoch)
     }
@@ -150,7 +153,8 @@ impl Member {
         self.held.values().all(|holding| holding.stage == Stage::Owned)
     }
 
-    /// Runs the rebalance timeout while it is blocking.
+    /// Starts the rebalance timeout if the member has to give up a partition, and stops it
+    /// otherwise.
     pub(super) fn time_move(&mut self, now_ms: u64) {
         let since_ms = self.blocking_since_ms.unwrap_or(now_ms);
         self.blocking_since_ms = self.is_blocking().then_some(since_ms);
@@ -163,7 +167,8 @@ impl Member {
         session_end_ms.min(move_end_ms.saturating_add(self.profile.rebalance_ms))
     }
 
-    /// CONSUMERS-2.
+    /// Whether a commit with this epoch is accepted. With an earlier epoch than its current one,
+    /// the member must have held each of the partitions ever since (CONSUMERS-2).
     pub(super) fn may_commit(&self, epoch: i32, partitions: &[Partition]) -> bool {
         let is_held_since =
             |one: &Partition| self.held.get(one).is_some_and(|holding| holding.granted <= epoch);

@@ -1,4 +1,4 @@
-//! What goes into a group of the new protocol, and what comes out.
+//! The types of the requests and responses of a group with the new consumer protocol (KIP-848).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

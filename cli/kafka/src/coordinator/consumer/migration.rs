@@ -1,4 +1,5 @@
-//! Converts a running group between the two protocols.
+//! Converts a running group from Kafka's classic protocol to the new consumer protocol (KIP-848),
+//! and back.
 
 use super::classic::{Metadata, partitions_in};
 use super::group::{ConsumerGroup, first_epoch};
@@ -75,7 +76,8 @@ impl ConsumerGroup {
         Ok(group)
     }
 
-    /// Returns false if a member holds the partition already.
+    /// Gives the partition to the member `id`. Returns false, and changes nothing, if any member
+    /// holds it already.
     pub(super) fn hold(&mut self, id: &str, partition: &Partition, holding: Holding) -> bool {
         let is_free = self.held.insert(partition.clone());
         if is_free {

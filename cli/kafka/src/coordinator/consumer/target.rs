@@ -1,5 +1,6 @@
-//! Keeps the topics and the targets of a group current. The driver does the slow parts, the lookup
-//! and the assignor, between two calls.
+//! Updates a group's list of topics, and the target of each member: the partitions that it should
+//! get. Looking up topics and running the assignor are slow, so the driver (the module `groups`)
+//! does each between a `begin_` call and an `end_` call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +42,9 @@ impl ConsumerGroup {
         self.used_topics()
     }
 
-    /// `found` has `None` for a topic that does not exist, and lacks one whose lookup has failed.
+    /// Applies the result of a lookup, and takes the partitions of deleted topics from their
+    /// members. `found` has `None` for a topic that does not exist, and lacks one whose lookup has
+    /// failed.
     pub(in crate::coordinator) fn end_lookup(
         &mut self,
         found: &BTreeMap<TopicName, Option<TopicShape>>,
@@ -92,7 +95,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// `None` if it is too early. A group that was classic must first know the topics that it has.
+    /// Returns the input for the assignor, or `None` if no run is due yet. A group that was
+    /// converted from a classic one first waits for the lookup of the topics that its members hold.
     pub(in crate::coordinator) fn begin_targets(&mut self, now_ms: u64) -> Option<TargetRequest> {
         if !self.is_target_due()
             || now_ms < self.next_target_ms

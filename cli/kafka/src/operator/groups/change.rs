@@ -104,8 +104,9 @@ fn nothing_to_delete(group: &str) -> OperatorError {
     OperatorError::new(Missing, format!("the group {group:?} has no offset to delete"))
 }
 
-/// Why the members of the group rule out a change, if they do. They allow only the deletion of the
-/// offsets in named streams, `deleted`, outside of their [`Subscriptions`].
+/// Why the members of the group rule out a change, if they do. While it has members, the only
+/// allowed change deletes the offsets of streams that the request names (`deleted`), and that are
+/// not among the [`Subscriptions`].
 async fn refusal_by_members(
     groups: &Groups,
     client: &Client,

@@ -16,7 +16,7 @@ const RECORD_COST_BYTES: u64 = 64;
 /// The same for a partition.
 const PARTITION_COST_BYTES: u64 = 16 << 10;
 
-/// Counts for one request.
+/// Counts the markers for one request, within its budget of `READ_BYTES_MAX`.
 pub(super) struct MarkerCounter<'a> {
     streams: &'a NodeStreams,
     remaining_bytes: u64,
