@@ -1,8 +1,9 @@
-//! Follows the lines that servers have acknowledged below `quorum`, until they are committed or
+//! Tracks the lines that servers have acknowledged below `quorum`, until they are committed or
 //! lost.
 //!
-//! A task asks the servers once a second, and stops the input at a loss. At its end, the command
-//! waits for the remaining lines. A buffer learns here which lines it may drop.
+//! A task asks the servers once a second, and stops the input if lines are lost. Before it exits,
+//! the command waits for the remaining lines: this is the last wait. With `--buffer`, this file
+//! also tells the buffer which lines are committed, so that it may drop them.
 //!
 //! Invariants
 //!  LASTWAIT-1. The last wait succeeds only if all lines are committed.
@@ -46,7 +47,7 @@ pub(super) enum Missing {
     },
 }
 
-/// How lost lines get into the log.
+/// How lost lines can be sent again. This selects the advice in the error message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Remedy {
     /// The buffer sends them again. Its line numbers are not those of the input.
@@ -90,14 +91,15 @@ impl fmt::Display for Missing {
     }
 }
 
-/// What the servers are asked about.
+/// Identifies sent lines when the servers are asked whether those are committed.
 #[derive(Clone)]
 enum Sent {
     Append(Appended),
     EarlierRun { producer_id: u128, next_sequence: u64 },
 }
 
-/// Takes the acknowledgements of the servers. Clones share their state.
+/// Collects the acknowledgements of the servers, and keeps the batches that may still be lost.
+/// Clones share their state.
 #[derive(Clone)]
 pub(super) struct Commits(Arc<Shared>);
 
@@ -130,7 +132,7 @@ impl Commits {
         self.change(|uncommitted| uncommitted.add_earlier_run(next_line, sent));
     }
 
-    /// Passes the lines before `next_line`, which this run does not send.
+    /// Advances past the lines before `next_line`, which this run does not send.
     pub(super) fn skip_to(&self, next_line: u64) {
         self.change(|uncommitted| uncommitted.skip_to(next_line));
     }

@@ -1,4 +1,4 @@
-//! Warns if the servers acknowledge records with fewer copies than their whole cluster would give.
+//! Warns if the servers acknowledge records with fewer copies than they would with all nodes up.
 //!
 //! Such records are committed, so the command still succeeds. `tally` counts those that are not.
 

@@ -57,12 +57,12 @@ impl Catalog<'_> {
         runtime.block_on(async { timeout(limit, client.stream_info(stream)).await.ok() })
     }
 
-    /// Describes another stream for a remark, if that is possible at once.
+    /// Describes another stream for an optional hint. `None` unless that is possible at once.
     fn glance_at(self, stream: &str) -> Option<StreamInfo> {
         self.info_within(stream, Some(GLANCE_TIMEOUT))?.ok()
     }
 
-    /// The first names with this prefix. Empty after an error, because they only serve a remark.
+    /// The first names with this prefix. Empty after an error, because they only serve a hint.
     fn names(self, prefix: &str) -> Vec<String> {
         let page = match self {
             Catalog::Log(log) => log.list(prefix, None, PAGE_STREAMS).ok(),

@@ -1,4 +1,5 @@
-//! Reports the bytes in a line that its author cannot see, and has probably not meant to store.
+//! Warns of invisible bytes that are probably in the input by mistake: a zero byte in the first
+//! line, which suggests UTF-16, or a carriage return without a line feed.
 
 /// The warning for a batch of lines that begins with `first_line`, counted from 0.
 pub(super) fn warning(first_line: u64, lines: &[&[u8]]) -> Option<String> {

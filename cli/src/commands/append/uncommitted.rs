@@ -1,4 +1,4 @@
-//! The batches of lines that servers have acknowledged, but may still lose. No I/O.
+//! Keeps the list of the batches that servers have acknowledged, but may still lose. No I/O.
 //!
 //! Invariants
 //!  UNCOMMITTED-1. A line counts as committed only after all earlier lines.
@@ -86,7 +86,7 @@ impl<A> Uncommitted<A> {
         self.batches.push_back(Batch { lines, records: 0, is_merged: true, epoch, appended });
     }
 
-    /// Passes the lines up to `next_line`, which need no commit of their own.
+    /// Advances past the lines up to `next_line`, which need no commit of their own.
     pub(super) fn skip_to(&mut self, next_line: u64) {
         self.next_line = next_line;
         if let Some(last) = self.batches.back_mut() {

@@ -110,34 +110,38 @@ impl Bookmark {
         self.first_number().saturating_add(line.saturating_sub(self.base))
     }
 
-    /// Returns the bookmark to use after a restart. `end` is the number of the line after the last
-    /// buffered one, and `stream` is the destination of new lines.
-    pub(super) fn restarted(self, end: u64, stream: Option<&str>) -> Bookmark {
+    /// Returns the bookmark to use after a restart. `buffer_end` is the number of the line after
+    /// the last buffered one, and `stream` is the destination of new lines.
+    pub(super) fn restarted(self, buffer_end: u64, stream: Option<&str>) -> Bookmark {
         // Unsent lines keep their producer, but it must not send lines that are added later.
-        if self.sent < end {
-            return Bookmark { end: Some(self.end.unwrap_or(end).min(end)), ..self };
+        if self.sent < buffer_end {
+            return Bookmark { end: Some(self.end.unwrap_or(buffer_end).min(buffer_end)), ..self };
         }
         // All lines were sent. Jump ahead at random, so that clones choose different epochs.
         let epoch = self.number_at(self.sent).saturating_add(1 + random() % EPOCH_JUMP_MAX);
         if stream.is_none() || self.end.is_some() || epoch > FIRST_EPOCH_MAX {
-            return Bookmark::new(end);
+            return Bookmark::new(buffer_end);
         }
         Bookmark {
             continued: Some(Continued { id: self.id_in_stream(), epoch }),
-            ..Bookmark::new(end)
+            ..Bookmark::new(buffer_end)
         }
     }
 
     /// Returns the bookmark reconciled with `number`, which the servers have reported for its
-    /// producer. `end` is the number of the line after the last buffered one.
-    pub(super) fn confirmed(self, number: u64, end: u64) -> Bookmark {
+    /// producer. `buffer_end` is the number of the line after the last buffered one.
+    pub(super) fn confirmed(self, number: u64, buffer_end: u64) -> Bookmark {
         let stored = self.base.saturating_add(number.saturating_sub(self.first_number()));
-        if (self.sent..=self.end.unwrap_or(end)).contains(&stored) {
+        if (self.sent..=self.end.unwrap_or(buffer_end)).contains(&stored) {
             return Bookmark { sent: stored, ..self };
         }
         match self.end {
             // This buffer is a clone, and the original has already sent all lines that they share.
-            Some(end) if stored > end && stored - end <= CONTINUED_LINES_MAX => Bookmark::new(end),
+            Some(producer_end)
+                if stored > producer_end && stored - producer_end <= CONTINUED_LINES_MAX =>
+            {
+                Bookmark::new(producer_end)
+            }
             // The servers have forgotten the producer, their log was rolled back, or a clone of
             // this buffer has taken over the producer.
             _ => Bookmark::new(self.sent),

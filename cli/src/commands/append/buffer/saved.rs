@@ -1,5 +1,6 @@
 //! The state that `append --buffer` persists across restarts: the [`Bookmark`] and the destination
-//! of the lines. It is stored in the cell of the local log.
+//! of the lines. It is stored in the cell of the local log, a small value that a log persists for
+//! its application.
 
 use std::path::Path;
 
