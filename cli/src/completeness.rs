@@ -14,8 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 
-/// `main` has one for the command. Each report is printed at once, because a command can run for
-/// days. It names the records, by a range or a time, and the next step if there is one.
+/// Collects the reports of missing records; `main` creates one for the command. Each report is
+/// printed at once, because a command can run for days. It names the records, by a range or a time,
+/// and the next step if there is one.
 #[derive(Default)]
 pub(crate) struct Completeness {
     is_incomplete: AtomicBool,

@@ -50,6 +50,7 @@ pub(super) fn run(args: &EraseArgs, completeness: &Completeness) -> Result<(), F
     erase(args, completeness, "not everything is erased")
 }
 
+/// Erases and prints the report or, without `--confirm`, only explains what it would do.
 /// `unfinished` is the message if records remain, or may remain.
 fn erase(args: &EraseArgs, completeness: &Completeness, unfinished: &str) -> Result<(), Failure> {
     if args.key.bytes().is_some() && args.stream.is_none() {
@@ -71,7 +72,8 @@ fn erase(args: &EraseArgs, completeness: &Completeness, unfinished: &str) -> Res
     if report.is_erased() {
         return print(args, &report.to_text(None), &report.to_json(None));
     }
-    // The next command has no key, so it would succeed in spite of such problems.
+    // Suggest a command that resumes the erasure, unless files may still have the key: that command
+    // has no `--key`, so it would succeed in spite of this.
     let next = (!report.has_key_problems()).then(|| next_command(args, &report));
     let _ = print(args, &report.to_text(next.as_deref()), &report.to_json(next.as_deref()));
     completeness.incomplete(unfinished);

@@ -1,4 +1,5 @@
-//! Compares a directory with its backups, before `promote --force` gives up what they have.
+//! Compares a directory with its backups, so that `promote --force` notices if it would give up
+//! records that only a backup has.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Reports the live records that a backup lacks, or that a prune or a rollback does without.
+//! Warns of live records that are missing from a backup, or will be after a prune or a rollback.
 
 use std::cmp::Reverse;
 

@@ -44,7 +44,8 @@ pub(super) fn log_reader(directory: &Path) -> Result<LogReader, Failure> {
     Ok(reader)
 }
 
-/// Like [`log_reader`], for a caller that handles every verdict.
+/// Like [`log_reader`], but also opens a log whose end is unreadable. The caller must check the
+/// verdict of the reader.
 pub(super) fn damaged_log_reader(directory: &Path) -> Result<LogReader, Failure> {
     LogReader::open(directory).map_err(|error| Failure::open(directory, &error))
 }

@@ -1,4 +1,4 @@
-//! Sends the requests about topics, groups and clients to a server.
+//! Sends an operator's requests about topics, groups and clients to a server.
 
 use cairnlog_kafka::operator::{OperatorError, OperatorErrorKind, Request};
 

@@ -7,8 +7,8 @@ use std::path::{Path, absolute};
 use rustix::fs::Mode;
 use rustix::process::{Gid, Uid, geteuid, umask};
 
-/// For a command that copies the log or the backup in `source`: if only the owner can read that,
-/// so it will be with the copy. Both have a file `lock`, with the mode of their other files.
+/// Sets the umask so that new files are private, if only its owner can read the log or backup in
+/// `source`. The file `lock` tells: logs and backups have one, with the mode of their other files.
 pub(super) fn keep_as_private_as(source: &Path) {
     if source.join("lock").metadata().is_ok_and(|lock| lock.mode() & 0o044 == 0) {
         umask(Mode::RWXG | Mode::RWXO);

@@ -31,7 +31,7 @@ pub(super) const PAGE_STREAMS: usize = 1000;
 const IDLE_INTERVAL: Duration = Duration::from_millis(20);
 /// A long read of a directory looks for deletions and trims this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a command waits for a description that only serves a remark.
+/// How long a command waits for a description that it needs only for an optional hint.
 pub(super) const GLANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The streams at a location.
@@ -143,8 +143,8 @@ impl Streams<'_> {
         ))
     }
 
-    /// Describes a stream for a remark. `None` unless that is possible at once: a node without a
-    /// leader serves records, but no descriptions.
+    /// Describes a stream for an optional hint. `None` unless that is possible at once: a node
+    /// without a leader serves records, but no descriptions.
     pub(super) fn glance_at(&self, stream: &str) -> Option<StreamInfo> {
         let Streams::Servers { runtime, client } = self else { return self.look_up(stream).ok() };
         runtime.block_on(async {

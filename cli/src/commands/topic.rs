@@ -70,8 +70,9 @@ pub(crate) fn run(command: &TopicCommand, completeness: &Completeness) -> Result
     print_with_warnings(&changed, &text, topic.servers.format)
 }
 
-/// Compaction works within a partition, so it keeps the old value of a key that has moved. `count`
-/// is the wanted number of partitions, if the user has named it.
+/// Fails if a compacted topic would get more partitions. Keys would move to other partitions, and
+/// their old values would stay, because compaction works within a partition. `count` is the wanted
+/// number of partitions, if the user has named it.
 fn check_keys_may_move(topic: &NamedTopic, count: Option<i32>) -> Result<(), Failure> {
     let name = &topic.name;
     let found = ask(&topic.servers.cluster, &DescribeTopic { topic: name.clone() })?;

@@ -1,11 +1,11 @@
-//! The records of writers to servers. Nodes compress large writes, so a record that was repeated
-//! would improve the result.
+//! Generates the records that `bench` appends to servers. They differ from each other, because
+//! nodes compress large writes, so repeating one record would inflate the result.
 
 use std::sync::Arc;
 
 use super::random_bytes;
 
-/// Records repeat after this many bytes, which is beyond the reach of the codecs.
+/// Records repeat after this many bytes, which is too far apart for compression to notice.
 const PERIOD_BYTES: usize = 4 << 20;
 
 /// The endless records of one writer.

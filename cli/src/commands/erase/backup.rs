@@ -46,7 +46,8 @@ pub(super) fn report_remembered(args: &EraseArgs, report: &mut Report) {
 }
 
 fn explain_older_backup(url: &str) -> String {
-    // No folder has the name of the backup from before the first recovery.
+    // `URL/recovered/0` is not a real folder. It stands for the backup from before the first
+    // recovery, which is stored directly at `URL`.
     let what = match url.trim_end_matches('/').strip_suffix("/recovered/0") {
         Some(root) => format!("everything in {root} except `recovered`"),
         None => "it".to_owned(),

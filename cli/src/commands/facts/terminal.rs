@@ -79,7 +79,8 @@ fn shown(facts: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> 
     })
 }
 
-/// The key without its unit. A released key with an unusual word gets the usual one.
+/// The label for a JSON key: the key without its unit. `whole` is shown as `intact`; the key itself
+/// is released, and cannot be renamed.
 fn label(key: &str) -> &str {
     if key == "whole" {
         return "intact";

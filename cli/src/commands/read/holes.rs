@@ -1,5 +1,6 @@
-//! Warns if a read of a stream to a fixed end has met holes. Such a read does not give the state of
-//! that moment, because the records that replace the removed ones may be beyond its end.
+//! Warns if a read of a stream to a fixed end has met holes: offsets whose records an abort or
+//! compaction by key has removed. Such a read may lack keys, because the records that replace the
+//! removed ones may be beyond its end.
 
 use std::ops::Range;
 
@@ -12,7 +13,8 @@ const CONSEQUENCE: &str = "After a compaction, keys can be missing from the resu
                            end for the present state, or restore a backup with --to-time for an \
                            earlier one";
 
-/// The offsets that a read has received. The record that ends a period is among them.
+/// The offsets that a read has received, including that of the unprinted record at which `--until`
+/// ends it.
 pub(super) struct ReceivedOffsets {
     /// The first offset that was asked for.
     from: u64,

@@ -26,16 +26,16 @@ pub(super) struct Period {
     wrong_dates: WrongDates,
     /// The date of the last record that was checked.
     previous_ms: Option<u64>,
-    /// Whether the user has yet to learn that timestamps do not count.
+    /// Whether the user may still be told that the period goes by arrival, not by timestamps.
     may_mention_timestamps: bool,
 }
 
-/// What tells that the date of a record is not the time of its arrival.
+/// The evidence that the date of a record may not be the time of its arrival.
 #[derive(Default)]
 struct WrongDates {
     /// False if the server finds no record ahead of its own clock, which may differ from ours.
     may_be_ahead: bool,
-    /// The notes of each log.
+    /// For each log, the periods in which records were seen that were dated ahead of the clock.
     noted: Vec<NotedDates>,
 }
 

@@ -42,7 +42,7 @@ pub(super) struct Survey {
     /// The input of the plan.
     pub(super) facts: Facts,
     pub(super) stored: Stored,
-    /// The key that has the leader of the cluster, if the server uses etcd.
+    /// The key in etcd that records the leader of the cluster, if the server uses etcd.
     pub(super) etcd_key: Option<EtcdKey>,
 }
 

@@ -1,4 +1,5 @@
-//! Notices a cluster that is only cut off from this node, by its writes to the backup.
+//! Detects that the old cluster still runs although this node cannot reach it: its leader keeps
+//! writing to the backup.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use crate::output::print_message;
 const WAIT_MS_MAX: u64 = 13_000;
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The last write to each folder, as it was when the command began.
+/// The last write to each folder of the backup when the command began. A later write shows that a
+/// server still runs.
 pub(super) struct Writers(Vec<Option<LastWrite>>);
 
 impl Writers {

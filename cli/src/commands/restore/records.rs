@@ -1,4 +1,5 @@
-//! What both kinds of copies share: records in batches that the servers accept, and settings.
+//! Helpers for copies with offsets (`exact`) and without (`streams`): splits records into batches
+//! that the servers accept, and derives the settings of the new stream.
 //!
 //! Bounds: memory for [`BYTES_MAX`] of records, and one more record.
 

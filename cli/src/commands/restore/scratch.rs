@@ -1,4 +1,4 @@
-//! The directory `--dir` of `--stream` and `--topic`.
+//! Manages the scratch directory of `restore --stream` and `--topic`, which `--dir` names.
 //!
 //! It holds the `spool` while a command runs. The first run also notes its backup there, and leaves
 //! an empty file that is named after its point in time. The directory may instead have a log that
@@ -21,9 +21,9 @@ use crate::commands::backup::{backup_failure, local_time};
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
-/// Begins the name of the file.
+/// The prefix of the empty file whose name records the restore point of the first run.
 const POINT_PREFIX: &str = "restore-point-";
-/// Begins the name of a spool.
+/// The prefix of a spool's subdirectory.
 pub(super) const SPOOL_PREFIX: &str = "restore-records-";
 /// The subdirectories of an interrupted restore of a whole log.
 const UNFINISHED_LOGS: [&str; 2] = ["restoring", "restored"];

@@ -33,7 +33,7 @@ pub(super) struct Selected {
     /// The original. Records that the copy lacks count as removed.
     pub(super) info: StreamInfo,
     pub(super) new_name: String,
-    /// Whether the newest record is one of those.
+    /// Whether the copy lacks the original's newest record.
     pub(super) lacks_newest: bool,
 }
 

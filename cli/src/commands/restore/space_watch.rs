@@ -23,7 +23,7 @@ const WAITING_PAUSE: Duration = Duration::from_millis(200);
 const STATUS_DELAY: Duration = Duration::from_secs(2);
 /// The copy stops if a disk gains no space for this long.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// The same while segments wait for compression, or a follower lags.
+/// Replaces `PATIENCE` while segments wait for compression, or a follower lags.
 const BACKLOG_PATIENCE: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A voter that does not respond is asked again after this time, so that it does not slow the copy.

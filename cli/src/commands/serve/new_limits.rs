@@ -1,7 +1,8 @@
 //! Counts what a new or lower limit for the log deletes, before the server opens the log.
 //!
-//! The file `limits` has the limits of the last start. Without it they may be unchanged, so a start
-//! after an upgrade or a restore says what they cost, but never needs `--confirm-retention`.
+//! The file `limits` has the retention limits of the last start. If it is missing, as after an
+//! upgrade or a restore, it is unknown whether a limit is new. The server then reports what the
+//! limits delete, but never needs `--confirm-retention`.
 
 use std::fs;
 use std::io::{self, Write};
@@ -99,7 +100,8 @@ impl Limits {
         Ok(Some(format!("the new limit for the log {text}")))
     }
 
-    /// What limits cost that may be unchanged. `None` if they delete nothing now.
+    /// Describes what the limits delete, if it is unknown whether they are new. `None` if they
+    /// delete nothing now.
     fn describe_cost(self, directory: &Path) -> Option<String> {
         if self == Limits::default() {
             return None;

@@ -1,4 +1,4 @@
-//! What the commands for streams remove: in a dry run, and after the change.
+//! Reports what a `stream` command removes: in a dry run, and after the change.
 
 use cairnlog_kafka::Retention;
 use cairnlog_replication::{StreamInfo, StreamSettings};
@@ -85,7 +85,8 @@ fn check_settings(
     Ok(())
 }
 
-/// `verb` tells a dry run from a change.
+/// Warns if the new settings make the whole stream expire. The caller words `verb` for a dry run or
+/// for a real change.
 fn warn_of_expiry(before: &StreamSettings, after: &StreamSettings, verb: &str) {
     if let Some(idle_seconds) = after.expire_idle_seconds
         && after.expire_idle_seconds != before.expire_idle_seconds
@@ -103,7 +104,8 @@ fn warn_of_expiry(before: &StreamSettings, after: &StreamSettings, verb: &str) {
     }
 }
 
-/// For a trim before the offset `before`. `verb` tells a dry run from a change.
+/// Warns if a trim before the offset `before` aborts an open Kafka transaction. The caller words
+/// `verb` for a dry run or for a real change.
 fn warn_of_abort(info: &StreamInfo, before: u64, verb: &str) {
     if let Some(offset) = info.stable_sequence.filter(|offset| *offset < before) {
         print_message(format_args!(

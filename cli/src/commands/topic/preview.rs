@@ -1,4 +1,5 @@
-//! What `topic set`, `topic trim` and `topic delete` remove: in a dry run, and after the change.
+//! Reports what `topic set`, `topic trim` and `topic delete` remove: in a dry run, and after the
+//! change.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
-//! The streams from which a worker claims records: those of a prefix, of a topic, or one stream.
+//! Finds the streams from which a worker claims records: those of a prefix or a topic, or one
+//! stream.
 //!
-//! A topic can grow, and a stream can become one. So the worker finds its source again and again.
+//! A topic can get more partitions, and a stream can become a topic. So the worker repeats the
+//! search periodically.
 
 use cairnlog_kafka::{NamedStream, Topic, partition_of_stream, stream_of_partition, topic_stream};
 use cairnlog_replication::{ClaimOptions, Client};
