@@ -12,7 +12,8 @@ const JOBS_WITH_OWN_KIND: [Job; 4] =
 
 /// A disk is low if less than this percentage of it is free.
 const FREE_PERCENT_MIN: u64 = 25;
-/// With compaction, a disk may level off at a ninth, where the node gives up the undo window.
+/// The threshold with compaction. Free space may then settle at a ninth of the disk, where the node
+/// starts to compact without waiting for the undo window, so that level is no problem.
 const FREE_PERCENT_MIN_COMPACTED: u64 = 5;
 
 /// A backup is old if it is further behind than this, plus the pause between two copies.
