@@ -89,7 +89,7 @@ struct Generator<'a> {
 impl<'a> Generator<'a> {
     fn run(&self) -> Result<()> {
         // The creation of 900 partitions is one batch, which no short segment holds.
-        create_topics(&self.start("topics", &[QUIET, "--segment-bytes 512KiB --pack off"])?)?;
+        create_topics(&self.start("topics", &[QUIET, "--segment-bytes 512KiB"])?)?;
         if self.size != Size::New {
             self.write_dropped()?;
             self.write_compacted()?;

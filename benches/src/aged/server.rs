@@ -55,6 +55,10 @@ impl<'a> Server<'a> {
         serve.arg(format!("--http=127.0.0.1:{http_port}"));
         serve.arg(format!("--kafka=127.0.0.1:{kafka_port}"));
         serve.args(flags.iter().flat_map(|flags| flags.split_whitespace()));
+        // The plain segments of the aged log must stay plain.
+        if !flags.iter().any(|flags| flags.contains("--pack")) {
+            serve.args(["--pack", "off"]);
+        }
         let process = setup.supervisor.start_server(&mut serve, &folder.join("output"))?;
         let folder = folder.to_path_buf();
         let server = Server { setup, folder, process, address, http_port, kafka_port };
