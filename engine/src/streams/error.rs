@@ -425,7 +425,7 @@ impl TransactionFault {
 }
 
 /// What a writer has to do before it can accept an append:
-/// see [`ReplicaStreams::fulfill`](super::ReplicaStreams::fulfill).
+/// see [`ReplicaStreams::fulfill`](super::server::ReplicaStreams::fulfill).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prerequisite {
     /// Enable streams in the log.

@@ -4,7 +4,7 @@
 //! prefix of the other. The logs diverge in the last epoch that both contain, where the shorter one
 //! ends. The checksum at that position confirms that the bytes before it are equal.
 //!
-//! Invariant DIVERGENCE-1: all batches that only one of the logs has are after the returned
+//! Invariant DIVERGENCE-3: all batches that only one of the logs has are after the returned
 //! position. Test: `logs_diverge_in_their_last_common_epoch`.
 
 use std::collections::BTreeMap;

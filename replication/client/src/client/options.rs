@@ -208,7 +208,7 @@ impl AppendOptions {
     }
 
     /// Sends the records without sequence numbers. If a response is lost, the client does not
-    /// retry, and the append fails with [`ClientError::Unknown`](crate::ClientError::Unknown).
+    /// retry, and the append fails with [`ClientError::Unknown`].
     #[must_use]
     pub fn without_idempotence(mut self) -> AppendOptions {
         self.numbering = Numbering::Nobody;
@@ -252,7 +252,7 @@ pub struct ReadOptions {
     /// refers to a different record. Default: `None`, any log.
     pub log_id: Option<u128>,
     /// Skip the records that compaction has removed, instead of failing with
-    /// [`ClientError::Removed`](crate::ClientError::Removed). The reader may then miss operations,
+    /// [`ClientError::Removed`]. The reader may then miss operations,
     /// such as the deletion of a stream. Default: false.
     pub skips_removed: bool,
 }

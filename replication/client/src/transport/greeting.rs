@@ -304,5 +304,6 @@ async fn accept_client(
     Ok(Accepted::Client(ClientConnection::new(connection, authorized, Some(permits))))
 }
 
-#[cfg(all(test, feature = "certificates"))]
+#[cfg(test)]
+#[cfg(feature = "certificates")]
 mod tests;

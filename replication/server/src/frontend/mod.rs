@@ -11,8 +11,7 @@
 //! | serve a streaming read with limits and heartbeats | [`ReadSession`], [`SessionStep`] |
 //! | count clients and requests | [`Traffic`] |
 //!
-//! A [`StreamInfo`](cairnlog_client::StreamInfo) never refers to a later stream of the same name,
-//! except in [`OrderedWriter::following_name`].
+//! A [`StreamInfo`](cairnlog_client::StreamInfo) never refers to a later stream of the same name.
 
 mod access;
 mod append;
