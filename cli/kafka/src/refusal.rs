@@ -26,9 +26,9 @@ impl Refusal {
         Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id")
     }
 
-    /// The code for a response of a coordinator. A temporary error becomes
-    /// `COORDINATOR_NOT_AVAILABLE`, because the clients of a coordinator retry only its own kinds
-    /// of errors.
+    /// The code for a response to a request about a group or a transaction. A temporary error
+    /// becomes `COORDINATOR_NOT_AVAILABLE`, because clients retry such a request only after the
+    /// codes that Kafka's coordinators use.
     pub(super) fn code_of_coordinator(&self) -> ErrorCode {
         if self.is_retriable() && self.code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
             ErrorCode::COORDINATOR_NOT_AVAILABLE
@@ -96,6 +96,7 @@ impl From<ClientError> for Refusal {
     }
 }
 
+/// The Kafka error code for an error about a stream.
 fn code_of_refusal(refusal: &StreamError) -> ErrorCode {
     match refusal {
         StreamError::Exists(_) => ErrorCode::TOPIC_ALREADY_EXISTS,

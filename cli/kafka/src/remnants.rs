@@ -1,6 +1,9 @@
 //! Finds the remaining partitions of a topic whose partition 0 was deleted. Partition 0 stores the
 //! number of partitions, so that number has to be inferred from the other streams.
 //!
+//! Partition N of a topic is the stream `FIRST~N`, where `FIRST` is the stream of partition 0. Some
+//! partitions are marked as such by a note, which is a named text in the options of a stream.
+//!
 //! Invariants
 //!  REMNANTS-1. Its name alone does not make a stream a partition, because any program may use a
 //!      name such as `draft~5`. Test: `a_name_alone_makes_no_partition` in tests/kafka.

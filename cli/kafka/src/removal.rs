@@ -49,7 +49,8 @@ impl Sum for Removal {
 }
 
 impl Removal {
-    /// The records of a log before an LSN. A log deletes only whole segments, so it may keep some.
+    /// What a trim before the LSN `end` removes from a log that has `lsns`. It is an estimate,
+    /// because a log deletes only whole segments.
     #[must_use]
     pub fn of_log(lsns: Range<u64>, end: u64) -> Removal {
         let records = end.min(lsns.end).saturating_sub(lsns.start);
@@ -80,7 +81,7 @@ impl Removal {
 #[derive(Clone, Debug)]
 pub struct Stored {
     offsets: Range<u64>,
-    /// Fewer than the offsets, if the stream has holes.
+    /// Fewer than the offsets if the stream has holes: offsets without a readable record.
     records: u64,
     bytes: u64,
     /// False after a trim, a branch or a removal by key.
@@ -102,13 +103,14 @@ impl From<&StreamInfo> for Stored {
 }
 
 impl Stored {
-    /// All records.
+    /// What the removal of all records deletes.
     #[must_use]
     pub fn all(&self) -> Removal {
         self.before(self.offsets.end)
     }
 
-    /// The records before an offset. Among holes, only a [`Count`] is exact.
+    /// What the removal of the records before `offset` deletes, in proportion to the offsets. If
+    /// the stream has holes, only a [`Count`] is exact.
     #[must_use]
     pub fn before(&self, offset: u64) -> Removal {
         let Range { start, end } = self.offsets;
@@ -237,11 +239,12 @@ impl Count {
         }
     }
 
+    /// Whether an exact result requires reading records, because of a size limit or of holes.
     fn needs_records(&self) -> bool {
         self.kept.bytes_max.is_some() || self.stored.before(self.kept.first_offset).is_estimate
     }
 
-    /// COUNT-1.
+    /// Whether the records that were counted as kept exceed the size limit (COUNT-1).
     fn is_full(&self) -> bool {
         self.kept.bytes_max.is_some_and(|limit| self.kept_bytes > limit)
     }

@@ -25,7 +25,8 @@ use super::wire::{
 };
 use super::{acls, admin, metadata, offsets, transactions};
 
-/// The limit for the arrays of a client without access, which keeps its responses small.
+/// The most array elements in a request of a client that has not logged in. This keeps its
+/// responses small.
 const LOGIN_ELEMENTS_MAX: usize = 128;
 /// The memory for one topic or partition of a decoded Produce and its outcome, without the name.
 const PRODUCE_ENTRY_BYTES: usize = 1024;
@@ -50,8 +51,9 @@ pub(super) type PendingReply = BoxFuture<'static, Reply>;
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) meter: ConnectionMeter,
-    /// What the latest frame was.
+    /// The kind of the latest request, for the traffic counters.
     pub(super) kind: RequestKind,
+    /// What the client has sent on this connection, from which `closing` decides when to close it.
     pub(super) usage: Usage,
     pub(super) groups: Arc<Groups>,
     login: Login,
@@ -91,6 +93,7 @@ impl Session {
     pub(super) async fn begin(&mut self, frame: Bytes, mut memory: FrameMemory) -> PendingReply {
         self.kind = RequestKind::Other;
         self.login.retry_certificate(&mut self.client);
+        // After version 0 of SaslHandshake, the credentials come in a frame without a header.
         if self.login.awaits_bare_credentials() {
             let response = self.login.authenticate(&mut self.client, &frame);
             let empty = ResponseFrame::without_content();
@@ -154,7 +157,7 @@ impl Session {
         ready(immediate).boxed()
     }
 
-    /// Notes the kind of a request, and its client.
+    /// Notes the kind of a request and its client, for the traffic counters and for `closing`.
     fn classify(&mut self, header: &RequestHeader, request: &Request) {
         self.usage.note(header, request);
         match request {
@@ -174,6 +177,7 @@ impl Session {
         self.identify(header);
     }
 
+    /// Counts the connection under its token and client id, which `cairnlog clients` lists.
     fn identify(&mut self, header: &RequestHeader) {
         let permissions = self.client.permissions.as_ref().ok();
         self.meter.identify(Frontend::Kafka, permissions, &header.client_id);
@@ -194,6 +198,8 @@ impl Session {
         reply_to_producer(header, acks, Submitted::refused(request, &refusal))
     }
 
+    /// Handles EndTxn. After `NOT_COORDINATOR`, the connection is closed, so that the client
+    /// retries on a new one.
     fn end_transaction(
         &self,
         header: RequestHeader,
@@ -209,6 +215,8 @@ impl Session {
             let response = transactions::end(&client, &groups, header.version, &request).await;
             if response.error_code == ErrorCode::NOT_COORDINATOR {
                 must_close.send_replace(true);
+                // This node coordinates, so only the connection is too old. franz-go recovers
+                // better if it gets no response (see `closing`).
                 if usage.prefers_no_refusal() && groups.term_of(&client).is_ok() {
                     return Reply::Close;
                 }
@@ -217,6 +225,7 @@ impl Session {
         })
     }
 
+    /// Submits the batches of a Produce now, and returns the future of its response.
     async fn produce(
         &mut self,
         header: RequestHeader,
@@ -262,7 +271,8 @@ fn api_versions(error_code: ErrorCode) -> ApiVersionsResponse {
     ApiVersionsResponse { error_code, api_keys: supported_versions(), throttle_time_ms: 0 }
 }
 
-/// The permits for a request whose response grows with the cluster.
+/// The semaphore that limits how many responses to such a request are built at a time. `None`
+/// unless the response grows with the number of topics, groups or producers.
 fn permits_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Option<&'a Semaphore> {
     let is_listing = match request {
         Request::Metadata(request) => match &request.topics {
@@ -283,8 +293,9 @@ fn permits_for<'a>(broker: &'a Broker, version: i16, request: &Request) -> Optio
     is_listing.then_some(&broker.listings)
 }
 
-/// The size of such a response is unknown until it is built. So it reserves an estimate first, only
-/// a few are built at a time, and each keeps its permit until the budget has memory for its frame.
+/// Calls `handle`, and limits the memory of a response that grows with the cluster. Its size is
+/// unknown until it is built. So it reserves an estimate first, only a few are built at a time, and
+/// each keeps its permit until the budget has memory for its frame.
 async fn handle_with_permit(
     client: Client,
     groups: Arc<Groups>,
@@ -312,6 +323,7 @@ async fn handle_with_permit(
     }
 }
 
+/// Handles the frequent requests, and passes the others to `administer`.
 async fn handle(
     client: Client,
     groups: Arc<Groups>,
@@ -367,6 +379,7 @@ async fn handle(
     }
 }
 
+/// Handles the rare requests, most of which come from admin clients.
 async fn administer(
     client: &Client,
     groups: &Groups,
@@ -426,7 +439,8 @@ async fn administer(
     }
 }
 
-/// Releases what a decoded Produce does not need: its records stay in the frame.
+/// Shrinks the memory that is reserved for a decoded Produce to what it needs. That is little,
+/// because its records stay in the frame.
 fn release_unused(memory: &mut FrameMemory, request: &ProduceRequest) {
     let mut needed_bytes = PRODUCE_IDS_BYTES;
     for topic in &request.topic_data {

@@ -1,8 +1,10 @@
 //! Finds a record of a partition by its timestamp.
 //!
-//! The timestamps of producers can be in any order. So a search bisects by the stream time, which
-//! never decreases, and then reads on until it finds the timestamp. A timestamp can be ahead of the
-//! stream time: the module `skew` says by how much, and the search begins that much earlier.
+//! The timestamps of producers can be in any order. Each record also has a stream time: its
+//! timestamp, corrected so that it never decreases and is not after the record's arrival. So a
+//! search bisects by the stream time, and then reads on until it finds the timestamp. A timestamp
+//! can be ahead of the stream time: the module `skew` says by how much, and the search begins that
+//! much earlier.
 //!
 //! Bounds: a search reads about [`SEARCHED_BYTES_MAX`] at most, whatever the age of the log.
 
@@ -44,7 +46,8 @@ pub fn timestamp_of(record: &RecordView<'_>) -> u64 {
 struct Scan {
     bytes: u64,
     last: Option<Found>,
-    /// The first of the records with the greatest timestamp. Commands do not count.
+    /// The first of the records with the greatest timestamp. Command records (a fence or a trim) do
+    /// not count.
     greatest: Option<Found>,
     /// Whether it has ended at the record that it was looking for.
     has_reached_goal: bool,
@@ -64,6 +67,7 @@ impl Scan {
         }
     }
 
+    /// Whether a record with at least this timestamp was read.
     fn has_seen(&self, timestamp: u64) -> bool {
         self.greatest.is_some_and(|greatest| greatest.timestamp >= timestamp)
     }
@@ -100,7 +104,9 @@ pub(super) async fn first_at(
 /// The first record with the greatest timestamp.
 pub(super) async fn greatest(client: &Client, info: &StreamInfo) -> Result<Option<Found>, Refusal> {
     let Some(time_ms) = client.streams().last_stream_time(info).await? else { return Ok(None) };
-    // A greater timestamp on a record that arrived later would have raised the stream time.
+    // The stream time is capped at the arrival, so a record may have a timestamp above `time_ms`.
+    // But if it had arrived after this limit, it would have raised the stream time. So the scan can
+    // end there.
     let arrival_ms_max = time_ms.saturating_add(skew::bound_ms(info));
     let is_goal =
         move |scan: &Scan, arrival_ms| scan.has_seen(time_ms) && arrival_ms > arrival_ms_max;

@@ -1,7 +1,8 @@
 //! Records in each partition how far the timestamps of its producers were ahead of the server.
 //!
-//! A search by time bisects the stream time, which is capped at a record's arrival. So it must
-//! begin earlier by this *skew*. Assuming an hour everywhere would make it read an hour of records.
+//! A search by time bisects the stream time: a record's timestamp, corrected so that it never
+//! decreases and is not after the record's arrival. So the search must begin earlier by this
+//! *skew*. Assuming an hour everywhere would make it read an hour of records.
 //!
 //! The skew is rounded up to one of three classes, and stored as a note, which is a named text in
 //! the options of a stream. Each class has its own note, so that concurrent producers cannot
@@ -46,7 +47,8 @@ pub(super) fn bound_ms(info: &StreamInfo) -> u64 {
     noted_ms(info) + USUAL_MS
 }
 
-/// The note that a partition lacks for a timestamp that is this far ahead.
+/// The note to add before storing a timestamp that is this far ahead of the clock. `None` if the
+/// present notes cover it, or if it exceeds `SKEW_MS_MAX`.
 pub(super) fn missing_note(info: &StreamInfo, ahead_ms: u64) -> Option<&'static str> {
     // The first condition spares most batches the search among the notes.
     if ahead_ms <= UNNOTED_MS_MAX || ahead_ms <= noted_ms(info) + UNNOTED_MS_MAX {

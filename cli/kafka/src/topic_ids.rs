@@ -1,4 +1,4 @@
-//! The ids of topics.
+//! Computes the UUIDs by which Kafka's clients identify topics, and caches the name of each.
 //!
 //! An id is a digest of the name and the creation of partition 0, so nothing is stored for it.
 //!
@@ -22,7 +22,8 @@ const VERSION_AT: usize = 6;
 const VARIANT_AT: usize = 8;
 const VERSION: u8 = 8;
 const TEXT_BYTES: usize = 36;
-/// As many as one request can have. They take about 10 MiB with the longest names.
+/// The capacity of the cache: as many ids as one request can have. They take about 10 MiB with the
+/// longest names.
 const KNOWN_IDS_MAX: usize = 32_768;
 
 /// A cache of the names of ids. An id has no name if a search has found no topic for it.
@@ -58,6 +59,7 @@ impl KnownIds {
     }
 }
 
+/// Whether the id is a UUID of version 8, as all ids from `digest` are.
 fn can_be_ours(id: &TopicId) -> bool {
     id[VERSION_AT] >> 4 == VERSION
 }
@@ -67,7 +69,8 @@ pub(super) fn id_of(first: &StreamInfo) -> TopicId {
     digest(&first.name, first.id.get(), first.created_ms)
 }
 
-/// An LSN alone repeats in other logs, and after a rollback.
+/// Hashes a stream's name and creation into an id. The time is included because an LSN alone
+/// repeats in other logs, and after a rollback.
 fn digest(stream: &str, created_lsn: u64, created_ms: u64) -> TopicId {
     let mut context = Context::new(&SHA256);
     context.update(&created_lsn.to_le_bytes());

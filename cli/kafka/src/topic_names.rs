@@ -1,8 +1,9 @@
 //! Finds the name of the topic that a Fetch or a Metadata request specifies by its id.
 //!
-//! An id is a digest, so it has to be searched for. The topics in this node's replicas come first,
-//! so that a log without a leader stops no consumer of another log. Then come all streams, because
-//! Metadata also describes a plain stream, at any node.
+//! An id is a hash, so the name is found by computing the id of each candidate. The search first
+//! tries the topics in this node's own replicas, which needs no leader: a log without one then
+//! stops no consumer of another log. If ids remain, it lists all streams, because Metadata also
+//! gives an id to a stream that was not created as a topic.
 //!
 //! Bounds: one search of all streams at a time, and one for each id while it stays in the cache.
 

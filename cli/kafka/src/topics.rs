@@ -1,5 +1,9 @@
 //! Lists, looks up and creates the streams of topics. `partitions` changes and deletes them.
 //!
+//! Each partition is a stream. A topic is listed if its partition 0 has the note `TOPIC_NOTE`, a
+//! named text in its options that holds the number of partitions. A part (`StreamAppend`) is what
+//! an atomic append does to one stream.
+//!
 //! Invariants
 //!  TOPICS-1. One atomic append creates, grows, configures or deletes all partitions, and their
 //!      number is stored with partition 0. If the partitions are in several logs, a deletion takes
@@ -91,8 +95,9 @@ pub(super) async fn names_of(client: &Client, ids: &[TopicId]) -> Vec<Result<Str
     ids.iter().map(|id| names.get(id).cloned().ok_or_else(Refusal::unknown_id)).collect()
 }
 
-/// Describes the streams that are not refused already, with one request to each log's leader. The
-/// descriptions have no consumers, and only the notes that a search by time needs.
+/// Describes each stream whose entry is `Ok`, with one request to each log's leader, and passes the
+/// errors through. The descriptions have no consumers, and only the notes that a search by time
+/// needs.
 pub(super) async fn look_up(
     client: &Client,
     streams: &[Result<String, Refusal>],
@@ -143,7 +148,8 @@ pub(super) async fn summarize_with_consumers<T: Send + 'static>(
     streams.iter().map(result_for).collect()
 }
 
-/// Creates a topic. A stream of that name becomes a listed topic, and is reported as existing.
+/// Creates a topic with `count` partitions. If a stream of that name exists, it becomes a listed
+/// topic, and the request fails with `TOPIC_ALREADY_EXISTS`.
 pub(super) async fn create(
     client: &Client,
     topic: &str,
@@ -227,6 +233,7 @@ fn new_parts<'a>(
     parts
 }
 
+/// Logs the remarks on settings of a topic that have no effect.
 pub(super) fn warn_of_settings(broker: &Broker, topic: &str, remarks: &[String]) {
     if !remarks.is_empty() {
         broker.warn(format!("in the Kafka topic {topic:?}, {:.2048}", remarks.join("; ")));
@@ -237,10 +244,12 @@ fn already_exists(topic: &str) -> Refusal {
     Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{topic}' already exists."))
 }
 
+/// An empty part for exactly this stream, and not for a later one of the same name.
 pub(super) fn part_for(info: &StreamInfo) -> StreamAppend<'_> {
     StreamAppend::to(&info.name).identified(info.id)
 }
 
+/// Adds the note with the number of partitions.
 pub(super) fn with_count(options: OptionsChange, count: i32) -> OptionsChange {
     options.note(TOPIC_NOTE, count.to_string())
 }
@@ -296,8 +305,8 @@ pub(super) fn log_retention(broker: &Broker, log: u32) -> Retention {
     }
 }
 
-/// Appends the changes of a topic whose partition 0 is `first`. The server logs those that set a
-/// limit, trim or delete.
+/// Appends the changes of a topic whose partition 0 is `first`. Those that set a limit, trim or
+/// delete appear in the server's messages, with the client that has requested them.
 pub(super) async fn store(
     client: &Client,
     first: &str,
@@ -308,7 +317,8 @@ pub(super) async fn store(
     Err(refusal_of(&client.broker, first, error))
 }
 
-/// Like [`store`], for parts that only add partitions or notes, and so need no client for the log.
+/// Like [`store`], for parts that only add partitions or notes. The server does not report those,
+/// so no client is needed.
 pub(super) async fn store_addition(
     broker: &Broker,
     first: &str,
@@ -318,7 +328,8 @@ pub(super) async fn store_addition(
     Err(refusal_of(broker, first, error))
 }
 
-/// Why this node cannot give the option `keys` to a partition with these settings.
+/// Why a partition with these settings cannot get the option `keys`, which turns on compaction by
+/// key. `None` if it can.
 pub(super) fn obstacle_to_keys(
     broker: &Broker,
     log: u32,
@@ -331,6 +342,7 @@ pub(super) fn obstacle_to_keys(
     is_overruled.then_some(keys::LACKS_RETENTION)
 }
 
+/// The error for a failed change of the topic whose partition 0 is `first`.
 fn refusal_of(broker: &Broker, first: &str, error: ClientError) -> Refusal {
     match &error {
         ClientError::Stream(StreamError::Exists(name)) if name == first => {

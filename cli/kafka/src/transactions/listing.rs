@@ -25,8 +25,8 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The memory for an entry of a list, besides its id.
 const ENTRY_BYTES: usize = 80;
 const ONGOING: &str = "Ongoing";
-/// Kafka's names for the states of a transaction. One ends atomically here, so it is never in the
-/// last four.
+/// Kafka's names for the states of a transaction. Here a transaction ends in one atomic append, so
+/// the last four never occur.
 const STATES: [&str; 8] = [
     "Empty",
     ONGOING,
@@ -65,7 +65,9 @@ pub(crate) async fn list_transactions(
     }
 }
 
-/// Clients ask all brokers, and join the lists. So only the coordinator lists anything.
+/// The transactions that match the filters. Clients ask all brokers and join the lists, so only the
+/// coordinator, which is the leader of log 1, lists anything. Without a coordinator, the client has
+/// to retry.
 async fn list(
     client: &Client,
     request: &ListTransactionsRequest,
@@ -122,7 +124,7 @@ async fn list(
     Err(client.deny(ErrorCode::POLICY_VIOLATION, text).code)
 }
 
-/// Lists only the producers that have open records.
+/// Handles DescribeProducers. Lists only the producers with records in an open transaction.
 pub(crate) async fn describe_producers(
     client: &Client,
     request: DescribeProducersRequest,
@@ -163,6 +165,7 @@ pub(crate) async fn describe_producers(
 
 /// The producers that have an open transaction in a stream.
 async fn producers_of(client: &Client, stream: StreamInfo) -> Result<Vec<ProducerState>, Refusal> {
+    // No record of the stream is in an open transaction.
     if stream.stable_sequence.is_none() {
         return Ok(Vec::new());
     }

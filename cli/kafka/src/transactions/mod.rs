@@ -4,6 +4,9 @@
 //! The coordinator has no state. The table of streams decides each request in the append that
 //! carries it out.
 //!
+//! There are two kinds of epoch here: that of a producer (`ProducerEpoch`), and that in which this
+//! node leads log 1 (`Epoch`, from `Groups::term_of`).
+//!
 //! Invariants
 //!  COORDINATION-1. A request whose result is unknown gets an error that clients retry. After a
 //!      final error, a program would repeat work that may be committed.
@@ -37,7 +40,8 @@ use super::wire::messages::{
 const INIT_FENCED_VERSION: i16 = 4;
 /// The same for the other requests.
 const FENCED_VERSION: i16 = 2;
-/// The error for the epoch that an abort has ended. Clients then abort, and ask for the next epoch.
+/// The error for a producer whose transaction the server has aborted. Clients then abort too, and
+/// ask for the next producer epoch.
 const ALREADY_ABORTED: ErrorCode = ErrorCode::UNKNOWN_PRODUCER_ID;
 
 pub(super) async fn init_producer_id(
@@ -60,6 +64,8 @@ pub(super) async fn init_producer_id(
     }
 }
 
+/// Returns the id and epoch for a new instance of a producer. With a transactional id, this appends
+/// the start of a new producer epoch, and then reads the result.
 async fn init(
     client: &Client,
     groups: &Groups,
@@ -79,7 +85,8 @@ async fn init(
         return Err(client.deny(ErrorCode::INVALID_REQUEST, text).code);
     }
 
-    // Without the lock, two new instances could both read the epoch of the second one.
+    // The append and the read are two steps. Without the lock, two instances that start together
+    // could both read the epoch that the second one has got.
     let _guard = groups.lock_id(id).await;
     let (epoch, _) = groups.term_of(client)?;
     submit(client, epoch, id, TransactionRequest::Init { timeout_ms, new_producer, known }).await?;
@@ -101,7 +108,8 @@ fn checked_timeout(client: &Client, id: &str, timeout_ms: i32) -> Result<u32, Re
     })
 }
 
-/// Only checks the partitions. A stream joins the transaction with its first record.
+/// Handles AddPartitionsToTxn. The partitions are checked but not stored: a stream joins the
+/// transaction with its first record.
 pub(super) async fn add_partitions(
     client: &Client,
     groups: &Groups,
@@ -140,7 +148,8 @@ pub(super) async fn add_partitions(
     AddPartitionsToTxnResponse { throttle_time_ms: 0, results_by_topic_v3_and_below: results }
 }
 
-/// A result for each partition, or none if all can take part.
+/// Checks that the client may append to each partition, and that it is in log 1. Returns a result
+/// for each, or an empty list if the local replica already shows that all pass.
 async fn check_partitions(
     client: &Client,
     request: &AddPartitionsToTxnRequest,
@@ -186,6 +195,7 @@ pub(super) async fn add_offsets(
     AddOffsetsToTxnResponse { throttle_time_ms: 0, error_code }
 }
 
+/// Submits the `Add` request that AddPartitionsToTxn and AddOffsetsToTxn share.
 async fn add(
     client: &Client,
     groups: &Groups,
@@ -201,7 +211,8 @@ async fn add(
     .await
 }
 
-/// After NOT_COORDINATOR, the caller must close the connection, which may be outdated.
+/// Handles EndTxn: commits or aborts. After `NOT_COORDINATOR`, the caller must close the
+/// connection, which may be too old to end a transaction (ENDING-3).
 pub(super) async fn end(
     client: &Client,
     groups: &Groups,
@@ -235,6 +246,7 @@ pub(super) async fn end(
     EndTxnResponse { throttle_time_ms: 0, error_code }
 }
 
+/// Appends a request for the transactional `id`, if this node still leads in `epoch`.
 async fn submit(
     client: &Client,
     epoch: Epoch,
@@ -262,6 +274,7 @@ fn fenced_if_aborted(code: ErrorCode) -> ErrorCode {
     if code == ALREADY_ABORTED { ErrorCode::INVALID_PRODUCER_EPOCH } else { code }
 }
 
+/// The code for the response. `has_fenced_code` is whether its version knows `PRODUCER_FENCED`.
 fn code_of_result(result: Result<(), ErrorCode>, has_fenced_code: bool) -> ErrorCode {
     match result {
         Ok(()) => ErrorCode::NONE,

@@ -1,4 +1,8 @@
-//! The table of the APIs that we offer, and the headers of their frames.
+//! Lists the Kafka requests and versions that we offer, decodes the frames of requests, and encodes
+//! those of responses.
+//!
+//! In a flexible version, as Kafka calls it, lengths are varints, and structs end with tagged
+//! fields.
 
 use std::io::IoSlice;
 
@@ -202,7 +206,8 @@ pub fn decode_start_of_produce(start: Bytes) -> Option<(RequestHeader, ProduceRe
     (topic_count == 1 && partition_count == 1).then_some((header, request))
 }
 
-/// Also prepares `reader` for the body, unless that is of a newer version of ApiVersions.
+/// Decodes the header of a request. Also sets the version of `reader` for the body, unless the
+/// request is ApiVersions in a version above ours.
 fn decode_header(reader: &mut Reader) -> Result<(RequestHeader, &'static Api), DecodeError> {
     let api_key = i16::decode(reader)?;
     let version = i16::decode(reader)?;
@@ -229,7 +234,7 @@ fn decode_header(reader: &mut Reader) -> Result<(RequestHeader, &'static Api), D
 /// An encoded response.
 pub(crate) struct ResponseFrame {
     pub(super) bytes: Vec<u8>,
-    /// Long fields, each with the length of `bytes` that precedes it.
+    /// Long fields that were not copied into `bytes`, each with the offset at which it belongs.
     inserts: Vec<(usize, Bytes)>,
     /// Whether any part of it reports a failure.
     pub(crate) has_error: bool,

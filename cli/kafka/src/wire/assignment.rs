@@ -1,5 +1,6 @@
-//! The subscriptions and assignments in a classic group with the protocol type `consumer`. Each
-//! version of them only adds fields.
+//! Decodes and encodes the subscriptions and assignments that consumers exchange as opaque bytes in
+//! JoinGroup and SyncGroup, which Kafka calls the classic group protocol. Each version of them only
+//! adds fields.
 
 use bytes::Bytes;
 
@@ -8,6 +9,7 @@ use super::encode::{Encode, Writer};
 
 /// The protocol type of consumers.
 pub(crate) const CONSUMER: &str = "consumer";
+/// The first versions of a subscription that have the fields `owned` and `generation`.
 const OWNED_VERSION: i16 = 1;
 const GENERATION_VERSION: i16 = 2;
 
@@ -79,7 +81,8 @@ pub fn decode_assignment(protocol_type: &str, assignment: &Bytes) -> Vec<Assigne
     Vec::<AssignedTopic>::decode(&mut reader).unwrap_or_default()
 }
 
-/// `None` for invalid bytes, and if the assignor has added data of its own.
+/// The partitions of an assignment without user data. `None` for invalid bytes, and if the assignor
+/// has added data of its own.
 pub(crate) fn decode_plain_assignment(assignment: &Bytes) -> Option<Vec<AssignedTopic>> {
     if assignment.is_empty() {
         return Some(Vec::new());

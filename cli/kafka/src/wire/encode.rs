@@ -12,11 +12,12 @@ const COPIED_BYTES_MAX: usize = 32 << 10;
 /// A frame that is being written.
 pub(crate) struct Writer {
     pub(super) bytes: Vec<u8>,
-    /// Long fields, each with the length of `bytes` that precedes it.
+    /// Long fields that are not copied into `bytes`, each with the offset at which it belongs.
     pub(super) inserts: Vec<(usize, Bytes)>,
     pub(super) version: i16,
     /// Whether lengths are varints, and structs end with tagged fields.
     pub(super) is_flexible: bool,
+    /// Whether an error code that reports a failure was written.
     pub(super) has_error: bool,
 }
 

@@ -8,14 +8,15 @@ use super::{
 
 /// A batch of this length takes no further record.
 const FULL_BATCH_BYTES: usize = 1 << 20;
-/// Each millisecond of arrival begins a batch. Below this length, such a batch is not worth the
-/// start of a compressor.
+/// A shorter batch with the server's timestamps is not worth compressing. Such batches are common,
+/// because their records must all have the same millisecond.
 const SHORT_BATCH_BYTES: usize = 512;
 /// A batch may skip offsets, but their differences are signed numbers of 32 bits.
 const OFFSET_DELTA_MAX: u32 = i32::MAX.cast_unsigned();
-/// Version 0, and the type 1 of a commit.
+/// The key of a commit marker, the control record that ends a transaction in Kafka: version 0, and
+/// type 1 for a commit.
 const MARKER_KEY: [u8; 4] = [0, 0, 0, 1];
-/// Version 0, and epoch 0 of the coordinator.
+/// Its value: version 0, and epoch 0 of the coordinator.
 const MARKER_VALUE: [u8; 6] = [0; 6];
 
 /// A stored record, without its headers.
@@ -78,10 +79,12 @@ impl BatchWriter {
         self.close();
     }
 
-    /// Lets the last batch end at this offset, as if compaction had removed its last record.
+    /// Moves the client past offsets without records: extends the last batch through `offset`, as
+    /// if compaction had removed its last records.
     ///
-    /// A batch without any record would send kafka-go back to offset 1. So a new batch gets a
-    /// marker before the offset `from` that the client has asked for, where clients discard it.
+    /// If no batch is open, one without any record would send kafka-go back to offset 1. So the new
+    /// batch gets a marker before the offset `from` that the client has asked for, where clients
+    /// discard it.
     pub(crate) fn skip_through(&mut self, offset: u64, timestamp: u64, from: u64) {
         if self.open.is_none() {
             // Offsets are signed on the wire, so -1 precedes 0.
