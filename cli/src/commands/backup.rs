@@ -1,6 +1,9 @@
 //! `backup`: copy a log to a directory or a bucket, and list, verify and prune the copies.
 //!
 //! Each log of a server has its own backup under the same URL.
+//!
+//! `cairnlog recover` starts a new lineage, a history that may differ from the old one. Its backup
+//! goes to the folder `recovered/N` below the URL. A span is a part of a backup without gaps.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -185,8 +188,9 @@ fn restorable_after_ms(store: &dyn Store, outline: &Outline) -> Result<Option<u6
     Ok(checkpoint.map(|checkpoint| checkpoint.time_ms))
 }
 
-/// The time of the log's first record. Also `None` if its object is corrupt or in cold storage,
-/// which `backup verify` reports, and so does a restore that needs the object.
+/// Filters the result of reading the time of the log's first record. Only a temporary error of the
+/// store fails the command. A corrupt object, or one in cold storage, gives `None`: `backup verify`
+/// reports those, and so does a restore that needs the object.
 pub(super) fn known_time(
     first_record_ms: Result<Option<u64>, RestoreError>,
 ) -> Result<Option<u64>, Failure> {
@@ -196,7 +200,8 @@ pub(super) fn known_time(
     }
 }
 
-/// Tells that the check for an outdated manifest was left out, if there is such an error.
+/// If the store has refused to list its objects with `error`, tells the user that the check for an
+/// outdated manifest was left out.
 pub(super) fn note_refused_listing(error: Option<&str>) {
     if let Some(error) = error {
         print_message(format_args!(
@@ -216,6 +221,7 @@ fn add_lacking(report: &mut Value, lacking: &[LackingStream], format: Format) {
     }
 }
 
+/// The fields of `backup list` for one log, with an entry in `ranges` for each span.
 fn describe(outline: &Outline) -> Value {
     let manifest = outline.sparse();
     let ranges = manifest.spans.iter().map(|span| {
@@ -326,7 +332,7 @@ fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), 
     Ok(())
 }
 
-/// Warns of the records that a prune takes from a restore of the whole backup.
+/// Warns if a prune drops records that the log still had, and that a restore then lacks.
 fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, completeness: &Completeness) {
     if log.dropped_lsns.is_empty() {
         return;
@@ -354,7 +360,8 @@ fn prune_report(logs: &[LogPrune], args: &BackupPruneArgs) -> Value {
     let is_counted = logs.iter().all(|log| log.dropped_streams.is_ok());
     let mut restorable_from_lsn = first_manifest.and_then(first_restorable_lsn);
     if !args.confirm {
-        // The manifest of a dry run has no compacted form of an object.
+        // A dry run compacts nothing, so its manifest does not show that restores would begin at
+        // the horizon of the compaction, at the earliest.
         let horizon_lsn = logs.first().and_then(|log| log.horizon_lsn);
         restorable_from_lsn = restorable_from_lsn.max(horizon_lsn.map(Lsn::get));
     }
@@ -400,7 +407,9 @@ pub(super) fn read_folders(url: &BackupUrl) -> Result<Folders, Failure> {
     Folders::read(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
 }
 
-/// Like [`open_at`], and also returns the URL of the folder.
+/// Opens the newest folder that has all records with which its lineage began, and warns of newer
+/// ones. With `time_ms`, skips the recoveries that have undone that time. Also returns the URL of
+/// the folder.
 pub(super) fn open_filled(
     folders: &Folders,
     time_ms: Option<u64>,
@@ -423,7 +432,7 @@ pub(super) fn open_filled(
     Ok((url, store))
 }
 
-/// Opens exactly this URL, whatever was recovered below it.
+/// Opens exactly this URL, and ignores the folders `recovered/N` below it.
 pub(super) fn open_folder(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
     switch_to_owner_of_backup(url);
     open_store(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))

@@ -1,4 +1,7 @@
 //! `compact`: rewrite the old segments of a log without their dead records.
+//!
+//! A record is dead once it is deleted, expired or trimmed. It stays for the undo window
+//! (`--undo-seconds`), so that `rollback` can bring it back.
 
 mod servers;
 
@@ -31,6 +34,7 @@ pub(crate) fn run(args: &CompactArgs) -> Result<(), Failure> {
     }
 }
 
+/// `--dry-run` for a directory: checks that it can be compacted, and prints what that would do.
 fn explain(args: &CompactArgs, directory: &Path) -> Result<(), Failure> {
     if open::stream_reader(directory)?.is_replicated() {
         return Err(belongs_to_server(directory));
@@ -88,8 +92,9 @@ fn compact_directory(args: &CompactArgs, directory: &Path) -> Result<(), Failure
     }
 }
 
-/// Runs the passes of compaction by key, for which other commands do not keep a directory open long
-/// enough. Tries all streams, and returns the first error.
+/// Removes the superseded records of each stream that keeps the last record per key. Other commands
+/// do not keep a directory open long enough for that. Tries all streams, and returns the first
+/// error.
 fn clean_streams(log: &StreamLog) -> Result<(), StreamError> {
     let mut result = Ok(());
     let mut after: Option<String> = None;

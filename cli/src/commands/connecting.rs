@@ -122,6 +122,8 @@ pub(super) async fn connect_as_client(cluster: &Cluster) -> Result<Client, Failu
     connect_to_cluster(cluster, client_config(cluster)).await
 }
 
+/// Connects. If the user gave neither `--server` nor `--dir`, the address is only a guess, and gets
+/// a short time limit.
 async fn connect_to_cluster(cluster: &Cluster, config: ClientConfig) -> Result<Client, Failure> {
     if !cluster.is_guess {
         return connect_with(config).await;
@@ -134,6 +136,7 @@ async fn connect_to_cluster(cluster: &Cluster, config: ClientConfig) -> Result<C
     })
 }
 
+/// Connects, and adds advice on common mistakes to the error.
 pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure> {
     let has_certificates = config.tls_folder.is_some();
     // A common mistake is to pass the output directory of `cert`, not its subdirectory `client`.
@@ -141,7 +144,8 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
     let client_dir = client_dir.filter(|folder| folder.join("ca.pem").exists());
     let servers = config.servers.clone();
     advice::watch_ports(&servers, Client::connect(config)).await.map_err(|error| {
-        // A server that demands a login has no certificates.
+        // A refused login is no sign of a missing `--tls-dir`: a server that demands a login has no
+        // certificates.
         let is_refused = matches!(&error, ClientError::Unreachable { is_refused: true, text, .. }
             if !text.contains("login refused"));
         let failure = match error {

@@ -1,4 +1,7 @@
 //! `du`: shows what fills the disks, and the command that frees the dead records.
+//!
+//! A record is dead if it was deleted, expired or trimmed, and is still on the disk. The `hold` of
+//! a log says what keeps its dead records there.
 
 use std::path::Path;
 use std::time::Duration;
@@ -149,6 +152,7 @@ fn remedy(replica: &ReplicaUsage) -> Option<String> {
     Some(format!("cairnlog {}", words.join(" ")))
 }
 
+/// The result of `remedy` for a server: with the connection `flags`, and `--log` if it needs one.
 fn server_command(replica: &ReplicaUsage, flags: &str) -> Option<String> {
     let command = remedy(replica)?;
     if command == COMPACT || replica.log == 1 {

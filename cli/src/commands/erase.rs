@@ -1,6 +1,10 @@
 //! `stream erase` and `topic erase`: remove the dead records from the files of all nodes and
 //! backups.
 //!
+//! A record is dead once it is deleted, expired or trimmed. The erasure of a log covers what was
+//! dead at one LSN, its `end_lsn`. A branch is a stream that shares the older records of another
+//! one, and keeps them alive. If a run does not finish, it prints the next command to run.
+//!
 //! | module | does |
 //! | --- | --- |
 //! | `servers` | erases on running servers, and waits for them |
@@ -80,6 +84,8 @@ fn erase(args: &EraseArgs, completeness: &Completeness, unfinished: &str) -> Res
     Ok(())
 }
 
+/// `topic erase`: deletes all partitions of the topic, and then erases. With `--key`, it is `stream
+/// erase` for partition 0, which also searches the other partitions.
 pub(super) fn run_for_topic(
     topic: &NamedTopic,
     flags: &TopicEraseArgs,
@@ -117,7 +123,8 @@ pub(super) fn run_for_topic(
         .map_err(|failure| failure.with_note(note))
 }
 
-/// What the command deletes before it erases. A directory is only read.
+/// Describes what the command would delete before it erases, and changes nothing. `None` if no
+/// stream is named.
 fn describe_deletion(
     args: &EraseArgs,
     completeness: &Completeness,

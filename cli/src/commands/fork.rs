@@ -1,6 +1,7 @@
 //! `fork`: list the records that truncations have removed, print them, or append them again.
 //!
-//! A fork is identified by its first LSN and its epoch.
+//! A fork is a file in which a log saves the records that a truncation, such as a rollback, removes
+//! from its end. It is identified by its first LSN and its epoch.
 
 use std::ops::Range;
 use std::path::Path;

@@ -90,7 +90,8 @@ fn is_missing(cluster: &Cluster, group: &str) -> Result<bool, Failure> {
     Ok(described.is_err_and(|error| error.kind == OperatorErrorKind::Missing))
 }
 
-/// `None` also if the groups cannot be listed, because the command has already succeeded.
+/// The name of a group that the user may have meant. `None` also if the groups cannot be listed:
+/// this is only a hint, and the command has already succeeded.
 fn similar_group(cluster: &Cluster, group: &str) -> Option<String> {
     let list = ask(cluster, &ListGroups {}).ok()?;
     closest(group, list.groups.into_iter().map(|row| row.name))
@@ -119,7 +120,7 @@ fn describe_deletion(group: &str, change: &GroupChange) -> String {
     format!("{count} {noun} of the group {group:?}, and no records")
 }
 
-/// A dry run fails as the change would, but only after it has printed the offsets.
+/// Fails if the server reports, in a dry run, that it would refuse the real change.
 fn check_refusal(change: &GroupChange) -> Result<(), Failure> {
     change.refusal.clone().map_or(Ok(()), |reason| Err(Failure::no(reason)))
 }
@@ -234,6 +235,8 @@ fn print_change(change: &GroupChange, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Tells the user what a result lacks: `omitted` rows, and the members if there is a reason why
+/// they are unknown.
 fn report_gaps(omitted: usize, unknown_members: Option<&str>) {
     if omitted > 0 {
         print_message(format_args!("{omitted} more rows are not shown"));

@@ -20,7 +20,8 @@ pub(super) struct Backups {
     pub(super) objections: Vec<String>,
 }
 
-/// `end_lsn` is where the log in the directory would continue.
+/// Compares the directory with each backup to which its log was copied. `end_lsn` is where the log
+/// in the directory would continue.
 pub(super) fn compare(directory: &Path, end_lsn: Lsn) -> Result<Backups, Failure> {
     let survivor = Survivor::open(directory).context(directory.display())?;
     let mut backups = Backups::default();

@@ -1,4 +1,6 @@
 //! Warns of live records that are missing from a backup, or will be after a prune or a rollback.
+//!
+//! A record is live if its stream has not deleted, expired or trimmed it.
 
 use std::cmp::Reverse;
 
@@ -13,8 +15,9 @@ use crate::completeness::Completeness;
 /// A message names at most this many streams.
 const NAMED_STREAMS_MAX: usize = 10;
 
-/// Warns of the live records that a restore of one log to `end_lsn`, or else to the end of the
-/// backup, lacks in the wanted streams. `store` has the whole backup.
+/// Warns if a restore of one log would lack live records of the streams that `is_wanted` selects,
+/// and returns those streams. The restore ends at `end_lsn`, or else at the end of the backup.
+/// `store` has the backups of all logs.
 pub(super) fn warn_of_lacking_records(
     store: &dyn Store,
     log: u32,
@@ -80,7 +83,8 @@ pub(super) fn count_records(streams: &[LackingStream]) -> u64 {
     streams.iter().map(|stream| stream.records).fold(0, u64::saturating_add)
 }
 
-/// The number of records, and the streams that lack most: those with keys first.
+/// A text with the number of missing records, and the streams that lack the most. Streams that keep
+/// the last record per key come first.
 pub(super) fn describe(streams: &[LackingStream]) -> String {
     let mut worst: Vec<&LackingStream> = streams.iter().collect();
     worst.sort_by_key(|stream| Reverse((stream.has_keys, stream.records)));

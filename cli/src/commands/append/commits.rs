@@ -54,6 +54,7 @@ pub(super) enum Remedy {
     Buffer,
     /// With `--producer`, another run skips the stored lines.
     SameInput,
+    /// The user has to send the input again from the first lost line on.
     RestOfInput,
 }
 
@@ -145,7 +146,8 @@ impl Commits {
         }
     }
 
-    /// Whether the servers have only forgotten the producer: no uncommitted line is lost.
+    /// Whether a failed append may be repeated under a new producer: the servers have forgotten the
+    /// old one, and have lost none of its uncommitted lines.
     pub(super) async fn allows_new_producer(&self, error: &ClientError) -> bool {
         error.outcome() == Outcome::Final
             && error.kind() == ErrorKind::UnknownProducer
@@ -244,7 +246,8 @@ impl Commits {
         status.is_leader().then_some(status)
     }
 
-    /// The last wait (LASTWAIT-1).
+    /// Waits until all lines are committed, and returns those that are lost or unconfirmed instead.
+    /// This is the last wait (LASTWAIT-1).
     async fn find_missing(&self, remedy: Remedy) -> Option<Missing> {
         let result = tokio::select! {
             biased;
@@ -263,7 +266,7 @@ impl Commits {
     }
 }
 
-/// The main thread's side of [`Commits`].
+/// Lets the main thread start the periodic check of [`Commits`], and do the last wait.
 pub(super) struct CommitCheck<'a> {
     runtime: &'a Runtime,
     commits: Commits,

@@ -22,7 +22,7 @@ use crate::commands::streams::{GLANCE_TIMEOUT, PAGE_STREAMS, is_absent};
 use crate::exit::Failure;
 use crate::output::print_message;
 
-/// Describes the streams of a log.
+/// Where streams are looked up: in a local log, or on servers.
 #[derive(Clone, Copy)]
 pub(super) enum Catalog<'a> {
     Log(&'a StreamLog),
@@ -131,7 +131,7 @@ impl Destination {
             let next_sequence = info.sequences.end;
             return Err(StreamError::Closed { name: info.name, next_sequence }.into());
         }
-        // Such a stream reports the lines that it cannot store.
+        // A JSON stream rejects a badly encoded line with its own message, so no warning is needed.
         transfer.input.checks_encoding &= !info.settings.is_json();
 
         let Some(topic) = &args.topic else {
@@ -152,7 +152,7 @@ impl Destination {
     }
 
     fn of(streams: Vec<String>) -> Destination {
-        // Otherwise each short run would write to partition 0.
+        // Begin at a partition that depends on the time, or each short run would use the same one.
         let turn = usize::try_from(now_ms() % streams.len() as u64).unwrap_or(0);
         Destination { streams, turn, ambiguous: None }
     }
@@ -162,12 +162,13 @@ impl Destination {
         &self.streams[0]
     }
 
-    /// False if a record with a key would go to partition 0 unasked.
+    /// Whether records with keys are accepted. They are not if the name also stands for a topic
+    /// with several partitions, because they would all go to partition 0.
     pub(super) fn takes_keys(&self) -> bool {
         self.ambiguous.is_none()
     }
 
-    /// Fails if one of these records would.
+    /// Fails if one of these records has a key, and `takes_keys` is false.
     pub(super) fn check_keys_of(&self, records: &[ParsedRecord]) -> Result<(), Failure> {
         let has_keys = records.iter().any(|record| record.key().is_some());
         if has_keys { self.check_takes_keys() } else { Ok(()) }
@@ -213,6 +214,7 @@ fn report_creation(name: &str, catalog: Catalog<'_>) {
     print_message(format_args!("created the stream {name:?}{remark}"));
 }
 
+/// Warns if the stream is one of several partitions of a topic.
 fn remark_on_partition(info: StreamInfo, catalog: Catalog<'_>) {
     let name = info.name.clone();
     let look_up = |first: &str| if first == name { Some(info) } else { catalog.glance_at(first) };

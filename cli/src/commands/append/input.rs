@@ -59,7 +59,8 @@ pub(super) struct Input {
     pub(super) wait_for_responses: Option<Box<dyn Fn() + Send>>,
     /// Whether the lines are checked for unusual bytes. That ends with the first warning.
     pub(super) checks_encoding: bool,
-    /// A carriage return that a buffer holds is a part of its line.
+    /// `Lf` with `--verbatim`, and when reading from `--buffer`: a carriage return that is still
+    /// there belongs to its line.
     line_end: LineEnd,
     /// Reads `source` directly or, with `--buffer`, the local log in which its lines are spooled.
     reader: Box<dyn Read + Send>,

@@ -1,6 +1,9 @@
 //! Parses a line of `append --input-format json`, as `read --format json` prints it or a person
 //! writes it.
 //!
+//! A record consists of its body and its envelope, which encodes the key, the headers, the
+//! timestamp, and whether it is a tombstone or a command (a fence or a trim).
+//!
 //! Invariants
 //!  JSONLINE-1. A printed record is parsed to the same body, key, headers and timestamp.
 //!              Test: `a_copy_through_json_is_exact` in tests/commands/whole_records.rs.

@@ -124,7 +124,7 @@ struct Batch {
     line_lengths: Vec<usize>,
     /// The number of the first line in the input, counted from 0.
     first_line: u64,
-    /// The number of the line after the batch, which may have lost invalid lines.
+    /// The number of the line after the batch. It stays the same when invalid lines are removed.
     next_line: u64,
     /// For raw input: whether the lines that are not valid JSON were removed.
     is_checked: bool,
@@ -226,6 +226,8 @@ impl Pipeline<'_> {
         }
     }
 
+    /// Submits the batches in `unsent`, and moves them to `in_flight`. A batch without records only
+    /// has its invalid lines reported.
     async fn submit_unsent(&mut self) -> Result<(), ClientError> {
         while let Some(mut batch) = self.unsent.pop_front() {
             match self.submit(&mut batch).await {

@@ -1,8 +1,9 @@
 //! Appends lines to a stream or a topic, one batch at a time: in a directory, or to servers with
 //! `--buffer`, `--key` or `--topic`. Other appends to a stream on servers use `pipeline`.
 //!
-//! A batch is stored before the next one is read. A buffer depends on that, because its bookmark
-//! passes skipped lines at once. The appender of `pipeline` also reaches only one stream.
+//! A batch is stored before the next one is read. `--buffer` depends on that, because it counts a
+//! skipped line as sent without waiting for a response. A topic cannot use `pipeline`, whose
+//! appender reaches only one stream.
 
 use std::sync::mpsc::{self, channel};
 
@@ -20,7 +21,8 @@ use super::transfer::Transfer;
 use crate::args::InputFormat;
 use crate::exit::Failure;
 
-/// The most bytes that a record needs for its envelope and for a part of its own, without its key.
+/// The most bytes that a record adds to an append besides its body and key: its envelope, and the
+/// header for its stream if it is the only record for that partition.
 const PART_BYTES_MAX: usize = 64;
 
 /// A function that stores an atomic append at an acknowledgement level. Returns the response of the

@@ -90,7 +90,8 @@ impl Tally {
         self.first_failure.is_some()
     }
 
-    /// Like [`Tally::result`], if acknowledged lines are lost, or may still be lost.
+    /// The failure of the command if the acknowledged lines in `missing` are lost, or may still be
+    /// lost. They do not count as stored. `other` is as in [`Tally::result`].
     pub(super) fn result_without(self, missing: Missing, other: Result<(), Failure>) -> Failure {
         let acknowledged = self.acknowledged + self.degraded + self.stored_after_failure;
         let stored = acknowledged.saturating_sub(missing.records());

@@ -1,7 +1,7 @@
 //! The loop that moves lines from the input to a log or a stream, and its input thread.
 //!
 //! With `--buffer`, the input is a local log that spools the user's lines, and the loop runs once
-//! per pass.
+//! per pass: an attempt to send them, with one connection and one producer.
 //!
 //! Threads: the input thread calls the submit function, and the main thread receives the responses.
 
@@ -51,8 +51,9 @@ impl Transfer<'_> {
         self.commit_check.as_ref().map(CommitCheck::commits)
     }
 
-    /// With a buffer, points the input at the first line that the servers lack. `fetch_number` asks
-    /// them for the number of a bookmark's producer, once its lines are committed.
+    /// With a buffer, points the input at the first line that the servers lack, and returns the
+    /// sending position. `fetch_number` asks the servers for the committed sequence or epoch of
+    /// that position's producer, which shows how many lines they have.
     pub(super) fn resume_buffer(
         &mut self,
         fetch_number: impl FnOnce(&Bookmark) -> Result<u64, Failure>,

@@ -41,7 +41,8 @@ pub(super) struct Uncommitted<A> {
 pub(super) struct Selection {
     pub(super) lines: Range<u64>,
     pub(super) records: u64,
-    /// Whether it has all acknowledged lines from `lines.start` on, and no merged batch.
+    /// Whether the user can resume at `lines.start`: the selection has all acknowledged lines from
+    /// there on, and no merged batch, of which a part may be stored.
     pub(super) is_exact: bool,
 }
 

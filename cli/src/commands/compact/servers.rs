@@ -42,8 +42,9 @@ struct LogProgress {
 /// The responses of one node about one log.
 #[derive(Default)]
 struct NodeProgress {
+    /// The last response, which the leader makes up if the node has not responded.
     last: NodeCompaction,
-    /// The last response that came from the node itself.
+    /// The last response with sizes, which only the node itself can report.
     measured: NodeCompaction,
     /// What rewriting has freed. Unlike `shrunk_bytes`, it is not hidden by new records.
     rewritten_bytes: u64,
@@ -150,18 +151,21 @@ impl LogProgress {
             && self.nodes.values().all(|node| node.last.state == CompactionState::Done)
     }
 
+    /// Whether to keep polling: no request has failed, and compaction has yet to start or finish.
     fn is_open(&self) -> bool {
         self.error.is_none()
             && (!self.is_started() || self.nodes.values().any(NodeProgress::is_open))
     }
 
-    /// Sends the next requests. Returns whether there is progress.
+    /// Asks the leader to start compaction or, once it has started, for the progress of the nodes.
+    /// Returns whether there is progress.
     async fn update(&mut self, args: &CompactArgs) -> Result<bool, ClientError> {
         let backup_lsn = match self.start {
             Some(CompactionStart::Started { end_lsn }) => return self.ask_nodes(end_lsn).await,
             Some(CompactionStart::WaitsForBackup { backup_lsn, .. }) => Some(backup_lsn),
             None => {
-                // A full disk is compacted as soon as compaction is on, so the sizes come first.
+                // Get the sizes before the start, because a node with a full disk compacts as soon
+                // as compaction is on. With LSN 0, the request changes nothing.
                 self.ask_nodes(Lsn::NONE).await?;
                 args.skip_backup.then_some(Lsn::NONE)
             }
@@ -174,7 +178,8 @@ impl LogProgress {
         Ok(previous != self.start)
     }
 
-    /// Returns whether a node makes progress.
+    /// Makes the nodes free what was dead at `end_lsn`, and records their responses. Returns
+    /// whether a node makes progress.
     async fn ask_nodes(&mut self, end_lsn: Lsn) -> Result<bool, ClientError> {
         let responses = self.client.continue_compaction(end_lsn).await?;
         self.nodes.retain(|id, _| responses.iter().any(|response| response.node_id == *id));
@@ -218,6 +223,7 @@ impl LogProgress {
 }
 
 impl NodeProgress {
+    /// Whether the node may still finish without an operator.
     fn is_open(&self) -> bool {
         !matches!(self.last.state, CompactionState::Done | CompactionState::Blocked)
     }

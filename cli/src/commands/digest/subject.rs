@@ -1,4 +1,5 @@
-//! Reads the records of the subject of a digest file.
+//! Reads the records that a digest file covers, which are called its subject: one stream, or all
+//! records outside of streams.
 //!
 //! Units: the *number* of a record is its sequence number in the stream, or without a stream its
 //! LSN.
@@ -30,8 +31,8 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum Covered<'a> {
     /// A record, with its number.
     Record(u64, &'a OutputRecord<'a>),
-    /// LSNs whose records compaction has removed, if some of those may have been covered. Or
-    /// the offsets of a hole.
+    /// Numbers without a record: LSNs that compaction has removed and that the file may have
+    /// covered, or a hole in a stream, such as records that were removed by key or aborted.
     Removed(Range<u64>),
 }
 
@@ -236,7 +237,8 @@ impl<'a> Subject<'a> {
     ) -> Result<u64, Failure> {
         // A server that lags will have the last records soon, so the read waits for them.
         let follows = matches!(self.streams, Streams::Servers { .. });
-        // The read has no end, because only the record after a hole tells it from a loss.
+        // The read goes past `numbers`, because only a later record shows that missing offsets at
+        // the end are a hole, and not a loss.
         let range = ReadRange { from: Some(numbers.start), follows, ..ReadRange::default() };
 
         let mut next = numbers.start;
@@ -264,7 +266,7 @@ impl<'a> Subject<'a> {
             Ok(if next < numbers.end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         });
         match result {
-            // A hole has led the read to a loss that is not among the wanted records.
+            // The wanted offsets end in a hole, and the read has met lost records only after them.
             Err(Failure { missing_records: Some(lost), .. }) if lost.start >= numbers.end => {
                 visit(Covered::Removed(next..numbers.end));
                 Ok(numbers.end)
@@ -287,6 +289,8 @@ pub(super) fn report_single_partition(streams: &Streams<'_>, stream: Option<&str
     }
 }
 
+/// Like `Subject::read`, for the records outside of streams. In older versions of the file, these
+/// include the operations on streams, such as a creation or a deletion.
 fn read_without_stream(
     directory: &Path,
     version: Version,

@@ -45,6 +45,7 @@ pub(super) fn report_remembered(args: &EraseArgs, report: &mut Report) {
     }
 }
 
+/// The advice for a backup of an earlier history of the log, which cannot be erased.
 fn explain_older_backup(url: &str) -> String {
     // `URL/recovered/0` is not a real folder. It stands for the backup from before the first
     // recovery, which is stored directly at `URL`.
@@ -115,7 +116,8 @@ fn check_key(url: &BackupUrl, log: u32, key: &[u8], end_lsn: Lsn, report: &mut R
     report.add_key_problem(problem);
 }
 
-/// `None` if the backup has ended before the log was added.
+/// Erases in the backup of one log. `None` if there is a backup, but this log was never copied to
+/// it.
 fn erase_log(
     url: &BackupUrl,
     log: u32,

@@ -28,13 +28,14 @@ use crate::commands::server_logs::{is_additional_log, location_of_stream};
 use crate::commands::{connecting, open};
 use crate::exit::{Context, Failure};
 
-/// The command does not know the undo window of the log's owner, so it removes nothing that the
-/// erasure does not cover.
+/// An endless undo window, which is how long compaction keeps dead records. The command does not
+/// know the window of the log's owner, so it removes nothing that the erasure does not cover.
 const UNDO_SECONDS: u64 = u64::MAX;
 /// The maximum number of branches that are named.
 const BRANCHES_MAX: usize = 100;
 
-/// The directory of log 1. With `--log`, `path` is that of the chosen log.
+/// The directory of log 1. With `--log N` above 1, `path` is that log's own directory, two levels
+/// below.
 pub(super) fn root_of<'a>(args: &EraseArgs, path: &'a Path) -> &'a Path {
     match args.target.log.number {
         Some(2..) => path.ancestors().nth(2).unwrap_or(path),
@@ -142,6 +143,7 @@ fn prepare(
         let time_ms = now_ms().saturating_sub(seconds.saturating_mul(1000));
         let lsn_at_time = |ms| log.log().lsn_at_time(ms);
         let noted = NotedDates::load(directory).context(directory.display())?;
+        // If the clock was ever ahead, the times of the records may not tell their age.
         if let Some(doubt) = noted.doubt(time_ms, now_ms(), lsn_at_time)? {
             return Err(format!("{doubt}. Erase all dead records, without an age").into());
         }
@@ -153,6 +155,7 @@ fn prepare(
     Ok(())
 }
 
+/// The branches that keep the records of the named stream alive, or else of any deleted stream.
 fn branches(args: &EraseArgs, log: &StreamLog) -> Result<Vec<String>, StreamError> {
     match &args.stream {
         Some(stream) => log.branches_keeping(stream, BRANCHES_MAX),
@@ -175,7 +178,8 @@ fn erase_dead_records(
             erasure
         }
         (None, Some(seconds)) => {
-            // The trusted time of a log stands still while the log is closed.
+            // Use the system's clock, because the log's own clock stands still while the log is
+            // closed.
             let since_ms = now_ms().saturating_sub(seconds.saturating_mul(1000));
             let end_lsn = log.log().lsn_at_time(since_ms)?;
             if end_lsn <= Lsn::FIRST {
@@ -194,6 +198,7 @@ fn erase_dead_records(
     Ok(Some(end_lsn))
 }
 
+/// Starts the server in this process, on a loopback port, and erases through it.
 fn erase_stopped_server(args: &EraseArgs, root: &Path) -> Result<Report, Failure> {
     let node = sole_node(root)?;
     switch_to_owner_of(root);

@@ -1,5 +1,5 @@
 //! `stream erase --key`: removes the records of a key from a stream and the other partitions of its
-//! topic. No output has the key.
+//! topic. The key itself is never printed.
 //!
 //! [`FoundKey`] has the three steps: `search` counts the records, and `remove` removes them from
 //! the streams. The caller then erases them from the files. At last, `check_later_records` looks
@@ -119,6 +119,8 @@ impl FoundKey {
         }
         for search in &searches {
             let info = (records.describe)(search.stream())?;
+            // Records were aborted or removed by key since the erasure began. The search above has
+            // skipped them, but the files still have them.
             if info.removed_records > 0 && info.revision >= records.erased_lsn {
                 let with_holes = std::iter::once(search.including_holes());
                 if run_searches("checking", with_holes, records.step)?.records() > 0 {
@@ -130,7 +132,8 @@ impl FoundKey {
                     )));
                 }
             }
-            // This is described again, because a trim may have overtaken the second search too.
+            // Describe the stream again, because a trim may have removed records before either
+            // search has read them.
             if (records.describe)(search.stream())?.sequences.start > search.unread().start {
                 return Ok(Some(format!(
                     "new records of {:?} were trimmed before their keys were checked, and the \

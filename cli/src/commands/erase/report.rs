@@ -1,4 +1,5 @@
-//! Collects how far each node and backup has come in each log, and prints one line for each.
+//! Collects how far the erasure has come on each node and in each backup, for each log, and formats
+//! one line for each node and backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,8 @@ pub(super) struct Report {
     /// For each subject, its result in each log.
     entries: BTreeMap<Subject, BTreeMap<u32, Entry>>,
     stream: Option<String>,
-    /// For each log, the branches that keep `stream`, or else any deleted stream.
+    /// For each log, the branches that keep the records of `stream` alive, or else those of any
+    /// deleted stream. A branch is a stream that shares the older records of another one.
     branches: BTreeMap<u32, BTreeSet<String>>,
     /// Whether the operator accepts these branches.
     keeps_branches: bool,
@@ -126,7 +128,7 @@ impl Report {
         })
     }
 
-    /// Notes that an erasure is in the log.
+    /// Notes that the log has started to erase what was dead at `end_lsn`.
     pub(super) fn set_started(&mut self, log: u32, end_lsn: Lsn) {
         self.end_lsns.insert(log, end_lsn);
     }
@@ -217,7 +219,8 @@ impl Report {
         entries.any(|entry| entry.is(ErasureState::Working) && entry.progress.total > 0)
     }
 
-    /// A number that changes while nodes catch up, and when one has erased.
+    /// A counter of the progress so far, to compare between two polls. It changes with each step of
+    /// a node or backup, and when one has erased.
     pub(super) fn advance(&self) -> u64 {
         let steps = |entry: &Entry| entry.progress.done + u64::from(entry.is(ErasureState::Erased));
         self.entries.values().flat_map(BTreeMap::values).map(steps).sum()

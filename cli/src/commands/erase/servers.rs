@@ -129,6 +129,7 @@ async fn find_key(args: &EraseArgs, client: &Client, key: &[u8]) -> Result<Found
     FoundKey::search(args, partitions, &|search| step(client, search, key))
 }
 
+/// Has the leader take one step of the search for a key, and blocks until it responds.
 fn step(client: &Client, search: &KeySearch, key: &[u8]) -> Result<KeySearch, Failure> {
     Ok(block_in_place(|| Handle::current().block_on(client.search_key(search, key)))?)
 }
@@ -175,6 +176,7 @@ async fn check_skipped_backups(
     Ok(())
 }
 
+/// Fails if `--log` is given, and the stream is not in that log.
 async fn check_in_log(client: &Client, stream: &str, log: Option<u32>) -> Result<(), Failure> {
     if let Some(log) = log {
         // The deletion would follow a redirect to a log that is not erased.
@@ -220,6 +222,8 @@ async fn start(
     Ok(Some(StartedLog { number, client, end_lsn }))
 }
 
+/// The branches that keep records alive: those of the named stream, of the deleted topic, or else
+/// of any deleted stream.
 async fn branches(args: &EraseArgs, client: &Client) -> Result<Vec<String>, ClientError> {
     match &args.stream {
         Some(stream) => client.branches_keeping(stream).await,

@@ -1,6 +1,7 @@
 //! Reads the lines that `append --buffer` has spooled in its local log, for one pass.
 //!
-//! The pass ends at the first line that needs a different producer.
+//! A pass is an attempt to send lines, with one connection and one idempotent producer. It ends at
+//! the first line that needs a different producer.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};

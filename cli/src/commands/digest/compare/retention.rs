@@ -2,8 +2,9 @@
 //! otherwise report as deleted. Each line of a digest file covers a range of records, and has the
 //! time when it was written.
 //!
-//! The times and lengths of removed records are unknown. So a removal is explained if retention
-//! could have made it, by the time of the previous line, and by the size that the stream has kept.
+//! The times and lengths of removed records are unknown, so the check is generous. An age limit
+//! explains a removal if the previous line is old enough, and a size limit if the stream is nearly
+//! at that limit.
 
 use cairnlog_replication::{Status, StreamInfo};
 
@@ -36,14 +37,17 @@ impl LogRetention {
         let seconds = listed.retain_seconds.into_iter().chain(configured).min();
         let next_bytes = status.segment_bytes.unwrap_or(0);
         let bytes = status.log_bytes.saturating_add(next_bytes);
-        // The status lacks the size limits of log 1. Without an age limit, the warning means them.
+        // The status lacks the size limits of log 1. If `is_overruled` is set and there is no age
+        // limit, one of them must be the cause.
         let is_full = listed.retain_bytes.is_some_and(|limit| bytes >= limit)
             || (is_overruled && configured.is_none());
         LogRetention { seconds, is_full }
     }
 }
 
-/// `info` is `None` for the records without a stream, whose retention the log does not store.
+/// Whether retention or compaction may have made this removal. A stream that keeps the last record
+/// per key explains any. `info` is `None` for the records without a stream, whose retention the log
+/// does not store.
 pub(super) fn is_explained(
     removal: Removal,
     info: Option<&StreamInfo>,
