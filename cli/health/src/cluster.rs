@@ -66,9 +66,10 @@ impl<'a> ClusterHealth<'a> {
         self.silent.iter().any(|server| server.node_id == Some(node_id))
     }
 
-    /// Whether a node reports that it has no connection to this one, and no node has one.
+    /// Whether none of the responding nodes, learners aside, is connected to this one. False if
+    /// only learners have responded.
     pub fn is_disconnected(&self, node_id: u64) -> bool {
-        // A standby need not know all nodes.
+        // A learner, such as a standby, may not know all nodes.
         let reporting: Vec<_> =
             self.nodes.iter().filter(|node| node.role != Role::Learner).collect();
         !reporting.is_empty() && reporting.iter().all(|node| !node.connected.contains(&node_id))
@@ -114,7 +115,8 @@ impl<'a> ClusterHealth<'a> {
         })
     }
 
-    /// `None` if the log has no leader, or if the node has not reported to that leader.
+    /// How far a node has replicated a log, according to the leader. `None` if the log has no
+    /// leader, or if the node has not reported to that leader.
     pub fn progress(&self, node_id: u64, log: u32) -> Option<Progress> {
         let leader = self.leader(log)?;
         if leader.node_id == node_id {

@@ -28,10 +28,10 @@ impl Level {
     }
 }
 
-/// What a kind of problem concerns. This decides which reports are one cause.
+/// What a kind of problem concerns. This decides which reports the verdict merges into one cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// One node. Only reports with the same text are one cause.
+    /// One node. Reports are merged only if they have the same text.
     Node,
     /// One log, whichever nodes report it.
     Log,
@@ -198,7 +198,8 @@ impl Kind {
         self.properties().name
     }
 
-    /// The kinds that cause this one if a log has both, the worst first.
+    /// The kinds that can be the cause of this one, the worst first. If a log also has one of them,
+    /// the verdict lists this problem under that kind.
     pub(super) fn follows_from(self) -> &'static [Kind] {
         match self {
             Kind::BackupFails | Kind::BackupDamaged => &[Kind::BackupBroken],

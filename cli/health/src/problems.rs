@@ -12,8 +12,8 @@ const JOBS_WITH_OWN_KIND: [Job; 4] =
 
 /// A disk is low if less than this percentage of it is free.
 const FREE_PERCENT_MIN: u64 = 25;
-/// The threshold with compaction. Free space may then settle at a ninth of the disk, where the node
-/// starts to compact without waiting for the undo window, so that level is no problem.
+/// Replaces `FREE_PERCENT_MIN` while compaction is on. The node then compacts early once only a
+/// ninth of the disk is free, so free space may stay at that level without being a problem.
 const FREE_PERCENT_MIN_COMPACTED: u64 = 5;
 
 /// A backup is old if it is further behind than this, plus the pause between two copies.
@@ -259,6 +259,8 @@ impl Checker<'_> {
         }
     }
 
+    /// Reports a transaction that has been open for too long, and a long wait for the removal of
+    /// records that newer ones with the same key have superseded.
     fn check_delays(&mut self) {
         let status = self.replica.status;
         let Some(streams) = status.streams.as_ref().filter(|_| status.is_leader()) else { return };
@@ -278,6 +280,7 @@ impl Checker<'_> {
         }
     }
 
+    /// Reports that the timestamps of new records are in the future.
     fn check_dates(&mut self) {
         // Every replica has the same timestamps, so only the leader's report is used.
         if self.replica.status.is_leader()
@@ -355,6 +358,8 @@ impl Checker<'_> {
         }
     }
 
+    /// Reports the leader's warning that the log would not survive a failure as it should. The
+    /// warning is a duplicate if it only repeats the problem of a follower.
     fn check_survival(&mut self) {
         let Some(survival) = &self.replica.status.survival else { return };
         let Some(warning) = survival.warning.as_deref() else { return };

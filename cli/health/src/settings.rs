@@ -1,7 +1,8 @@
 //! Turns the differences between the settings of nodes into problems.
 //!
 //! The nodes on both sides of a difference report it, so that it shows whichever node is asked. A
-//! view of the whole cluster lists it only at the nodes that are likely to be wrong.
+//! report on the whole cluster lists it only at the nodes that are likely to be wrong. These have
+//! the flag `minority`: another value is at least as common as theirs.
 
 use cairnlog_client::Status;
 use cairnlog_client::status::settings::{SettingDifference, SharedSettings};
@@ -51,7 +52,8 @@ pub(super) fn problem_of(difference: &SettingDifference) -> Problem {
     Problem::new(1, Kind::SettingsDiffer, &text)
 }
 
-/// The problems of `node`, without those that other `nodes` of the view report as their own.
+/// The problems with the settings of `node`. If it has the most common value, the difference is
+/// left out, provided that all nodes with another value are among `nodes` and report it.
 pub(super) fn problems_among(node: &Status, nodes: &[&Status]) -> Vec<Problem> {
     let is_reported_by = |node_id: u64, setting: &str| {
         let other = nodes.iter().find(|other| other.node_id == node_id);
@@ -70,8 +72,8 @@ pub(super) fn problems_among(node: &Status, nodes: &[&Status]) -> Vec<Problem> {
     problems
 }
 
-/// The differences that a node reports, and those that the statuses reveal. The latter also cover
-/// nodes that are not connected to each other.
+/// The differences that a node reports itself, and those for which a comparison of the statuses of
+/// `nodes` puts it in the minority. The comparison also works for nodes that are not connected.
 fn differences_of(node: &Status, nodes: &[&Status]) -> Vec<SettingDifference> {
     let all: Vec<SharedSettings> = nodes.iter().copied().map(SharedSettings::of_status).collect();
     let mut differences = SharedSettings::of_status(node).differences(&all);

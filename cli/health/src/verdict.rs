@@ -87,7 +87,8 @@ impl Verdict {
         verdict
     }
 
-    /// The worst level of all logs. `None` if no cause is known, but a leader may know one.
+    /// The worst level of all logs. `None` if no cause is known, but the status of some leader is
+    /// missing (VERDICT-1).
     pub fn level(&self) -> Option<Level> {
         let worst = self.causes.iter().map(|cause| cause.level).max();
         worst.or(self.unseen_logs.is_empty().then_some(Level::Ok))
@@ -157,6 +158,7 @@ impl Verdict {
                 continue;
             }
             let is_leader = leader_id == Some(node.node_id);
+            // These reports are only symptoms if voters are missing, so they join that cause.
             let follows_absence = match (kind, service) {
                 (Kind::Degraded, _) | (Kind::NotReady, Service::NoQuorum) => true,
                 (Kind::NotReady, Service::Running) => is_leader,
@@ -193,7 +195,8 @@ impl Verdict {
                 None if voters.is_empty() => format!("{}: {}", server.address, server.reason),
                 Some(_) | None => server.reason.clone(),
             };
-            // Unless both sides have IDs, the server may be any of the missing voters.
+            // A server without a known id may be one of the missing voters. So may any server, if
+            // the cause names no voter.
             let may_vote = server.node_id.is_none() || voters.is_empty();
             let kind = absence.filter(|_| may_vote).unwrap_or(Kind::NoResponse);
             let cause = Cause::new(kind, server.node_id, 1, &text);
@@ -319,7 +322,9 @@ fn missing_voters(health: &ClusterHealth<'_>, log: u32) -> BTreeSet<u64> {
         health.node(*node_id).is_none() && (health.is_silent(*node_id) || !is_connected(node_id))
     });
 
-    // A standby knows few addresses, so the other voters are silent without an ID.
+    // If only a standby has responded, its connections prove nothing, and the silent voters may
+    // have no known id. Without a leader, such voters still count as missing if there are enough
+    // silent servers without an id to account for all of them.
     let unnamed_count = health.silent().iter().filter(|server| server.node_id.is_none()).count();
     let is_lost = |node_id: &u64| health.is_silent(*node_id) || health.is_disconnected(*node_id);
     let other_count = voters.iter().copied().filter(|node_id| !is_lost(node_id)).count();
@@ -329,6 +334,7 @@ fn missing_voters(health: &ClusterHealth<'_>, log: u32) -> BTreeSet<u64> {
     voters
 }
 
+/// Decides whether a log accepts appends. `missing` is the result of `missing_voters`.
 fn service_of(health: &ClusterHealth<'_>, log: u32, missing: &BTreeSet<u64>) -> Service {
     let replicas = replicas(health, log);
     let has_leader = match health.leader(log) {
@@ -363,7 +369,8 @@ fn service_of(health: &ClusterHealth<'_>, log: u32, missing: &BTreeSet<u64>) -> 
     }
 }
 
-/// A leader that `degrade_after_ms` lets acknowledge alone is not ready, but appends continue.
+/// Whether appends succeed at this leader. That includes a leader that is not ready, but
+/// acknowledges appends alone because of `degrade_after_ms`.
 fn accepts_appends(leader: &Status) -> bool {
     let continues_alone = leader.degraded
         && leader.awaited.is_empty()
@@ -372,7 +379,8 @@ fn accepts_appends(leader: &Status) -> bool {
     leader.is_ready || continues_alone
 }
 
-/// A witness stays ready without any replica, and keeps the name of the last leader.
+/// Whether the leader that a witness names still seems to run. The witness's own status does not
+/// show that: it stays ready without any replica, and keeps naming the last leader.
 fn reaches_leader(health: &ClusterHealth<'_>, witness: &Status) -> bool {
     witness
         .leader
@@ -389,14 +397,15 @@ fn unexplained_outage(health: &ClusterHealth<'_>, log: u32) -> Cause {
     Cause { level: Level::Down, ..Cause::new(kind, None, log, text) }
 }
 
-/// A node's reason for a missing leader, without what its cause says anyway: the next command, and
-/// the log. So the reasons of several logs are the same.
+/// Cuts the advice and the log number off the end of a node's reason for not being ready. The cause
+/// shows both anyway, and the shortened reasons of several logs are equal, so they merge.
 fn without_advice(reason: &str) -> &str {
     let ends = [". If the missing members are gone", ". This concerns log "];
     let parts = ends.into_iter().find_map(|end| reason.split_once(end));
     parts.map_or(reason, |(facts, _)| facts)
 }
 
+/// Whether the node rejects appends to this log, for example because its disk is full.
 fn refuses(node: &Status, log: u32) -> bool {
     let replica = replicas_of(node).into_iter().find(|replica| replica.log == log);
     replica.is_some_and(|replica| replica.status.refuses_because.is_some())
