@@ -190,7 +190,8 @@ pub(super) async fn offset_after(
     Ok(mark_if_uncommitted(offset, streams, appended))
 }
 
-/// Ties the offset to its append, if a failover may still remove that append.
+/// If the append is not committed yet, adds its epoch and LSN to the offset. The server can then
+/// reject the offset if a failover removes the append.
 fn mark_if_uncommitted(
     offset: Offset,
     streams: &NodeStreams,
@@ -213,7 +214,8 @@ async fn position_after(
     let sequence = part.sequences.end;
     // An offset needs the LSN of the preceding record, unless it is the start of the stream.
     if part.last_lsn > Lsn::NONE || sequence == 0 {
-        // The records are stored, so an offset without a lineage is better than an error.
+        // The offset includes the log's lineage, which this node may have to fetch first. An error
+        // is ignored: the records are stored, so an offset without it is better than a failure.
         let _ = streams.learn_history(appended.log).await;
         return Ok(Offset::in_log(streams, appended.log, sequence, part.last_lsn));
     }

@@ -126,7 +126,8 @@ impl CatchUp {
         }
         response.headers_mut().insert(ETAG, header_value(etag));
         self.isolation.report(&self.info, &mut response);
-        // A client that may lack keys reads on (STREAMREAD-2).
+        // The client is not up to date if a record was removed during the read, because a newer one
+        // with the same key lies beyond this response. It must read on (STREAMREAD-2).
         if end.offset.sequence() == last.sequence() && !may_lack_keys {
             response.headers_mut().insert(UP_TO_DATE, TRUE);
         }
@@ -161,7 +162,8 @@ impl CatchUp {
         *response.body_mut() = body;
     }
 
-    /// The offset at which the client is up to date. Its start may lie beyond the stable end.
+    /// The offset at which the client is up to date: the end of the stream, or the start of an open
+    /// transaction. It is never before `start`, which may lie inside such a transaction.
     async fn last_offset(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
         let end = Offset::end_of_read(streams, &self.info, self.isolation.is_stable()).await?;
         Ok(if end.sequence() < self.start.sequence() { self.start } else { end })
@@ -252,8 +254,8 @@ impl CatchUp {
             messages += step.messages;
             content_bytes += step.body_bytes as u64;
         }
-        // The first chunk may have records that were removed before they were measured. A length
-        // that is too short would cut the body without an error.
+        // A new revision means that records were removed meanwhile. The first chunk may still have
+        // them, so the length could be too short, which would cut the body without an error.
         if streams.look_again(&self.info, StreamUse::Look).await?.revision != self.info.revision {
             return Err(HttpError::node_is_behind());
         }

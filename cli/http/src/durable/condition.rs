@@ -22,10 +22,10 @@ use crate::common::HttpError;
 const IMPOSSIBLE_END: u64 = u64::MAX;
 
 /// Returns the ETag for a response with the records from `start` to `end`. The format is
-/// `"ID:START:END"`, with `:c` after `END` if the stream is closed there.
-///
-/// If the stream has a revision, `START` ends with `rREVISION`. So a cache drops a response whose
-/// records were removed by key or aborted, but such a removal fails no conditional write.
+/// `"ID:START:END"`, with `:c` after `END` if the stream is closed there. A stream's revision rises
+/// when records are removed by key or aborted. Once it is set, `START` ends with `rREVISION`. So a
+/// cache drops its outdated response, while conditional writes, which ignore `START`, still
+/// succeed.
 pub(super) fn etag(info: &StreamInfo, start: Offset, end: Continuation) -> String {
     let closed_suffix = if end.is_closed { ":c" } else { "" };
     let has_revision = info.revision != Lsn::NONE;

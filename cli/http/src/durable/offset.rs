@@ -5,12 +5,13 @@
 //! offset from a deleted stream of the same name, or from before a restore. Offsets of one stream
 //! sort in order, also when compared as strings.
 //!
-//! The fingerprint includes the lineage of that record, because a rollback or a restore may put
-//! different records at the same LSNs.
+//! A rollback or a restore may put different records at the same LSNs. It begins a new lineage,
+//! which is a branch of the log's history. So the fingerprint includes a number that identifies the
+//! lineage of the previous record.
 //!
-//! A failover does that too, but only to uncommitted records. So the offset of an append that is
-//! not committed has `-EPOCH-LSN` after its first number. It sorts just before the offset that
-//! readers get for the same position, so a reader reaches it.
+//! A failover also replaces records, but only uncommitted ones, and within one lineage. So the
+//! offset of an append that is not committed has `-EPOCH-LSN` after its first number. It sorts just
+//! before the offset that readers get for the same position, so a reader reaches it.
 
 use std::fmt;
 
@@ -81,7 +82,8 @@ impl Offset {
         Offset::in_log(streams, info.log, info.sequences.end, info.last_lsn)
     }
 
-    /// Where a read ends that wants only stable records, or else all of them.
+    /// The offset at which a read ends: before the first record in an open transaction if
+    /// `is_stable`, and otherwise at the end of the stream.
     pub(super) async fn end_of_read(
         streams: &NodeStreams,
         info: &StreamInfo,
@@ -97,8 +99,8 @@ impl Offset {
         })
     }
 
-    /// Whether this is the end of a stream. It may name any lineage that has the last record:
-    /// versions up to 0.1.3 name the newest one.
+    /// Whether this is the end of a stream. Any lineage that contains the last record is accepted,
+    /// because versions up to 0.1.3 put the newest lineage into their offsets.
     pub(super) fn is_end_of(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
         self.sequence == info.sequences.end
             && self.lsns_before_last(info) == 0
@@ -152,6 +154,7 @@ impl Offset {
         Ok(Offset { uncommitted: None, ..self }.verify_committed(streams, info).await?)
     }
 
+    /// The part of `verify` that compares the sequence number and the fingerprint with the stream.
     async fn verify_committed(
         self,
         streams: &NodeStreams,
@@ -208,17 +211,17 @@ impl Offset {
         }))
     }
 
-    /// Whether this offset may have followed a record whose LSN this node cannot look up. The
-    /// lifetime proves nothing for a fork (a stream that inherits records from another stream),
-    /// because inherited records are older than the fork itself.
+    /// A weaker check, for when this node cannot look up the LSN of the previous record: the
+    /// fingerprint must fit an LSN in the stream's lifetime that the log has not lost. A fork skips
+    /// the test of the lifetime, because the records that it inherits are older than the fork.
     fn is_plausible(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
         let latest_lsn = Lsn::new(info.last_lsn.get().saturating_sub(self.lsns_before_last(info)));
         (self.is_within_lifetime_of(info) || info.branch.is_some())
             && streams.has_kept(info.log, self.lineage(), latest_lsn)
     }
 
-    /// The distance to the stream's last record. It is modular, because the fingerprint contains
-    /// only the last digits of an LSN.
+    /// How many LSNs the record before this offset precedes the stream's last record, modulo
+    /// `LSN_MODULUS`: the fingerprint contains only the last digits of an LSN.
     fn lsns_before_last(self, info: &StreamInfo) -> u64 {
         let last_digits = info.last_lsn.get() % LSN_MODULUS;
         (last_digits + LSN_MODULUS - self.lsn_digits()) % LSN_MODULUS

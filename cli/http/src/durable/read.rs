@@ -173,8 +173,8 @@ async fn resolve_start(
     }
 }
 
-/// The error for an offset that does not match its stream. `resume_at` is set if the offset belongs
-/// to another history of the log.
+/// The error for an offset that does not match its stream. `resume_at` is where the client can
+/// continue, if the cause is that the log has lost the record before the offset.
 fn mismatch_error(resume_at: Option<Offset>) -> HttpError {
     let Some(offset) = resume_at else {
         let message = "the offset does not match the stream, which may have been recreated, \

@@ -2,8 +2,8 @@
 //! they are committed.
 //!
 //! Records are read in chunks. Each chunk becomes a data event, followed by a control event with
-//! the next offset and a cursor. A chunk of only tombstones and commands becomes just the control
-//! event.
+//! the next offset and a cache-busting number (see `cursor`). A chunk of only tombstones and
+//! commands becomes just the control event.
 //!
 //! Invariants
 //!  SSE-1. If an append closes a stream, live readers receive its records before they are told that
@@ -58,6 +58,7 @@ pub(super) struct Subscription {
     pub(super) is_stable: bool,
 }
 
+/// Responds with an event stream that begins at `subscription.start`.
 pub(super) async fn respond(
     context: &Context<'_>,
     info: &StreamInfo,
