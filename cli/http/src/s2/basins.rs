@@ -1,5 +1,6 @@
 //! `/v1/basins` of the S2 API: lists, creates and deletes basins, and reads and changes their
-//! configuration.
+//! configuration. A basin is S2's namespace for streams. Here it is the name prefix `BASIN/`, with
+//! defaults for the streams that are created below it.
 
 use axum::body::Body;
 use axum::http::{Method, Request, Response, StatusCode, Uri};
@@ -56,7 +57,8 @@ fn no_cipher<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(), D::Error>
     only_null(deserializer, "stream_cipher: encryption is not supported: remove the field")
 }
 
-/// Some SDKs send null for each feature that they do not use.
+/// Accepts only null, and otherwise fails with `refusal`. Null has to pass, because some SDKs send
+/// it for each feature that they do not use.
 fn only_null<'de, D: Deserializer<'de>>(deserializer: D, refusal: &str) -> Result<(), D::Error> {
     match Option::<IgnoredAny>::deserialize(deserializer)? {
         None => Ok(()),

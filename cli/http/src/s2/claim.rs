@@ -1,5 +1,6 @@
-//! `/v1/log/claim`: uses streams as work queues. A worker uses this route to obtain, renew or
-//! release a claim. It completes the claim with an append that commits the consumer's position.
+//! `/v1/log/claim`: uses streams as work queues. A claim is a lease on a range of records. A worker
+//! uses this route to obtain, renew or release one. It completes the claim with an append that
+//! commits the consumer's position.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
@@ -79,7 +80,8 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
     while let Some(claim) = context.streams.claim(&options).await? {
         let json = read_as_json(context, &claim, format).await;
         if !matches!(json, Ok(Some(_))) {
-            // A worker gets the records immediately. If the release fails, the claim expires.
+            // The records will not be sent, so release them for the next claim. If the release
+            // fails, the claim expires.
             let _ = context.streams.keep_claim(&claim, RELEASE_SECONDS).await;
         }
         if let Some(json) = json? {
@@ -131,7 +133,8 @@ async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Re
 }
 
 /// The response with the records of a claim. If their memory is not free at once, the first read
-/// only measures them. `None` if the claim has gained a hole, and must be taken again.
+/// only measures them, and a second one follows the wait for it. `None` if records were removed
+/// since the claim was granted: the caller must claim again.
 async fn read_as_json(
     context: &Context<'_>,
     claim: &Claim,

@@ -30,7 +30,8 @@ pub(crate) fn error_response(http_error: HttpError) -> Response<Body> {
     response
 }
 
-/// S2 always sends the error code `invalid` with status 422.
+/// The status with which this API sends an error. A 400 with the code `invalid` becomes 422, as in
+/// S2.
 pub(super) fn error_status(http_error: &HttpError) -> StatusCode {
     match http_error.status() {
         StatusCode::BAD_REQUEST if error_json(http_error)["code"] == "invalid" => {

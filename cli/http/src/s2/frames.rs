@@ -42,8 +42,9 @@ pub(super) fn terminal(http_error: &HttpError) -> Bytes {
     frame::encode_terminal(error_status(http_error).as_u16(), &json).into()
 }
 
-/// Ends a session whose connection has to close. S2's SDKs then resend every append that has no
-/// acknowledgement, whatever their policy for retries is, so none may be in doubt.
+/// The error that ends a session whose connection has to close. S2's SDKs then resend every append
+/// that has no acknowledgement, whatever their retry policy is. So send it only after every stored
+/// append was acknowledged.
 pub(super) fn draining_error() -> HttpError {
     HttpError::retry_later("the server is closing this connection: reconnect")
         .with_code("server_draining")
@@ -53,6 +54,7 @@ fn bad_frame(message: impl Into<String>) -> HttpError {
     HttpError::bad_request(message).with_code("bad_frame")
 }
 
+/// The error for a frame with an invalid length or invalid flags.
 fn head_error(error: FrameError) -> HttpError {
     match error {
         FrameError::NoFlags => {
@@ -112,7 +114,7 @@ impl FrameReader {
             let mut rest = &self.unread[..];
             let progress = decoder.decode(&mut rest).map_err(head_error)?;
             received_bytes += self.unread.len() - rest.len();
-            // An empty rest does not keep the buffer of the connection.
+            // For an empty `rest`, `slice_ref` releases the connection's buffer.
             self.unread = self.unread.slice_ref(rest);
             match progress {
                 Progress::NeedsInput => {

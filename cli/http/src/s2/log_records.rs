@@ -84,7 +84,8 @@ pub(super) fn begin_response<'a>(
     json
 }
 
-/// The format in which a response with the `requested` one has these bytes.
+/// The format in which `bytes` are written: the `requested` one, or base64 if that cannot carry
+/// them.
 fn format_of(requested: Format, bytes: &[u8]) -> Format {
     if requested.accepts_bytes(bytes) { requested } else { Format::Base64 }
 }

@@ -60,7 +60,7 @@ impl ProvisionResult {
     }
 }
 
-/// The response to a deletion. It is complete, but S2's clients expect 202.
+/// The response to a deletion. The deletion has finished, but S2's clients expect 202 (Accepted).
 pub(super) fn deleted_response() -> Response<Body> {
     let mut response = response::empty(StatusCode::ACCEPTED);
     // Without this header, some clients expect JSON.

@@ -16,7 +16,9 @@
 //!
 //! The records of one stream can also be sent as `protobuf`, and in sessions of `frames`.
 //!
-//! The *tail of a stream* is its current end.
+//! The *tail of a stream* is its current end. A basin is S2's namespace for streams, which is a
+//! prefix of their names here. A record's stream time is the timestamp that readers get: that of
+//! its client, corrected so that it never decreases, or else its time of arrival.
 //!
 //! A request that uses an unsupported S2 feature, such as an encryption key, is rejected, so that
 //! no data is silently dropped.
@@ -85,7 +87,8 @@ pub(super) fn handles_path(path: &str) -> bool {
     })
 }
 
-/// Whether `path` is one of S2's own. The scope of a token says nothing about Cairnlog's routes.
+/// Whether a token from `/v1/access-tokens` may be used at `path`. Its scope lists only S2's
+/// operations, so it is not valid for Cairnlog's extensions below `/v1/log`.
 pub(super) fn accepts_issued_tokens(path: &str) -> bool {
     handles_path(path) && !path.starts_with(LOG_PATH)
 }

@@ -68,6 +68,8 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     read.respond_once(Duration::from_secs(wait_seconds.min(WAIT_SECONDS_MAX))).await
 }
 
+/// Opens a reader at `position`. Fails with 410 if retention has deleted records after that
+/// position, or if a restore or a rollback has made it invalid.
 async fn open(
     streams: &NodeStreams,
     prefix: &str,

@@ -162,7 +162,8 @@ pub(super) fn check_log_route(
     Ok(())
 }
 
-/// The basin of a request, to which its stream names are relative.
+/// The basin (S2's namespace for streams) that a request selects with `s2-basin` or through its
+/// token. The stream names of the request are relative to it.
 pub(super) struct Basin {
     /// What precedes a name in its full name: the basin and `/`, unless it is the root basin, which
     /// contains all streams. The prefix of a token with `auto_prefix_streams` follows.

@@ -1,4 +1,5 @@
-//! Converts between the records of the S2 API and those of the log, whatever their encoding is.
+//! Converts whole records, with their keys, headers and timestamps, between the S2 API and the log.
+//! The conversion is the same for JSON and protobuf.
 //!
 //! A record of S2 has headers, a body and a timestamp. It has no key and no null values, so:
 //! - A key is a first header with the name `cairnlog-key`, in both directions.

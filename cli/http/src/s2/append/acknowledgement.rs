@@ -1,4 +1,5 @@
-//! The response to a successful append in the S2 API. It has one acknowledgement for each part.
+//! The response to a successful append in the S2 API. An append has one part for each of its
+//! streams, and the response has one acknowledgement for each part.
 //!
 //! Nothing here may fail: the append is already stored, and an error would make the client send it
 //! again.
@@ -27,8 +28,8 @@ struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    /// Reports stream times. `time_ms` stands in for those of new records if they are unknown. A
-    /// tail whose time is unknown is reported with 0.
+    /// The timestamps are those that readers get (stream times). If the receipt lacks one, new
+    /// records are reported with `time_ms`, and a part without records with 0.
     fn of(part: &PartReceipt, time_ms: u64) -> Acknowledgement {
         if part.sequences.is_empty() {
             let tail = position(part.tail.next_sequence, part.tail.stream_time_ms.unwrap_or(0));

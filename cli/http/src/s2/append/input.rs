@@ -1,4 +1,5 @@
-//! The JSON bodies of appends in the S2 API.
+//! The JSON body of an append to several streams (`/v1/log/append`): an array with one part for
+//! each stream. `batch` has the body of an append to one stream.
 //!
 //! A part can both add records and commit the position of a consumer. A worker uses this to store
 //! its results atomically with completing its claim.

@@ -1,5 +1,5 @@
-//! Handles appends in the S2 API: to one stream, or atomically to several streams. Each part can
-//! also commit the position of a consumer.
+//! Handles appends in the S2 API: to one stream, or atomically to several streams. The latter has
+//! one part for each stream, which can also commit the position of a consumer.
 //!
 //! Bounds: as in S2, an append to one stream is limited to `BATCH_RECORDS_MAX` records and
 //! `BATCH_BYTES_MAX` bytes. An append to several streams is subject only to the general request
@@ -126,7 +126,8 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
     for (part, name) in parts.iter().zip(&names) {
         let append = build_append(context.permissions, &name.stream, part)?;
         partitions::check_records(context.streams, name, &append).await?;
-        // The server has chosen the partition of a claim, whose commit has an id.
+        // A commit with an `id` completes a claim. The server itself has chosen that partition, so
+        // the stream's name is not ambiguous.
         if part.consumer.is_some() && part.id.is_none() {
             partitions::check(context.streams, name, Action::Commit).await?;
         }

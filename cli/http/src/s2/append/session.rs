@@ -38,6 +38,8 @@ use crate::wire::frame;
 
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// Opens a session. The response carries its acknowledgements, or a terminal frame: the last frame,
+/// which reports an error.
 pub(super) async fn respond(
     context: &Context<'_>,
     named: &NamedStream,
@@ -105,7 +107,7 @@ fn unread_error(unread_time_max: Duration) -> HttpError {
     HttpError::new(StatusCode::REQUEST_TIMEOUT, message)
 }
 
-/// Turns the frames of the request into pieces for the writer.
+/// Turns each frame of the request into a `Piece`: one append, in the form that the writer takes.
 struct Input {
     frames: FrameReader,
     streams: NodeStreams,
@@ -132,6 +134,7 @@ impl Input {
     }
 }
 
+/// Feeds the appends to the writer, and turns the writer's receipts into frames.
 struct Session {
     /// `None` once the session accepts no more appends.
     pieces: Option<BoxStream<'static, Result<Piece, HttpError>>>,
@@ -178,7 +181,7 @@ impl Session {
     }
 }
 
-/// As for a single append, this node's clock stands in for a time that is not known.
+/// The frame that acknowledges one append. This node's clock stands in for an unknown timestamp.
 fn acknowledgement_frame(receipt: &PieceReceipt) -> Vec<u8> {
     let at = |sequence, time_ms: Option<u64>| position(sequence, time_ms.unwrap_or_else(now_ms));
     let start = at(receipt.sequences.start, receipt.first_stream_time_ms);

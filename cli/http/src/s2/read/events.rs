@@ -59,7 +59,8 @@ pub(super) async fn respond(
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
 
-    // Only an error status keeps an `EventSource` from reconnecting to a binary record for ever.
+    // Read the first batch before the headers are sent. If it begins with a binary record, only an
+    // error status keeps an `EventSource` from reconnecting to that record for ever.
     let mut first_step = None;
     let end = query.isolation.open_transaction(info).unwrap_or(info.sequences.end);
     if format == Format::Text && from < end {
@@ -78,15 +79,18 @@ pub(super) async fn respond(
     })))
 }
 
-/// The id of an event. It contains everything that the server needs to resume after that event.
+/// The id of an event. It contains everything that the server needs to resume after that event. Its
+/// text is `LAST_OFFSET,RECORDS,BYTES,STREAM_ID,LINEAGE,NEXT_LSN`.
 #[derive(Clone, Copy, Debug)]
 struct EventId {
-    /// The text of the id has the offset before this one.
+    /// Where the client resumes. The text has the offset before this one.
     next_sequence: u64,
     delivered: Delivered,
     /// An extension of S2's id, which has only the other three numbers. The server always sends it.
     stream_id: Option<u64>,
-    /// Two further numbers, which released versions neither send nor accept.
+    /// The client's place in the log: an LSN, and the lineage (the branch of the log's history)
+    /// that it belongs to. It reveals a later restore or rollback. Released versions neither send
+    /// nor accept these two numbers.
     position: Option<HistoryPosition>,
 }
 
@@ -240,7 +244,9 @@ struct EventStream {
     read: LiveRead<BatchEncoder>,
     /// The step that was read before the headers were sent.
     first_step: Option<Result<Step, HttpError>>,
-    /// Whether the URL alone would resume at another record (S2EVENTS-3).
+    /// Whether pings carry an event id. They must if the query starts relative to the tail: a
+    /// client that reconnects without an id would start at the new tail, and miss records
+    /// (S2EVENTS-3).
     pings_have_id: bool,
     /// The newest id that the client has.
     last_id: Option<EventId>,
@@ -314,7 +320,8 @@ impl EventStream {
         Some(HistoryPosition { lineage: last.lineage, next_lsn: last.lsn.next() })
     }
 
-    /// Like [`EventStream::id_line`], for an event without the record before `next_sequence`.
+    /// Like [`EventStream::id_line`], for a ping or an error. These have no record that supplies
+    /// the position in the log, so it is taken from the previous id, or looked up.
     async fn id_line_before(&mut self, next_sequence: u64) -> String {
         let unmoved = self.last_id.filter(|id| id.next_sequence == next_sequence);
         if let Some(position) = unmoved.and_then(|id| id.position) {

@@ -53,7 +53,9 @@ impl<E: Encoder> LiveRead<E> {
     ) -> Result<LiveRead<E>, HttpError> {
         let from = query.first_sequence(context.streams, info).await?;
         let mut reader = context.reader(info, from, encoder);
-        // Only at the tail, because readers with different limits share no reads.
+        // Records older than the requested start time can still arrive at the tail, and are
+        // skipped. Other readers need no such limit, and it would keep them from sharing their
+        // reads.
         if from == info.sequences.end {
             reader.limits_mut().from_stream_time_ms = query.earliest_time_ms();
         }
@@ -102,7 +104,7 @@ impl<E: Encoder> LiveRead<E> {
         ChunkRequest::new(bytes).with_records_max(BATCH_RECORDS_MAX)
     }
 
-    /// `info` is the current description of the stream.
+    /// The tail to report while no records arrive. `info` is the current description of the stream.
     async fn tail(&mut self, info: &StreamInfo) -> Result<Position, HttpError> {
         let reader = self.session.reader();
         // A client may resume from the tail that it was told. So this is the reader's position,

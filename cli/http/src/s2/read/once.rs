@@ -74,6 +74,7 @@ impl BatchFormat for RecordEncoder {
     }
 }
 
+/// Waits for records if the query asks for that, and responds with one batch.
 pub(super) async fn respond<F: BatchFormat>(
     context: &Context<'_>,
     mut info: StreamInfo,
@@ -165,6 +166,8 @@ impl<F: BatchFormat> BatchRead<'_, F> {
             Some(Chunk { last_record: Some(last), next_sequence, .. })
                 if *next_sequence == visible.sequences.end =>
             {
+                // If a newer record with the same key has replaced one during the read, report the
+                // newer tail, so that the client reads on (S2ONCE-1).
                 match streams.look_if_superseded(&visible).await? {
                     Some(current) => StreamEnd::of(streams, &current, isolation).await?,
                     None if *next_sequence == info.sequences.end => {

@@ -92,8 +92,8 @@ impl Query {
         self.clamp_to_tail || matches!(self.start, Start::TailOffset(_))
     }
 
-    /// The stream time before which the client wants no records. Older ones can arrive while a read
-    /// waits at the tail, because a writer can set its own timestamps.
+    /// The timestamp before which the client wants no records, if any. Older ones can still arrive
+    /// while a read waits at the tail, because a writer can set its own timestamps.
     pub(super) fn earliest_time_ms(&self) -> Option<u64> {
         match self.start {
             Start::Time(time_ms) if !self.clamp_to_tail => Some(time_ms),
@@ -101,7 +101,8 @@ impl Query {
         }
     }
 
-    /// The part of the stream that this read may get.
+    /// The part of the stream that this read may get: by default, what precedes the first record in
+    /// an open transaction.
     pub(super) async fn visible_part<'a>(
         &self,
         streams: &NodeStreams,

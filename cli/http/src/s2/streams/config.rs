@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use crate::s2::json_object::Object;
 
-/// The note of a stream that holds its storage class, unless that is `standard`.
+/// A stream has notes, which are free-form pairs of a key and a text. This key holds its storage
+/// class, unless that is `standard`.
 const STORAGE_CLASS_NOTE: &str = "storage_class";
 const EXPRESS: &str = "express";
 

@@ -1,8 +1,9 @@
 //! Stream management in the S2 API: lists, creates and deletes streams, and reads and changes their
 //! configuration.
 //!
-//! Stream names in requests and responses are relative to a basin. A created basin has defaults for
-//! its new streams, and can have them created `on_demand`.
+//! Stream names in requests and responses are relative to a basin, which is a prefix of names. A
+//! request can name any basin. One that was created through `/v1/basins` also has defaults for its
+//! new streams, and can have them created by their first append or read (`on_demand`).
 
 pub(super) mod config;
 mod on_demand;

@@ -23,8 +23,9 @@ use crate::s2::json_object::Object;
 
 const CONFIG_HEADER: HeaderName = HeaderName::from_static("s2-stream-config");
 
-/// What a request contributes to the creation of its stream.
+/// Runs an append or a lookup, and creates the missing stream if the basin allows that.
 pub(in crate::s2) struct OnDemand {
+    /// Reads the basin's switch for this kind of request: creation on append, or on read.
     is_enabled: fn(&BasinConfig) -> bool,
     /// Overrides the defaults of the basin.
     config_header: Option<HeaderValue>,
@@ -90,7 +91,8 @@ impl OnDemand {
         Ok(context.streams.look(name, kind).await?)
     }
 
-    /// Returns `error` unless it reports a missing stream that its basin creates on demand.
+    /// The settings with which to create the stream. Fails with `error`, unless that reports a
+    /// missing stream which its basin creates on demand.
     async fn new_stream(
         &self,
         context: &Context<'_>,
