@@ -8,6 +8,8 @@ use super::operator::parameter;
 use super::streams::PAGE_ROWS;
 use crate::monitoring::Monitor;
 
+/// The largest streams below the parameter `prefix`, and the disk usage of each replica. A
+/// replica's `remedy` is the `cairnlog` command that would free its deleted records, if any.
 pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions, uri: &Uri) -> Value {
     let prefix = parameter(uri, "prefix").unwrap_or_default();
     let node = monitor.observe().node;

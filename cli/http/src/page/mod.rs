@@ -24,7 +24,7 @@ use super::common::request::check_query_encoding;
 use super::common::{Context, HttpError, Reply, response};
 use super::monitoring::Monitor;
 
-/// The list has this many of the noisiest clients.
+/// The list of clients is limited to this many, the noisiest ones.
 const CLIENTS_MAX: usize = 500;
 
 /// These routes are not a stable API: they may change together with the web UI.

@@ -1,5 +1,5 @@
-//! The routes of the web UI for topics, groups and clients. They send the same requests as the
-//! commands, and the [`Operator`] checks the permissions.
+//! The routes of the web UI for Kafka topics, groups and clients. They pass requests to the
+//! [`Operator`], which also serves commands such as `cairnlog topic`, and checks the permissions.
 
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -19,9 +19,11 @@ use crate::common::body::ReceivedBody;
 use crate::common::request::{header, query_pairs};
 use crate::common::{Context, HttpError, body};
 
-/// A decoded request is outside of the memory budget, so it has to be short.
+/// The limit for the JSON of a request. It is low, because the memory budget does not cover the
+/// parsed form.
 const CHANGE_BYTES_MAX: usize = 16 << 10;
-/// A seek also has the offsets of its preview, for up to 5,000 streams.
+/// The higher limit for a seek, which moves the offsets of a group. Its request repeats the offsets
+/// that the preview has shown, for up to 5,000 streams.
 const SEEK_BYTES_MAX: usize = 512 << 10;
 
 /// The value of a query parameter. `None` if it is absent or empty.
@@ -30,6 +32,7 @@ pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
     (!value.is_empty()).then_some(value)
 }
 
+/// Has the `Operator` execute a request with the client's permissions, and returns the result.
 pub(super) async fn ask<R: Request>(
     context: &Context<'_>,
     operator: &Operator,
@@ -49,7 +52,7 @@ pub(super) async fn find_topic(
     operator.ask(context.permissions, peer, &DescribeTopic { topic }).await.map_err(http_error)
 }
 
-/// The limits of a log, which also apply to a stream without limits of its own.
+/// The retention limits of a log, which also apply to a stream without limits of its own.
 pub(super) fn log_limits(operator: &Operator, log: u32) -> Value {
     let retention = operator.log_retention(log);
     json!({"retain_seconds": retention.seconds, "retain_bytes": retention.bytes})

@@ -1,4 +1,5 @@
-//! `/page/api/tree`: one level of the tree of prefixes, for `streams.js`.
+//! `/page/api/tree`: lists streams like a directory, for `streams.js`. Names are split at `/`, and
+//! a row is a stream, or a prefix with the sums of the streams below it.
 //!
 //! Bounds: a page has [`PAGE_ROWS`] rows, and adds up or sorts about [`STREAMS_MAX`] streams.
 
@@ -59,7 +60,7 @@ impl Row {
         Row { name: info.name.clone(), stream: Some(stream), sums }
     }
 
-    /// A row without this figure keeps its place in the order of names.
+    /// The value of the column `name`, for sorting. `None` if the row has no such value.
     fn figure(&self, name: &str) -> Option<u64> {
         match name {
             "records" => Some(self.sums.records),
@@ -119,7 +120,8 @@ async fn list_by_name(
     Ok(json!({"entries": rows, "next": next}))
 }
 
-/// `sort` names a figure, after a `-` for the descending order. `after` is a number of rows.
+/// A page of one level, sorted by a column. `sort` names the column, after a `-` for descending
+/// order. `after` is the number of rows to skip.
 async fn list_sorted(
     context: &Context<'_>,
     prefix: &str,

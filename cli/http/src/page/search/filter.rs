@@ -91,7 +91,7 @@ impl Filter {
     }
 }
 
-/// What the web UI shows instead of the body.
+/// What the web UI shows instead of the body of a command or a tombstone. `None` for other records.
 pub(super) fn label_of(record: &RecordView<'_>) -> Option<&'static str> {
     match record.envelope.command() {
         Some(Command::Fence(_)) => Some("fence command"),
@@ -106,7 +106,8 @@ fn fold_case(text: &str) -> String {
     if lower.is_ascii() { lower } else { lower.replace('ς', "σ") }
 }
 
-/// Also works for JSON that is cut off, or is a part of a longer line.
+/// Replaces JSON escapes with their characters, and keeps invalid ones as they are. So it also
+/// works for JSON that is cut off, or is a part of a longer line.
 fn decode_escapes(text: &str) -> String {
     let mut decoded = String::with_capacity(text.len());
     let mut rest = text;

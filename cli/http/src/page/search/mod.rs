@@ -28,7 +28,8 @@ use crate::common::{Context, HttpError};
 
 /// Enough for the cursor and the ends of a topic with the most partitions.
 pub(super) const REQUEST_BYTES_MAX: usize = 384 << 10;
-/// After this time, a step leaves the offsets for the times in other partitions to the next step.
+/// How long one step may spend on converting the search's times to offsets. The remaining
+/// partitions are left to the next step.
 const BISECTING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// One step of a search. All steps of a search differ only in `cursor`.
@@ -40,7 +41,8 @@ pub(super) struct Search {
     key: Option<String>,
     /// A part of the body, the key or a header.
     text: Option<String>,
-    /// The earliest time: in a topic the timestamp for Kafka's consumers, else the stream time.
+    /// The earliest time. For a topic, times are the timestamps that Kafka's consumers see. For a
+    /// stream they are stream times, which never decrease.
     from_ms: Option<u64>,
     /// The time before which the search ends.
     until_ms: Option<u64>,
@@ -57,7 +59,8 @@ enum Source {
     Stream(String),
 }
 
-/// The stable end of a partition when a search began.
+/// Where a partition ended when a search began, not counting records from an open transaction on.
+/// `id` and `created_ms` identify its stream.
 #[derive(Serialize, Deserialize)]
 struct End {
     partition: i32,
@@ -162,6 +165,7 @@ impl Search {
         }
     }
 
+    /// The offsets of a partition that a new search has to cover.
     fn begin(&self, partition: i32, info: &StreamInfo) -> Result<Unsearched, HttpError> {
         let mut start = info.sequences.start;
         if let Some(earlier) = self.after.iter().find(|end| end.partition == partition) {
@@ -183,8 +187,9 @@ impl Search {
         })
     }
 
-    /// Narrows the offsets to the times of the search, as far as possible. In a topic, the newest
-    /// record can have the oldest timestamp.
+    /// Narrows the offsets of each partition to the period of the search, until
+    /// `BISECTING_TIME_MAX` is over. In a topic only the start moves, because even its newest
+    /// record can have an old timestamp.
     async fn apply_times(
         &self,
         context: &Context<'_>,

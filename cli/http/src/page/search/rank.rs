@@ -1,5 +1,7 @@
 //! Orders the records of all partitions of a topic for a search: by stream time, then by LSN,
 //! partition and offset.
+//!
+//! A record's stream time is its timestamp, corrected so that it never decreases within a stream.
 
 use cairnlog_replication::Lsn;
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,10 @@
 //! Reads the records for one step of a search.
 //!
-//! Reads go only forward, so a step reads a window at the end of each partition's unsearched
-//! offsets. The windows reach back to different times. The step reports only the records that are
-//! newer than every unread one, and leaves the others to the next step. If the records are too
-//! large for a window in each partition, it reads only the partitions with the newest ones.
+//! A search returns the newest records first, but streams can be read only forward. So a step reads
+//! a window in each partition: the last few offsets that are not searched yet. The windows reach
+//! back to different times. The step reports only the records that are newer than every unread one,
+//! and leaves the others to the next step. If the records are too large for a window in each
+//! partition, it reads only the partitions with the newest ones. Newer means a higher `Rank`.
 //!
 //! Invariants
 //!  PAGESEARCH-1. The steps of a search return each match once, newest first. Test:
@@ -93,16 +94,19 @@ impl Cursor {
 }
 
 impl Unsearched {
+    /// This partition's share of the next step, relative to the other partitions.
     fn weight(&self) -> u64 {
         self.last_searched.min(RECORDS_MAX) + 1
     }
 
+    /// An upper bound for the ranks of the records in these offsets.
     fn rank_max(&self) -> Rank {
         self.newest.unwrap_or(Rank::LAST)
     }
 }
 
-/// How many records of this average size a step should read. Half of its bytes are a margin.
+/// How many records a step should read, if `records` of them have `bytes` in total. It aims at half
+/// of `BYTES_MAX`, because other records may be longer.
 fn records_that_fit(bytes: u64, records: u64) -> u64 {
     let average_bytes = bytes / records.max(1);
     (BYTES_MAX / 2 / average_bytes.max(1)).clamp(1, RECORDS_MAX)
@@ -159,6 +163,7 @@ struct Window {
     lost: BTreeMap<u64, u64>,
 }
 
+/// The state of a step while it reads its windows.
 struct Scan {
     filter: Filter,
     windows: Vec<Window>,
@@ -234,7 +239,8 @@ impl Scan {
         }
     }
 
-    /// The oldest rank from which on all records were read, and all matches kept (PAGESEARCH-1).
+    /// The rank from which on this step is complete: every newer record was read, and every newer
+    /// match was kept (PAGESEARCH-1). `None` if that holds for all records.
     fn complete_from(&self, parts: &[Unsearched]) -> Option<Rank> {
         let pairs = self.windows.iter().zip(parts);
         let with_unread = pairs.filter(|(window, part)| window.start > part.start);
@@ -244,7 +250,7 @@ impl Scan {
         unread_max.chain(oldest_kept.copied()).max()
     }
 
-    /// Removes the searched offsets from the cursor.
+    /// Returns the matches, removes the searched offsets from the cursor, and sizes the next step.
     fn finish(self, cursor: &mut Cursor) -> Found {
         let complete_from = self.complete_from(&cursor.parts);
         let is_left = |rank: &Rank| Some(*rank) < complete_from;
@@ -306,13 +312,13 @@ pub(super) async fn advance(
     Ok(scan.finish(cursor))
 }
 
-/// A description that has only the unsearched offsets.
+/// A copy of `info` whose range is narrowed to the offsets of `part`.
 fn unsearched_part(info: &StreamInfo, part: &Unsearched) -> StreamInfo {
     let mut info = info.clone();
     info.sequences = part.start..part.end;
     info.stable_sequence = None;
-    // The number of holes in these offsets is unknown. One hole makes `sequence_before_last` count
-    // the records, and is never so many that it takes a long range for a short one.
+    // It is unknown how many of these offsets have removed records. With 1, `sequence_before_last`
+    // counts the records. A higher number could make it assume that the whole range fits a window.
     info.removed_records = info.removed_records.min(1);
     info
 }
