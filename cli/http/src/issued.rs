@@ -30,7 +30,8 @@ pub(super) struct IssuedSecret {
 }
 
 impl IssuedSecret {
-    /// The issued token of a request whose route accepts one. Removes it from the URL.
+    /// Extracts the issued token from a request, if it has one and its route accepts one. A token
+    /// in the URL is removed from there (URLTOKEN-2).
     pub(super) fn take(request: &mut Request<Body>) -> Result<Option<IssuedSecret>, HttpError> {
         let path = request.uri().path();
         if request.method() == Method::GET
@@ -54,6 +55,8 @@ impl IssuedSecret {
         Ok(secret.map(|secret| IssuedSecret { secret: secret.to_owned(), is_from_url: false }))
     }
 
+    /// Verifies the secret, and returns the token's permissions. A token from a URL must also meet
+    /// URLTOKEN-1.
     pub(super) async fn authorize(
         &self,
         streams: &NodeStreams,

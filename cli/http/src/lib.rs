@@ -13,6 +13,7 @@
 //! | `page` | serves the web UI |
 //! | `monitoring` | reports probes, status and metrics |
 //! | `metering` | counts clients and their requests |
+//! | `issued` | authorizes a request with a token from `/v1/access-tokens` |
 //! | `s2`, `durable` | the S2 API at `/v1/streams`, and Durable Streams at `/v1/stream/` |
 //! | `cors` | decides which web pages may see a response |
 //! | `access` | authorizes a request |

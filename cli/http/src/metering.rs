@@ -36,7 +36,7 @@ pub(super) struct Meter {
 pub(super) struct MeteredRequest {
     account: Arc<ClientAccount>,
     started: StartedRequests,
-    /// The client, for the log of changes.
+    /// The client's identity, with which the server logs the changes that this request makes.
     pub(super) requester: Option<Requester>,
 }
 
@@ -77,6 +77,7 @@ impl MeteredRequest {
     }
 }
 
+/// Registers a connection in the node's traffic counters. `None` while the log is not open.
 fn connect(peer: IpAddr, streams: Option<&NodeStreams>) -> Option<ConnectionMeter> {
     Some(ConnectionMeter::new(streams?.traffic()?, Frontend::Http, peer))
 }
@@ -99,7 +100,8 @@ enum Direction {
     Response,
 }
 
-/// Returns the length of a short body. For any other it returns 0, and counts each frame.
+/// Returns the length of a short body, for the caller to count. Any other body is replaced by a
+/// `CountedBody`, and the result is 0.
 fn measure(body: &mut Body, account: &Arc<ClientAccount>, direction: Direction) -> usize {
     let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
     if let Some(length) = length.filter(|length| *length <= SHORT_BYTES_MAX) {
@@ -115,6 +117,7 @@ fn measure(body: &mut Body, account: &Arc<ClientAccount>, direction: Direction) 
     0
 }
 
+/// A body that adds each of its frames to the client's byte counters.
 struct CountedBody {
     inner: Body,
     account: Arc<ClientAccount>,
@@ -134,6 +137,7 @@ impl CountedBody {
         }
     }
 
+    /// Counts a slow response if the client has taken too long to accept the previous frame.
     fn end_sending(&mut self) {
         if self.sending_since.take().is_some_and(|since| since.elapsed() > SEND_TIME_MAX) {
             self.account.add_slow_response();
@@ -142,7 +146,7 @@ impl CountedBody {
 }
 
 impl Drop for CountedBody {
-    /// A client that has stalled is disconnected in the middle of a frame.
+    /// Also checks the last frame: a stalled client is disconnected before another one is polled.
     fn drop(&mut self) {
         self.end_sending();
     }

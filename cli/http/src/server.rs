@@ -266,7 +266,7 @@ impl HttpServer {
         response
     }
 
-    /// The description is public, but has the same CORS headers as the API.
+    /// Serves `/openapi.yaml`. It needs no token, but has the same CORS headers as the API.
     fn respond_with_openapi(&self, request: &Request<Body>) -> Response<Body> {
         let mut response = match *request.method() {
             Method::OPTIONS => cors::preflight(request.headers()),
@@ -318,7 +318,8 @@ impl HttpServer {
             Api::DurableStreams => durable::respond(&context, request).await,
             Api::S2 => {
                 let mut response = s2::respond(&context, request).await?;
-                // Without an `Authorization` header, a shared cache could keep the records.
+                // Shared caches skip requests with an `Authorization` header. This one has none, so
+                // caching must be forbidden explicitly.
                 if has_token_in_url {
                     let never = HeaderValue::from_static("no-store, no-transform");
                     response.headers_mut().insert(CACHE_CONTROL, never);

@@ -32,7 +32,8 @@ pub fn token_warnings(token: &Token) -> Vec<String> {
     warnings
 }
 
-/// The warnings about the scope of the token `id`, which `issuer` issues.
+/// The warnings about a token that `issuer` creates through `/v1/access-tokens`. Its `scope` lists
+/// operations, and the basins (prefixes `BASIN/`) and streams to which they apply.
 pub(crate) fn scope_warnings(id: &str, scope: &Scope, issuer: &Permissions) -> Vec<String> {
     let own_prefixes = issuer_prefixes(issuer);
     let streams = scope.streams.as_ref().filter(|streams| !is_empty(streams));
@@ -53,7 +54,8 @@ pub(crate) fn scope_warnings(id: &str, scope: &Scope, issuer: &Permissions) -> V
         warnings.extend(pattern_warning(id, prefix));
         warnings.extend(topic_warning(id, prefix).filter(|_| *basins == root));
     }
-    // If the scope and the issuer have a name in common, one of these is such a name.
+    // The token allows only what its issuer may do too. It is enough to test the scope's common
+    // prefix, and those prefixes of the issuer that lie below it.
     let start = start_of_full_names(basins, streams);
     let is_one_stream = matches!((basins, streams), (NameSet::Exact(_), Some(NameSet::Exact(_))));
     let narrower = own_prefixes.iter().filter(|own| !is_one_stream && own.starts_with(&start));
@@ -95,7 +97,8 @@ fn start_of_full_names(basins: &NameSet, streams: Option<&NameSet>) -> String {
     }
 }
 
-/// The single operations, and of each group one operation for each permission that it uses.
+/// The operations to test for a scope: those that it lists, and for each group of operations that
+/// it grants, one example for each permission that the group needs.
 fn operations_of(scope: &Scope) -> Vec<Operation> {
     let mut operations: Vec<Operation> = scope.ops.iter().flatten().copied().collect();
     let groups = scope.op_groups.unwrap_or_default();

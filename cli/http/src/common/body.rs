@@ -63,6 +63,7 @@ pub(crate) async fn receive(
     Ok(ReceivedBody { bytes: bytes.await?, _reservation: Reservation::default() })
 }
 
+/// Reads a body to its end into one buffer, and reserves memory before the buffer grows.
 async fn collect(memory: &MemoryBudget, mut body: Body) -> Result<ReceivedBody, HttpError> {
     let known_length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
     let bytes_max = known_length.unwrap_or(BODY_BYTES_MAX);

@@ -1,5 +1,8 @@
 //! Code that the two HTTP APIs for streams (Durable Streams and S2) share: the context of a
 //! request, parsing of headers and bodies, responses and errors.
+//!
+//! A handler looks up a stream with `NodeStreams::look`, which returns a `StreamInfo`: a snapshot
+//! of the stream's settings and of its range of sequence numbers.
 
 pub(super) mod body;
 pub(super) mod codec;

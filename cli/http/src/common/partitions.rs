@@ -25,6 +25,7 @@ const STREAM_OPERATIONS: [Operation; 8] = [
 /// The kinds of requests that are refused if they name a topic with several partitions.
 #[derive(Clone, Copy)]
 pub(crate) enum Action {
+    /// Appends a record with a key.
     AppendKey,
     Claim,
     /// Closes or fences the stream.
@@ -36,7 +37,8 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// What a record of `append` would do. `None` if all are plain, or have only headers.
+    /// The action of the first record in `append` that has a key or is a command (trim or fence).
+    /// `None` if there is no such record.
     pub(crate) fn of_records(append: &StreamAppend<'_>) -> Option<Action> {
         if !append.has_envelopes() {
             return None;
@@ -70,7 +72,8 @@ impl Action {
     }
 }
 
-/// The stream that a request names. Only a name that ends with `~0` costs lookups.
+/// Finds the stream that `name` refers to: `NAME~0` can mean partition 0 of a topic, which is
+/// stored as `NAME`. Only a name with that ending costs lookups.
 pub(crate) async fn resolve(context: &Context<'_>, name: String) -> Result<NamedStream, HttpError> {
     let Some(first) = NamedStream::first_in(&name) else { return Ok(NamedStream::literal(name)) };
     let is_allowed = |operation| context.permissions.check_operation(operation, first).is_ok();
@@ -132,7 +135,7 @@ pub(crate) fn check_described(
     }
 }
 
-/// `None` if there is no such stream. The request itself reports that.
+/// Looks up a stream. A missing stream is `None` and no error, because the handler reports it.
 async fn describe(streams: &NodeStreams, stream: &str) -> Result<Option<StreamInfo>, HttpError> {
     match streams.look(stream, StreamUse::Look).await {
         Ok(info) => Ok(Some(info)),

@@ -17,7 +17,7 @@ impl Closing {
         Closing(closing.boxed().shared())
     }
 
-    /// Without the extension, the result never resolves.
+    /// The `Closing` of a request. If the request has none, the result's `wait` never resolves.
     pub(crate) fn of(extensions: &Extensions) -> Closing {
         extensions.get().cloned().unwrap_or_else(|| Closing::new(pending()))
     }

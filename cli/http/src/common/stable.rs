@@ -1,5 +1,6 @@
-//! What a read gets of a stream with an open Kafka transaction. The *stable part* is the part
-//! before the first record in such a transaction.
+//! Keeps reads from returning records that an open Kafka transaction may still abort. The *stable
+//! part* of a stream is the part before its first record in such a transaction. A stream's tail is
+//! the end that responses report to the client.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -29,7 +30,8 @@ pub(crate) enum Isolation {
 }
 
 impl Isolation {
-    /// For a route that refuses no parameter. Only a clear denial gives up the guarantee.
+    /// Reads `stable` from the query, for a route that does not reject malformed parameters. Only
+    /// `false` or `0` selects `Unstable`, and any other value that is not empty overrides that.
     pub(crate) fn of_query(uri: &Uri) -> Isolation {
         let mut isolation = Isolation::default();
         for (_, value) in query_pairs(uri).filter(|(name, _)| name == "stable") {
@@ -47,7 +49,8 @@ impl Isolation {
         self != Isolation::Unstable
     }
 
-    /// The offset of that record, if the stream has one and a read stops before it.
+    /// The offset of the first record in an open transaction, if the stream has one and the read
+    /// stops before it.
     pub(crate) fn open_transaction(self, info: &StreamInfo) -> Option<u64> {
         info.stable_sequence.filter(|_| self.is_stable())
     }
@@ -60,8 +63,9 @@ impl Isolation {
     }
 }
 
-/// The stable part of a stream. Like a whole stream, it never ends with a hole, so a reader that
-/// has the last record is at its end.
+/// A copy of `info` that ends right after the last readable record of the stable part. Offsets of
+/// removed or aborted records at its end are cut off. Otherwise a reader that has all records would
+/// never reach the end.
 pub(crate) async fn part<'a>(
     streams: &NodeStreams,
     info: &'a StreamInfo,

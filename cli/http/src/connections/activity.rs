@@ -16,7 +16,8 @@ pub(super) struct Activity {
     /// How many of the `requests` are writes.
     writes: AtomicUsize,
     has_received_request: AtomicBool,
-    /// The number of consecutive sweeps that have found no request in flight.
+    /// The number of consecutive sweeps (periodic checks of all connections) that have found no
+    /// request in flight.
     idle_sweeps: AtomicU32,
     is_closing: watch::Sender<bool>,
 }

@@ -70,7 +70,7 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The application that responds to the requests of all connections.
 pub(super) trait Handler: Send + Sync + 'static {
-    /// Begins to count a new connection.
+    /// Creates the `Meter` that counts the requests and bytes of a new connection.
     fn meter(&self, peer: IpAddr) -> Meter;
 
     fn respond(
@@ -83,7 +83,8 @@ pub(super) trait Handler: Send + Sync + 'static {
     /// Returns the current TLS settings. `None` if the server has no certificate.
     fn tls(&self) -> Option<Arc<ServerConfig>>;
 
-    /// Called after a TLS handshake. `server_name` is the host that the client has asked for.
+    /// Called after a TLS handshake, so that a renewed certificate keeps the host that clients use.
+    /// `server_name` is the host that the client has asked for.
     fn record_host(&self, server_name: Option<&str>, own_address: IpAddr);
 
     fn report_failed_handshake(&self, peer: IpAddr, failure: &HandshakeFailure);

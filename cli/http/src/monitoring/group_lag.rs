@@ -1,7 +1,9 @@
-//! Exports the lag of groups, as the leader computes it for `cairnlog group list` and the web UI.
+//! The metric for the lag of consumer groups. The leader obtains it by listing all groups, as for
+//! `cairnlog group list`. A listing can be slow, so scrapes share its result.
 //!
-//! Bounds: only a scrape starts a listing, one runs at a time, and the pause after it is
-//! [`PAUSE_FACTOR`] times as long. A response names at most [`NAMED_GROUPS_MAX`] groups.
+//! Bounds: only a scrape starts a listing, and one runs at a time. The pause after it lasts
+//! [`PAUSE_FACTOR`] times as long as the listing. A response names at most [`NAMED_GROUPS_MAX`]
+//! groups.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -31,7 +33,8 @@ pub(crate) struct GroupLag {
 }
 
 impl GroupLag {
-    /// The metric for a caller. It is empty while the lag is unknown.
+    /// Renders the metric, with only the group names that `permissions` may see. The text is empty
+    /// while the lag is unknown.
     pub(crate) async fn to_text(
         &self,
         operator: &Arc<Operator>,
@@ -39,7 +42,8 @@ impl GroupLag {
     ) -> String {
         self.refresh(operator).await;
         let reads_all = permissions.allows(Permission::Read, "");
-        // A group without offsets is known only by its members, which need a permission too.
+        // A group that has never committed an offset exists only through its members, and seeing
+        // those needs the permission for that group.
         let may_see = |row: &GroupRow| {
             reads_all && (row.commit_ms.is_some() || operator.allows_group(permissions, &row.name))
         };

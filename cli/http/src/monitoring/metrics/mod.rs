@@ -49,7 +49,7 @@ pub(super) fn to_text(observed: &NodeSnapshot) -> String {
             let has_problem = health.has(log, kind);
             writer.add("problem", help, &[Label::new("kind", kind.name())], u8::from(has_problem));
         }
-        // A witness judges only log 1.
+        // A witness does not know which other logs exist, so its verdict covers only log 1.
         if log == 1 || !node.is_witness() {
             writer.add_health(verdict.level_of(log));
         }

@@ -1,4 +1,5 @@
-//! The metrics of the front ends. No label has a value that a client can choose.
+//! The metrics of client traffic: connections, bytes and requests for each front end, and failed
+//! TLS handshakes. No label has a value that a client can choose, so clients cannot add series.
 
 use cairnlog_server::frontend::{Frontend, HandshakeFault, LATENCY_BOUNDS, ListenerKind, Traffic};
 
