@@ -1,5 +1,5 @@
-//! What the result of a command lacks, and the one place that turns this into a message and an
-//! exit code.
+//! Collects reports that records are missing from the result of a command, and turns them into
+//! messages and an exit code.
 //!
 //! A read, a restore, a prune or an erasure that meets a gap reports it here, and goes on with the
 //! records that it can reach.
@@ -23,20 +23,21 @@ pub(crate) struct Completeness {
 }
 
 impl Completeness {
-    /// The result lacks records that nobody asked to remove, or the command cannot tell whether it
-    /// does. For an erasure: records remain, or may remain.
+    /// Reports that the result lacks, or may lack, records that nobody asked to remove. For an
+    /// erasure, it reports that records remain, or may remain. The command will not exit with 0.
     pub(crate) fn incomplete(&self, what: impl Display) {
         self.is_incomplete.store(true, Ordering::Relaxed);
         print_message(what);
     }
 
-    /// The result lacks records because of a removal that was asked for, now or earlier: by a
-    /// prune, a trim, a retention or compaction by key.
+    /// Warns that the result lacks records whose removal was asked for, now or earlier: by a prune,
+    /// a trim, a retention or compaction by key. The exit code does not change.
     pub(crate) fn removed(&self, what: impl Display) {
         print_message(format_args!("warning: {what}"));
     }
 
-    /// The result of the command, given what it has reported. A failure keeps its exit code.
+    /// The final result of the command: exit code 1 instead of 0 if it has called `incomplete`. A
+    /// failure keeps its exit code.
     pub(crate) fn conclude(self, result: Result<(), Failure>) -> Result<(), Failure> {
         match result {
             Err(failure) if failure.exit != Exit::Done => Err(failure),

@@ -25,8 +25,10 @@ pub(crate) struct Progress {
     verb: Option<&'static str>,
     started_at: Instant,
     next_line_at: Instant,
-    /// The last count, and since when it has grown. A command may prepare first, or begin again.
+    /// The count of the last call of `show`.
     done: u64,
+    /// When the count was last 0 or went back. The rate is measured from then, because a command
+    /// may prepare first, or begin again.
     counted_since: Instant,
 }
 

@@ -1,8 +1,8 @@
 //! Executes the user's command once, and decides whether the run succeeded.
 //!
 //! The exit code is not enough: signals, the timeout and unread input also count. The worker can
-//! lose its claim during the run. The command is started by the supervisor, which reports its exit
-//! status and the signals that it received.
+//! lose its claim, the lease on its records, during the run. A helper process (`supervisor`) starts
+//! the command, and reports its exit status and the signals that it received.
 
 use std::os::fd::AsFd;
 use std::time::Duration;
@@ -162,7 +162,7 @@ impl Run<'_> {
             Ok(printed) => printed,
             Err(reason) => return failed(&reason),
         };
-        // The exit code vouches for a single record, even if the command has no use for its bytes.
+        // After exit code 0, a single record counts as processed even if the command never read it.
         let read = if self.records.len() == 1 { 1 } else { input.records_read() };
         Verdict::Succeeded { printed, read }
     }

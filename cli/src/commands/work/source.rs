@@ -1,6 +1,9 @@
 //! Finds the streams from which a worker claims records: those of a prefix or a topic, or one
 //! stream.
 //!
+//! Each partition of a topic is a stream. The name of partition 0 is ambiguous if the topic has
+//! more partitions, because the user may mean all of them; `NAME~0` asks for that one alone.
+//!
 //! A topic can get more partitions, and a stream can become a topic. So the worker repeats the
 //! search periodically.
 
@@ -27,7 +30,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Fails if a name is ambiguous, or if the topic or its partition does not exist.
+    /// Resolves the names in the arguments to streams. Fails if a name is ambiguous, or if the
+    /// topic or its partition does not exist.
     pub(super) async fn find(client: &Client, args: &WorkArgs) -> Result<Source, Failure> {
         let mut source = match (&args.topic, &args.stream) {
             (Some(topic), _) => Source::of_topic(client, args, topic).await?,
@@ -97,7 +101,8 @@ async fn find_stream(client: &Client, name: &str) -> Result<String, Failure> {
     Ok(named.stream)
 }
 
-/// The stream of `--failed`. A dead letter keeps its key, so it must not go to partition 0 unasked.
+/// The stream of `--failed`, which gets the records that the worker gives up on. Refuses an
+/// ambiguous name: these records keep their keys, which may belong to other partitions than 0.
 async fn find_dead_letters(client: &Client, name: &str) -> Result<String, Failure> {
     let named = resolve_on_servers(client, name).await?;
     let info = describe_on_servers(client, &named.stream).await?;

@@ -43,6 +43,7 @@ pub(super) fn check_after_failed_run(args: &WorkArgs) -> Result<(), Failure> {
     stop_for(fault_of(io::stderr().as_fd()), "standard error")
 }
 
+/// Turns the fault of the output `name`, if there is one, into the error that stops the worker.
 fn stop_for(fault: Option<String>, name: &str) -> Result<(), Failure> {
     let Some(fault) = fault else { return Ok(()) };
     Err(format!(
@@ -56,7 +57,7 @@ fn file_of(descriptor: BorrowedFd<'_>) -> Option<File> {
     descriptor.try_clone_to_owned().ok().map(File::from)
 }
 
-/// Why nothing can be written to a file of any kind.
+/// Why this file, pipe or device cannot be written; `None` if no reason is found.
 fn fault_of(descriptor: BorrowedFd<'_>) -> Option<String> {
     let file = file_of(descriptor)?;
     let metadata = file.metadata().ok()?;
@@ -69,8 +70,8 @@ fn fault_of(descriptor: BorrowedFd<'_>) -> Option<String> {
     if is_closed { Some(CLOSED.to_owned()) } else { device_fault(&file) }
 }
 
-/// A device such as `/dev/full` refuses even an empty write. At a terminal, that write could
-/// suspend a worker in the background.
+/// The error of an empty write to a device, which one such as `/dev/full` refuses. Skips terminals,
+/// where that write could suspend a worker in the background.
 fn device_fault(mut file: &File) -> Option<String> {
     if !file.metadata().ok()?.file_type().is_char_device() || file.is_terminal() {
         return None;
