@@ -4,8 +4,13 @@
 //! and verifies their checksums. `recovery` and `wal::scan` decide whether a batch continues the
 //! log.
 //!
-//! A batch is a header, its records, the runs that assign them to producers and streams, and
-//! padding to a block boundary. FORMAT.md describes each kind of batch.
+//! A batch is a header, its records, its runs, and padding to a block boundary. A run assigns
+//! consecutive records to a producer or a stream. FORMAT.md describes each kind of batch.
+//!
+//! Compaction removes the records that are dead (deleted, trimmed or expired) in one checkpoint,
+//! whose LSN is the horizon. A gap is a range of later batches that a compacted batch or a lost
+//! range replaces, so that readers skip it. The level of a log (see `version`) says which features
+//! it may use.
 //!
 //! Invariants
 //!  BATCH-1. In a header that decodes, `length` is a multiple of 512, is at most `LENGTH_MAX`, and
@@ -55,7 +60,7 @@ layout! {
         2 => EpochStart,
         /// Replaces damaged batches, whose records a repair marked as lost. It has no records.
         3 => LostRange,
-        /// The live records of a batch. It also covers the dead batches after that one.
+        /// The live records of a batch. It also replaces the following batches that have none.
         4 => Compacted,
     }
 }
@@ -152,8 +157,8 @@ impl BatchHeader {
         if self.is_compacted() { self.commit_lsn.get() } else { self.time_ms }
     }
 
-    /// The records below this LSN were durable on the disk of the writer. A compacted batch proves
-    /// nothing.
+    /// The LSN below which this batch proves that records were durable on the writer's disk; 0 for
+    /// a compacted batch, which stores its horizon in that field.
     #[inline]
     pub fn proven_lsn(&self) -> Lsn {
         if self.is_compacted() { Lsn::NONE } else { self.durable_lsn }

@@ -1,8 +1,9 @@
 //! Removes dead records from a sequence of batches. Performs no I/O. Layout: FORMAT.md,
 //! "Compaction".
 //!
-//! A compacted batch has the position, epoch and time of one original batch. It also covers the gap
-//! after it: the batches that have no live record.
+//! A record is dead if the checkpoint at the horizon, an LSN, no longer needs it; `LivingRecords`
+//! has the others. A compacted batch has the position, epoch and time of one original batch. It
+//! also covers (replaces) the gap after it: the batches that have no live record.
 //!
 //! Invariants
 //!  COMPACTED-1. Live records keep their LSN, epoch, time, sequence number and bytes.
@@ -55,6 +56,7 @@ struct OpenBatch {
 enum Role {
     /// It belongs to no stream.
     Plain,
+    /// It changes streams: for example, it creates, trims or deletes one.
     Operation,
     OfStream {
         stream_id: Lsn,
@@ -208,8 +210,8 @@ fn judge(header: &BatchHeader, batch: &[u8], live: &LivingRecords) -> Result<Vec
     for (index, record) in (0..).zip(&mut records) {
         let is_needed = match record.role {
             Role::Plain => true,
-            // The table has the effect of all operations. The one that created a stream also
-            // dates it.
+            // The checkpoint has the effect of all operations, so they can go. Only the one that
+            // created an existing stream stays, because its time is the stream's time of creation.
             Role::Operation => live.has_stream(header.base_lsn.plus(index)),
             Role::OfStream { stream_id, sequence } => live.has_record(stream_id, sequence),
         };
@@ -218,7 +220,8 @@ fn judge(header: &BatchHeader, batch: &[u8], live: &LivingRecords) -> Result<Vec
     Ok(records)
 }
 
-/// Gives `sampler` the records of an intact batch that are alive, and can die.
+/// Gives `sampler` the live records of an intact batch. Leaves out those that belong to no stream,
+/// because they never die.
 pub fn sample_live(
     header: &BatchHeader,
     batch: &[u8],
@@ -246,8 +249,8 @@ pub fn sample_live(
     Ok(())
 }
 
-/// The runs that have a live record, or that describe an append which has lost only operations.
-/// A leader reads such an append to respond to its retry.
+/// The runs that stay in a compacted batch: those with a live record, and all runs of an atomic
+/// append that has lost only operations. A leader reads such an append to respond to its retry.
 fn needed_runs(header: &BatchHeader, batch: &[u8], records: &[Judged]) -> Vec<ProducerRun> {
     let mut is_described: Vec<bool> = records.iter().map(|record| record.is_alive).collect();
     for run in runs(header, batch).filter(|run| StreamRun::of(run) == Some(StreamRun::Append)) {
@@ -319,10 +322,11 @@ impl<'a> LivingDigest<'a> {
     }
 }
 
-/// Builds the rest of a gap, for a log that ends inside it: a compacted batch without records.
-/// `start` is a header that continues that log, and `gap` is the batch that covers its position.
+/// Builds a compacted batch without records, which takes a copy of the log that ends inside a gap
+/// to the end of that gap. `start` is the header of that copy's next batch, and `gap` is the
+/// compacted batch that covers this position in the original.
 pub fn rest_of_gap(start: BatchHeader, gap: &BatchHeader, block_bytes: u32) -> OwnedBatch {
-    // The batches that the log has are not later than the last one of the gap.
+    // Times must not decrease, and no batch of the copy is later than the last one of the gap.
     let header = BatchHeader { epoch: gap.epoch, time_ms: gap.last_time_ms(), ..start };
     let batch = OwnedBatch { header, bytes: vec![0; to_usize(block_bytes.into())] };
     let mut open = OpenBatch { batch, level: LEVEL_COMPACTION, is_changed: true };

@@ -4,7 +4,7 @@
 //! All replicas and backups store the lineage id, so they agree on the mark without a further file
 //! or message. Versions before 0.1.6 take the mark for random bits.
 
-/// Bits 32 to 63 of the id. The lower bits have the marks of servers.
+/// Bits 32 to 63 of the id. Servers use the lower bits for a pattern of their own.
 const MASK: u128 = 0xffff_ffff << 32;
 const MARK: u128 = 0xc011_ec75 << 32;
 

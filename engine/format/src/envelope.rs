@@ -3,7 +3,9 @@
 //!
 //! Layout: FORMAT.md, "Envelopes". This module decodes, validates and encodes them. No I/O.
 //!
-//! A *tombstone* is a record with a null body that is not a command.
+//! A *tombstone* is a record with a null body that is not a command. The stream time of a record is
+//! its client's timestamp, which the leader corrects so that times never decrease within a stream.
+//! The correction is a shift, which is added, and a floor: at least the time of the record's batch.
 //!
 //! Invariants
 //!  ENVELOPE-1. No input causes a panic or an allocation, and a valid envelope encodes to the same
@@ -79,7 +81,7 @@ impl<'a> Iterator for Headers<'a> {
     }
 }
 
-/// The stream time of a record, as far as it is known without the time of the record's batch.
+/// The leader's corrected time of a record. `resolve` combines it with the time of the batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamTime {
     /// The client's timestamp plus the leader's correction, in milliseconds since 1970.

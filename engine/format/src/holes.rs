@@ -1,7 +1,8 @@
 //! A packed set of sequence numbers: the holes of a stream, whose records were removed by key or
 //! aborted. Layout: FORMAT.md, "Holes". Performs no I/O.
 //!
-//! A set is immutable, and a changed set shares the chunks that the change does not touch.
+//! The ranges of a set are encoded as varints, in chunks of about 4 KiB. A set is immutable, and a
+//! changed set shares the chunks that the change does not touch.
 //!
 //! Invariants
 //!  HOLESET-1. Neither equality nor the encoding depends on how a set is divided into chunks.
@@ -163,7 +164,7 @@ impl Holes {
         let mut added = other.ranges_from(0).peekable();
         let end = self.span().end;
         for PlacedChunk { chunk, .. } in self.chunks() {
-            // Ranges after the last chunk fill it up, so that they make no small chunks.
+            // The last chunk also takes the added ranges after it, which avoids many small chunks.
             let reach = if chunk.span.end == end { u64::MAX } else { chunk.span.end };
             if added.peek().is_none_or(|next| next.start > reach) {
                 builder.push_chunk(chunk);
@@ -215,7 +216,8 @@ impl Holes {
         (holes.encoded_bytes() == to_u64(bytes.len())).then_some(holes)
     }
 
-    /// `None` if a run after the first one is empty, the last run is kept, or the sum overflows.
+    /// Builds a set from the lengths of runs from 0 on, alternately kept and removed. `None` if a
+    /// run after the first one is empty, the last run is kept, or the sum overflows.
     fn from_runs(mut runs: impl Iterator<Item = u64>) -> Option<Holes> {
         let mut builder = HolesBuilder::default();
         let mut end = 0_u64;
@@ -231,6 +233,7 @@ impl Holes {
         Some(builder.finish())
     }
 
+    /// How many sequence numbers of the set are below `sequence`.
     fn count_before(&self, sequence: u64) -> u64 {
         let Some(placed) = self.chunks_from(sequence).first() else { return self.count() };
         let mark = placed.chunk.mark_before(sequence);
@@ -341,7 +344,8 @@ impl HolesBuilder {
         }
     }
 
-    /// Adds a chunk that no later range touches. Shares it, unless it joins the open chunk.
+    /// Adds a chunk that no later range touches. Shares it without a copy, unless its ranges touch
+    /// the pending one or fit into the open chunk.
     fn push_chunk(&mut self, chunk: &Arc<Chunk>) {
         let fits = self.open.bytes.len() + chunk.bytes.len() < CHUNK_BYTES;
         if self.pending.as_ref().is_some_and(|pending| fits || pending.end >= chunk.span.start) {
@@ -353,6 +357,7 @@ impl HolesBuilder {
         }
     }
 
+    /// Encodes the pending range into the open chunk, and closes that chunk if it is full.
     fn pack_pending(&mut self) {
         let Some(range) = self.pending.take() else { return };
         let open = &mut self.open;

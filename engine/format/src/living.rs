@@ -1,7 +1,9 @@
 //! The set of records that are alive at one LSN. Compaction keeps these, and removes the other
 //! records of streams.
 //!
-//! `LivingStreams` builds the set from a checkpoint, and `compacted` applies it to batches.
+//! `LivingStreams` builds the set from a checkpoint, and `compacted` applies it to batches. A
+//! branch is a stream that inherits records from another one, its source, and keeps them alive.
+//! Holes are the sequence numbers of a stream whose records were removed by key or aborted.
 //!
 //! Bounds: 32 bytes for each stream, and 24 more for each source of a branch. Holes stay packed.
 
@@ -37,7 +39,8 @@ impl SparseRange {
         self.holes.next_kept(sequence.max(self.first_sequence))
     }
 
-    /// The end of the consecutive records from `sequence` on. `None` if that record is trimmed.
+    /// The start of the first hole from `sequence` on, or `u64::MAX` if there is none. `None` if
+    /// `sequence` is before the range.
     fn end_from(&self, sequence: u64) -> Option<u64> {
         let end = self.holes.ranges_from(sequence).next().map_or(u64::MAX, |hole| hole.start);
         (self.first_sequence <= sequence).then_some(end)

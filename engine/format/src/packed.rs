@@ -269,7 +269,8 @@ fn decompress(bytes: &[u8], plain_bytes: usize) -> io::Result<Vec<u8>> {
     thread_local! {
         static CONTEXT: Cell<Option<Decompressor<'static>>> = const { Cell::new(None) };
     }
-    // The variable is gone if the destructor of another one reads a log.
+    // `try_with`, because `CONTEXT` may already be destroyed if the destructor of another
+    // thread-local variable reads a log.
     let mut context = match CONTEXT.try_with(Cell::take) {
         Ok(Some(context)) => context,
         _ => Decompressor::new()?,

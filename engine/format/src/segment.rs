@@ -1,6 +1,7 @@
 //! Segment files: the header block, and the footer of a sealed segment.
 //!
-//! Layout: FORMAT.md, "Segments".
+//! A segment is sealed when it gets no more batches. Its footer is an index of some of its batches,
+//! and a trailer: one block with a summary. Layout: FORMAT.md, "Segments".
 //!
 //! Invariants
 //!  SEGMENTFORMAT-1. The end of the batches (`data_end`) depends only on the segment's length and
@@ -157,7 +158,8 @@ impl Trailer {
         put_block(MAGIC_TRAILER, VERSION, self, block, CHECKSUM_AT);
     }
 
-    /// Like [`Trailer::encode`], for a segment whose batches have at most this horizon.
+    /// Like [`Trailer::encode`], for a compacted segment. Also stores its horizon: the LSN of the
+    /// newest checkpoint by which compaction has removed records from it.
     pub fn encode_with_horizon(&self, horizon_lsn: Lsn, block: &mut [u8]) {
         self.encode(block);
         put(&horizon_lsn, &mut &mut block[HORIZON_AT..]);

@@ -3,6 +3,10 @@
 //! This module encodes one copy. The file `superblock` has two, [`COPY_BYTES`] apart.
 //! `directory::superblock` chooses the valid copy and orders the writes. Layout: FORMAT.md,
 //! "Superblock".
+//!
+//! A cut is a truncation of the log. It is stored here until it is finished, so that recovery
+//! ignores what it has discarded; such data is void. A fork is the file that keeps a copy of the
+//! discarded records.
 
 use super::batch::EpochStart;
 use super::bytes::{open_block_of, put_block, seal_block, to_u32, to_usize};
@@ -245,10 +249,13 @@ layout! {
         pub horizon_lsn: Lsn,
         /// No file of the directory has a record that was dead at this LSN.
         pub erased_lsn: Lsn,
-        /// Where the log ended when it received a checkpoint that it has not reached yet; 0 if it
-        /// has reached it, or cannot go back.
+        /// The rollback limit of a replica that has received a checkpoint ahead of its log: where
+        /// the log ended then. Up to there, it can rebuild its state from its own checkpoints. 0
+        /// once the log has reached the received checkpoint, or if the replica has given up its
+        /// own.
         pub way_back_lsn: Lsn,
-        /// The LSN of a received checkpoint in which compaction is off; 0 if none is known to be.
+        /// The LSN of a received checkpoint in which compaction is off, and which therefore is no
+        /// horizon; 0 if none is known to be.
         pub uncompacted_lsn: Lsn,
     }
 }

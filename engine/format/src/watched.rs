@@ -69,7 +69,7 @@ impl Layout for WatchedRecords {
     }
 }
 
-/// Collects the live records of a segment, in the order of the log.
+/// Collects the live records of a segment, in the order of the log, and picks the ranges to watch.
 #[derive(Debug, Default)]
 pub struct RecordSampler {
     /// The ranges that no later record can extend.
@@ -127,8 +127,9 @@ impl RecordSampler {
 }
 
 impl Candidate {
-    /// Priority sampling: the bytes, divided by a uniform number. That number is a hash, so that
-    /// the choice is repeatable, but follows no pattern in the ids of the streams.
+    /// The ranges with the highest priority are watched. It is the bytes, divided by a uniform
+    /// number (priority sampling). That number is a hash, so that the choice is repeatable, but
+    /// follows no pattern in the ids of the streams.
     fn priority(&self) -> u128 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.range.stream_id.get().to_le_bytes());

@@ -1,5 +1,5 @@
 //! Finds the records inside a batch. Each has a length prefix, which also says whether the record
-//! begins with an envelope, or was removed by compaction.
+//! begins with an envelope (its key, headers and timestamp), or was removed by compaction.
 
 use std::ops::Range;
 
@@ -31,8 +31,8 @@ pub struct RecordPlace {
 }
 
 impl RecordPlace {
-    /// The place of a removed record. It is empty, and lies in the header, unlike any other place
-    /// in a batch.
+    /// The place of a removed record: the empty range at offset 0. No stored record can be there,
+    /// because the batch begins with its header.
     pub(crate) const REMOVED: RecordPlace = RecordPlace { start: 0, body_start: 0, end: 0 };
 
     /// Whether compaction has removed the record. Its envelope and its body are then empty.
