@@ -1,8 +1,8 @@
 //! The epochs of the log, and where each of them started.
 //!
-//! Two replicas compare their [`EpochHistory`] to find where their logs diverge. The history is
-//! derived from the log: the segment table lists the epochs, and an open adds those of later
-//! batches.
+//! An epoch is the term of one leader. Two replicas compare their [`EpochHistory`] to find where
+//! their logs diverge. The history is derived from the log: the segment table lists the epochs, and
+//! an open adds those of later batches.
 //!
 //! Invariants
 //!  EPOCHS-1. Epochs and LSNs increase, even in a forged log. Test: `only_growing_epochs`.
@@ -77,7 +77,9 @@ impl EpochHistory {
         self.entries.iter().rev().find(|entry| entry.epoch == epoch)
     }
 
-    /// Where a lineage begins, if an earlier one has known epochs. [`Lsn::MAX`] if it has no epoch.
+    /// The first LSN of a lineage: the succession of leaders that a forced promotion starts. `None`
+    /// unless the oldest known epoch belongs to another lineage. [`Lsn::MAX`] if this one has no
+    /// epoch yet.
     pub(crate) fn start_after_others(&self, lineage_id: u128) -> Option<Lsn> {
         self.entries.front().filter(|oldest| oldest.start.lineage_id != lineage_id)?;
         let first = self.entries.iter().find(|entry| entry.start.lineage_id == lineage_id);

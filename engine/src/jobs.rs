@@ -1,10 +1,12 @@
-//! The one place to which the periodic jobs of a log report, so that none stops or fails unnoticed.
+//! Tracks the progress and the errors of a log's periodic jobs, so that none stops or fails
+//! unnoticed.
 //!
 //! A job works in *rounds*. It reports each item that it has to skip ([`Jobs::record_error`]), and
 //! the end of each round ([`Jobs::finish_round`]). A round without an error is *complete*, also if
 //! there was nothing to do. A job is on from its first report until [`Jobs::turn_off`].
 //!
-//! Whoever asks for the status judges the reports, so a job whose thread hangs is noticed too.
+//! Whether a job is overdue or failing is computed when the status is requested, not by the job
+//! itself. So a job whose thread hangs is noticed too.
 //!
 //! Bounds: one error text for each job.
 //! Threads: any. No method waits for the disk.
@@ -150,6 +152,7 @@ pub(crate) struct Overrides {
 
 #[derive(Debug, Default)]
 struct JobState {
+    /// The time of the last report of any kind.
     reported_ms: u64,
     /// The planned time between two reports.
     pause_ms: u64,

@@ -106,9 +106,10 @@ pub use truncate::Truncated;
 pub struct Log {
     pub(crate) shared: Arc<LogShared>,
     owner: Arc<Owner>,
-    /// Differs for each clone.
+    /// Tells this handle from its clones, so that it learns if its buffered records are dropped.
     identity: Identity,
-    /// The type that keeps its state in the checkpoints, if this handle came from its `log` method.
+    /// The `StreamLog` or `StateLog` whose `log` method returned this handle. It keeps its state in
+    /// the checkpoints, so the handle may not write one.
     manager: Option<Manager>,
 }
 

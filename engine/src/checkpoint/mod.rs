@@ -57,7 +57,8 @@ pub(crate) struct Table {
     pub(crate) entries: Vec<TableEntry>,
     /// The epochs that started in or before these segments.
     pub(crate) epochs: Vec<EpochEntry>,
-    /// Records below this LSN were durable when a checkpoint was taken.
+    /// The highest LSN of a checkpoint that was written here. It is evidence that the records below
+    /// it were durable.
     pub(crate) evidence_lsn: Lsn,
     /// Why newer tables were skipped.
     pub(crate) notes: Vec<String>,
@@ -107,8 +108,9 @@ pub(crate) fn evidence_after(
     table.evidence_lsn
 }
 
-/// Reads the headers of the checkpoints from `lsn_min` on. Returns a table that has only their
-/// evidence, and the LSNs of the segment tables that are not void.
+/// Reads the headers of the checkpoints from `lsn_min` on, and skips those that cover records which
+/// an unfinished truncation discarded. Returns a `Table` in which only `evidence_lsn` is set, and
+/// the LSNs of the segment tables.
 fn read_headers(
     disk: &dyn Disk,
     entries: &[Entry],
@@ -144,7 +146,8 @@ fn read_headers(
 fn lsns_of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
     let lsn_of = |entry: &Entry| match (classify(&entry.name), entry.kind) {
         (Name::Checkpoint(entry_kind, lsn), EntryKind::File(_)) if entry_kind == kind => Some(lsn),
-        // The first file may be lost.
+        // A `.horizon` file is the second copy of a checkpoint. It counts too, because the first
+        // copy may be lost.
         (Name::Horizon(lsn), EntryKind::File(_)) if kind == Kind::State => Some(lsn),
         _ => None,
     };

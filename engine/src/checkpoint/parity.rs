@@ -1,5 +1,6 @@
-//! The parity of a checkpoint. It has the format of a segment's parity, and follows the last chunk
-//! in the checkpoint's own file. Versions without this parity ignore those bytes.
+//! Writes, verifies and uses the parity of a checkpoint, from which damaged blocks are rebuilt. It
+//! has the format of a segment's parity, and follows the last chunk in the checkpoint's own file.
+//! Versions without this parity ignore those bytes.
 //!
 //! Invariant CHECKPOINT-PARITY-1. Parity can reproduce the names of streams, so it has no file of
 //! its own: any version that erases a checkpoint erases its parity. Test:

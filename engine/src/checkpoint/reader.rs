@@ -1,8 +1,8 @@
 //! Reads a checkpoint file, and verifies each chunk before it returns the content.
 //!
-//! The checkpoint at the horizon of compaction has a second file with the same bytes. What is
-//! damaged in the first file is read from the second. What neither file has intact is rebuilt from
-//! parity.
+//! The checkpoint by which compaction removes records (its horizon) has a second file with the same
+//! bytes. What is damaged in the first file is read from the second. What neither file has intact
+//! is rebuilt from parity.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -263,8 +263,9 @@ pub(crate) fn newest(
     let mut notes = Vec::new();
     for lsn in lsns {
         let open = |disk: &dyn Disk| open_verified(disk, kind, *lsn, log_id, progress);
-        // A checkpoint is not passed over because of a read that fails for a moment. That may be a
-        // read of its parity or second copy, whatever the error says.
+        // Try again before skipping the checkpoint, in case a read failed only for a moment. Do so
+        // after any error, because a failed read of the parity or the second copy is reported as
+        // the damage that it could not repair.
         let opened = open(disk).or_else(|error| {
             let again = |disk: &dyn Disk| Ok::<_, IoFailure>(open(disk));
             let read = read_reliably(disk, Patience::Brief, progress, again);
@@ -281,8 +282,8 @@ pub(crate) fn newest(
     (None, notes)
 }
 
-/// Like [`newest`] for checkpoints of the state, but passes over an unreadable one only if the disk
-/// has lost it.
+/// Like [`newest`] for checkpoints of the state, but skips an unreadable one only if its blocks
+/// stay unreadable for 10 s while the disk reads others.
 pub(crate) fn newest_reliably(
     disk: &dyn Disk,
     lsns: &[Lsn],
@@ -297,8 +298,8 @@ pub(crate) fn newest_reliably(
     Ok(read_reliably(disk, Patience::Full, &|| (), again)?.value)
 }
 
-/// Whether a checkpoint of the state is unusable although each read succeeds, also those of its
-/// parity and its second copy.
+/// Whether a checkpoint of the state is unusable because of its content. False if any read fails,
+/// including those of its parity and its second copy.
 pub(crate) fn is_corrupt(disk: &dyn Disk, lsn: Lsn, log_id: u128) -> bool {
     let read = read_reliably(disk, Patience::Brief, &|| (), |disk| {
         Ok::<_, IoFailure>(open_verified(disk, Kind::State, lsn, log_id, &|| ()))

@@ -167,7 +167,8 @@ impl ChunkWriter {
         self.file.write_at(&block, 0)?;
         if protection == Protection::Parity {
             match parity::append(&self.file, header) {
-                // The checkpoint may be what frees the disk. The scrub adds the parity later.
+                // On a full disk, keep the checkpoint without parity: it may be what allows space
+                // to be freed. The scrub adds the parity later.
                 Err(error) if is_full(&error) && !parity::is_present(&*self.file, header)? => {}
                 appended => appended?,
             }

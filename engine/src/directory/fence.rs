@@ -1,6 +1,7 @@
 //! Creates, finds and removes the empty file `fence`, which asks the server to fence all
-//! transactional producers. It is created when the log may have lost its end, and with it a part of
-//! a transaction. It is removed once the producers are fenced. Older versions leave it alone.
+//! transactional producers: to refuse further requests of their current sessions. It is created
+//! when the log may have lost its end, and with it a part of a transaction. It is removed once the
+//! producers are fenced. Older versions leave it alone.
 //!
 //! Crash: the file is durable before the end is dropped. If its removal is lost, the producers may
 //! be fenced once more.

@@ -46,7 +46,7 @@ pub(crate) fn is_all_zeros(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
 
-/// Creates files with space that a plain [`Disk::create`] would not get.
+/// Creates files that may also use reserved space, and not only the free space of the disk.
 pub(crate) trait Allocator {
     /// Like [`Disk::create`], for a file that may grow.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>>;
@@ -102,7 +102,8 @@ impl<'a> NewFile<'a> {
         Target::free_space(disk).create(name, suffix, bytes)
     }
 
-    /// Lets `create` make the file, with the temporary name that it gets.
+    /// Like `create_with_suffix`, but the callback `create` makes the file. It gets the temporary
+    /// name.
     pub(crate) fn create_by(
         disk: &'a dyn Disk,
         name: &str,
@@ -185,8 +186,9 @@ pub(crate) fn copy(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<(
 /// read. Other errors are returned, and so are all errors of `read_at`. Zeros are never mistaken
 /// for data, because no valid on-disk structure is all zeros.
 ///
-/// They are mistaken for damage, though. So the file must come from the disk that `read_reliably`
-/// provides, which notices each failure, unless the caller has another source for the blocks.
+/// The zeros look like damage, though, even if the read failed only for a moment. So open the file
+/// on the disk that `read_reliably` provides, which repeats such reads, unless the caller has
+/// another source for the blocks.
 #[derive(Debug)]
 pub(crate) struct LenientFile {
     file: Arc<dyn DiskFile>,
@@ -198,8 +200,8 @@ impl LenientFile {
         LenientFile { file, block_bytes }
     }
 
-    /// Reads a range that begins with a block, so that each of its lost blocks is met. Calls
-    /// `progress` before each chunk.
+    /// Reads a range and discards the bytes, so that `read_reliably` learns which of its blocks are
+    /// unreadable. The range begins at a block boundary. Calls `progress` before each chunk.
     pub(crate) fn read_through(&self, offsets: Range<u64>, progress: &dyn Fn()) -> io::Result<()> {
         for (offset, length) in chunks(offsets, COPY_BYTES) {
             progress();

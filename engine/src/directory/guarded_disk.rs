@@ -30,7 +30,8 @@ pub(super) type Blocks = BTreeMap<String, BTreeSet<u64>>;
 /// The start and end offsets of reads, by the name of their file.
 pub(super) type Reads = BTreeMap<String, BTreeSet<(u64, u64)>>;
 
-/// Stands for the block that a file needs to be opened, or to tell its length.
+/// A made-up byte range that stands for a file's inode. A failure to open the file or to get its
+/// length is recorded as a failed read of this range.
 pub(super) const INODE: Range<u64> = u64::MAX - 1..u64::MAX;
 
 /// The failures that no lost block explains.
@@ -50,7 +51,7 @@ impl Failures {
     }
 }
 
-/// What the view and its files share.
+/// The failed reads and the blocks known to be lost. The view and its files share it.
 #[derive(Debug, Default)]
 struct Record {
     failures: Option<Failures>,
@@ -58,9 +59,10 @@ struct Record {
 }
 
 impl Record {
-    /// `offsets` are `None` for a call that concerns no file.
+    /// Records a failed call, unless its range contains a block that is known to be lost. `offsets`
+    /// are `None` for a call that concerns no file.
     fn add(&mut self, name: &str, offsets: Option<Range<u64>>, error: &io::Error) {
-        // These errors are responses: there is no such file, or the request is wrong.
+        // These are not failures of the disk: there is no such file, or the request is wrong.
         if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidInput) {
             return;
         }
@@ -81,7 +83,7 @@ impl Record {
         }
     }
 
-    /// GUARDED-1.
+    /// Fails if a read has failed that no lost block explains (GUARDED-1).
     fn check_changes_allowed(&self) -> io::Result<()> {
         match &self.failures {
             Some(failures) => Err(io::Error::other(failures.failure().clone())),
@@ -126,6 +128,7 @@ impl<'a> GuardedDisk<'a> {
         self.record.lock().lost = lost;
     }
 
+    /// Passes on the result of listing the directory, and records its error.
     fn noting_listing<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| self.record.lock().add("the directory", None, error))
     }
@@ -200,7 +203,7 @@ impl Disk for GuardedDisk<'_> {
         self.disk.sharing(name)
     }
 
-    /// A queue would write past the guard.
+    /// Unsupported, because the writes of a queue would bypass the check of GUARDED-1.
     fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -244,6 +247,7 @@ struct GuardedFile {
 }
 
 impl GuardedFile {
+    /// Passes on the result of reading `offsets`, and records its error.
     fn noting<T>(&self, offsets: Range<u64>, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| self.record.lock().add(&self.name, Some(offsets), error))
     }

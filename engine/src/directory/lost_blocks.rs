@@ -31,9 +31,9 @@ const PAUSE_MS: u64 = 100;
 /// How long a block must stay unreadable to count as lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Patience {
-    /// One pause. For a result that is only shown.
+    /// For 100 ms. Enough if the result is only reported.
     Brief,
-    /// [`OUTAGE_MS_MAX`]. For a result by which something is destroyed.
+    /// For [`OUTAGE_MS_MAX`]. Needed if data is discarded or overwritten because of the result.
     Full,
 }
 
@@ -53,7 +53,8 @@ pub(crate) struct Reliable<'a, T> {
     pub(crate) value: T,
     /// The lost blocks that the reads have met, by name and offset.
     pub(crate) lost: Vec<UnreadableRange>,
-    /// The view on which `value` was read. Changes that rest on `value` go through it.
+    /// The view on which `value` was read. Make changes that depend on `value` through it: it
+    /// refuses them once another read has failed.
     pub(crate) disk: GuardedDisk<'a>,
 }
 
@@ -130,7 +131,8 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    /// The lost blocks, if they explain all failures.
+    /// Reads the failed ranges again, block by block, before and after a pause. Returns the blocks
+    /// that failed both times. Fails unless each failed read contains one of them.
     fn explain(&self, failures: &Failures, patience: Patience) -> Result<Lost, IoFailure> {
         let unexplained = || failures.failure().clone();
         let Failures::OfMedium { reads, .. } = failures else { return Err(unexplained()) };

@@ -60,7 +60,8 @@ fn copy_readable_blocks(disk: &dyn Disk, name: &str, copy_name: &str) -> io::Res
     backup.publish().map(drop)
 }
 
-/// Reads a file, if it exists, as its copy would. `read_reliably` then knows its lost blocks.
+/// Reads a whole file, if it exists, and discards the bytes. Inside `read_reliably`, this finds the
+/// unreadable blocks that a copy of the file would lack.
 pub(crate) fn read_whole(disk: &dyn Disk, name: &str) -> io::Result<()> {
     let file = match disk.open(name, Access::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -144,8 +144,9 @@ impl SuperblockStore {
         requirements_in(&read_bytes(disk)?)
     }
 
-    /// The horizon of the log in a directory, whose newest superblock is `superblock`; 0 if the log
-    /// has no streams, because only these are compacted.
+    /// The LSN before which compaction may have removed records from the log in a directory, whose
+    /// newest superblock is `superblock`. 0 if the log has no streams, because it is never
+    /// compacted.
     pub(crate) fn read_horizon_lsn(disk: &dyn Disk, superblock: &Superblock) -> io::Result<Lsn> {
         let bytes = read_bytes(disk)?;
         if !has_streams(requirements_in(&bytes)?.level) {
@@ -310,8 +311,8 @@ fn decode_both<T>(
     bytes.each_ref().map(|copy| decode(copy.as_deref().map_err(|fault| *fault)?))
 }
 
-/// Like [`read_both`], but a copy is unreadable only if the disk has lost it: it may be the newer
-/// one, or the only valid one. `name` is that of `file`.
+/// Like [`read_both`], but retries failed reads, and reports a copy as unreadable only if it stays
+/// so: it may be the newer one, or the only valid one. `name` is that of `file`.
 pub(crate) fn read_both_reliably<T>(
     disk: &dyn Disk,
     name: &str,
@@ -363,7 +364,8 @@ fn compaction_in(bytes: &CopyBytes) -> io::Result<CompactionState> {
         let mut state = CompactionState::of(copy)?;
         let level = Requirements::of(copy).level;
         if has_streams(level) && level < LEVEL_COMPACTION {
-            // The versions that wrote such a level raised it for a checkpoint with compaction.
+            // The versions that wrote such a low level raised it when they received a checkpoint
+            // with compaction on. So in the received checkpoint, if any, it is off.
             state.uncompacted_lsn = superblock.beginning.state_lsn;
         }
         Ok((superblock.sequence, state))

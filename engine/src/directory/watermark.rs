@@ -1,4 +1,5 @@
-//! Reads and writes the watermark file.
+//! Reads and writes the watermark file, which records up to which LSN the log is durable. Recovery
+//! uses it to tell a torn final write from the loss of durable records.
 //!
 //! Its two blocks are written alternately. Layout: FORMAT.md, "Watermark".
 //!
@@ -31,7 +32,7 @@ pub(crate) struct WatermarkStore {
     sequence: u64,
     /// Whether the newest block may not be durable yet.
     is_unsynced: bool,
-    /// Set while the descriptor may be closed: the disk that has the file.
+    /// The disk on which to reopen the file. Set from `close_until_used` until the next write.
     closed_on: Option<Arc<dyn Disk>>,
     /// The last attempt to reopen the file has failed, and that was reported.
     has_warned: bool,
@@ -122,8 +123,8 @@ impl WatermarkStore {
         }
     }
 
-    /// Opens a closed descriptor again. A watermark that was removed or replaced meanwhile is no
-    /// reason to stop the log.
+    /// Opens a closed descriptor again. If the file was removed or replaced meanwhile, opens or
+    /// creates the one with its name, so that the log can continue.
     fn reopen(&mut self) -> io::Result<()> {
         let Some(disk) = self.closed_on.clone() else { return Ok(()) };
         let reopened = if disk.has_file(FILE_NAME, &*self.file) {

@@ -1,8 +1,9 @@
 //! Makes the allocator of glibc return free memory to the system. Does nothing with other ones.
 //!
-//! Once a large block was freed, glibc takes blocks of that size from its arenas, and lets each
-//! arena keep twice as much. There are eight arenas for each core. The threads of the scrub and of
-//! the backup come and go, so in time each arena would keep a few objects of the backup.
+//! glibc allocates from arenas, up to eight for each core. Once a large block was freed, it takes
+//! blocks of that size from the arenas too, and lets each keep twice that size in free memory. The
+//! threads of the scrub and of the backup come and go, so in time every arena would keep the memory
+//! of a few backup objects.
 //!
 //! Each large block therefore gets an `mmap` of its own, a *map*, which `free` returns to the
 //! system. But a new map costs a fault for each page, so the arenas keep such blocks while large
@@ -30,6 +31,7 @@ static LARGE_BLOCKS: Mutex<LargeBlocks> = Mutex::new(LargeBlocks::Unmanaged);
 enum LargeBlocks {
     /// The program has never called [`trim_heap`], so its allocator is left alone.
     Unmanaged,
+    /// No large append has arrived recently.
     Mapped,
     /// A large append has arrived since the last trim.
     Needed,
@@ -38,7 +40,8 @@ enum LargeBlocks {
 }
 
 impl LargeBlocks {
-    /// Returns the new threshold for maps, if it changes.
+    /// Changes the state for a large append. Returns the new size from which blocks are maps, if it
+    /// changes.
     fn handle_large_append(&mut self) -> Option<i32> {
         let before = *self;
         if before != LargeBlocks::Unmanaged {
@@ -47,7 +50,8 @@ impl LargeBlocks {
         (before == LargeBlocks::Mapped).then_some(ARENA_BLOCK_BYTES_MAX)
     }
 
-    /// Returns the threshold for maps, unless large blocks are kept.
+    /// Changes the state for a trim. Returns the size from which blocks are maps, or `None` if the
+    /// arenas keep large blocks until the next trim.
     fn handle_trim(&mut self) -> Option<i32> {
         *self = if *self == LargeBlocks::Needed { LargeBlocks::Kept } else { LargeBlocks::Mapped };
         (*self == LargeBlocks::Mapped).then_some(LARGE_BLOCK_BYTES)
@@ -97,7 +101,8 @@ mod allocator {
         fn malloc_trim(pad: usize) -> c_int;
     }
 
-    /// Also limits the free end of each arena, which [`trim`] releases only in the first one.
+    /// Sets the size from which blocks are maps. Also limits the free memory at the end of each
+    /// arena, because [`trim`] releases that only in the first arena.
     pub(super) fn set_map_threshold(bytes: i32) {
         // SAFETY: no block changes. `free` adjusts the same two numbers while other threads run.
         unsafe {

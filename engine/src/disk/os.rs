@@ -128,9 +128,10 @@ pub struct OsDisk {
     probe: Probe,
     /// Whether the file system is known to honour `RWF_DSYNC`.
     supports_dsync: bool,
-    /// Why blocking calls are in use although the probe found io_uring.
+    /// The first error in creating an io_uring, although the probe found that it is available.
     ring_failure: OnceLock<String>,
-    /// Whether that failure concerns the newest queue. A log creates a queue each time it wakes.
+    /// Whether creating the io_uring failed for the newest queue. An idle log drops its queue and
+    /// later creates another, so this can change.
     lacks_ring: AtomicBool,
     /// True for `DurableWrite::WriteThenSync`. Shared with every open file.
     write_then_sync: Arc<AtomicBool>,
@@ -242,7 +243,7 @@ impl OsDisk {
     }
 }
 
-/// OS-3.
+/// Fails unless the file is a regular one (OS-3).
 fn require_regular_file(file: &File) -> io::Result<()> {
     if file.metadata()?.is_file() {
         Ok(())
@@ -338,7 +339,7 @@ impl Disk for OsDisk {
         Ok(Arc::new(self.open_file(name, mode)?))
     }
 
-    /// Also with the portable driver, because the dead process may have used direct I/O.
+    /// Waits even if this disk has the portable driver: the dead process may have used direct I/O.
     fn wait_for_writes(&self, name: &str) {
         direct::wait_for_writes(&self.directory, name);
     }

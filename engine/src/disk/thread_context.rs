@@ -1,4 +1,5 @@
-//! What a new thread inherits from the thread that starts it. Only Linux is asked.
+//! Reads the properties that a new thread inherits from the thread that starts it. Logs share
+//! background threads only if these are equal. On systems other than Linux, they always are.
 
 /// The beginnings of the lines of `/proc/thread-self/status` that show credentials and sandboxes.
 #[cfg(target_os = "linux")]

@@ -76,7 +76,8 @@ enum Progress {
     Durable,
     /// The rest of the bytes, the sync, or an interrupted request must be submitted.
     NeedsRequest,
-    /// The request did not run. The kernel's workers count towards the limit of threads.
+    /// The request did not run, because the kernel could not start a worker thread for it. Such
+    /// workers count towards the limit of threads.
     NoWorker,
 }
 
@@ -324,7 +325,8 @@ impl WriteQueue for UringQueue {
         Ok(())
     }
 
-    /// The kernel moves a write that would block to a worker thread.
+    /// False unless blocking calls have replaced the ring (RING-6), because the kernel moves a
+    /// write that would block to a worker thread.
     fn submit_waits(&self) -> bool {
         self.lacks_workers
     }

@@ -1,11 +1,15 @@
 //! The first half of the append path: checks records and adds them to the open batch. `committer`
 //! writes the batch.
 //!
-//! Most methods have a parameter `caller`. They fail if records that this caller relies on were
-//! refused. A caller with a handle passes each error through `LogShared::report_dropped`.
+//! Most methods have a parameter `caller`. They fail if the log has dropped earlier records of that
+//! caller, for example on a full disk. A call through a `Log` handle passes each error through
+//! `LogShared::report_dropped`.
 //!
-//! Methods with a parameter `space_use` can append to the reserved end of a segment. All others
-//! append as [`SpaceUse::Takes`].
+//! While there is no space for another segment, the end of the active one is reserved for appends
+//! that help to free space. `space_use` says how much an append helps. Methods without that
+//! parameter append as [`SpaceUse::Takes`], which may not use the reserved end.
+//!
+//! A `Commit` is the result of writing one batch, which its appenders share and wait for.
 //!
 //! Threads: any number of appenders.
 
@@ -286,6 +290,8 @@ impl LogShared {
             let lacks_space = self.must_wait_for_next_segment(&state, records, space_use)
                 || (state.writer.is_near_quorum_limit()
                     && !state.writer.check_quorum_capacity(payload_bytes(records), space_use));
+            // An append that frees much space may still go into an election segment: a short
+            // segment that lets a replica start an epoch on a full disk.
             if lacks_space
                 && !state.writer.roll_for_remedy(
                     payload_bytes(records),
@@ -318,8 +324,8 @@ impl LogShared {
         records: &[R],
         space_use: SpaceUse,
     ) -> bool {
-        // A log without streams reserves only election segments. Records that a truncation appends
-        // again are exempt, because they were in this segment before.
+        // Without streams, space is reserved only in an election segment (see `try_push`). Records
+        // that a truncation appends again are exempt, because they were in this segment before.
         let has_reserve = self.superblock.has_streams() || state.writer.is_in_election_segment();
         if !has_reserve || self.clock.is_restoring() {
             return false;

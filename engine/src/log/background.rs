@@ -1,6 +1,8 @@
-//! The three workers of a log with threads, their start and their end: the commit thread
-//! (`commit_thread`), the rounds of maintenance, and the check for a stalled disk
-//! (`health::stall`).
+//! Starts and stops the three workers of a log with threads: the commit thread (`commit_thread`),
+//! the rounds of maintenance, and the watchdog that checks for a stalled disk (`health::stall`).
+//!
+//! A worker has a thread of its own only while it is busy. Otherwise it is polled: a thread that
+//! many logs share runs one short step of its work (see `worker`).
 //!
 //! Maintenance is woken by each durable write, and polled every second: records expire, files may
 //! be removed, and space may be freed on a full disk. The check for a stall has only polls.
@@ -20,7 +22,7 @@ use crate::sync::{Arc, Instant};
 /// The thread of a worker exits after this time without work.
 const LINGER: Duration = Duration::from_secs(1);
 /// Pause between two rounds while appends continue. The pause ends early when the writer starts a
-/// new segment or needs zeros.
+/// new segment, or needs more zeros written ahead of it (`Config::prewrites_segments`).
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// Longest pause between two rounds while nothing is appended.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -65,8 +67,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Waits until the workers of a stopping log have ended, unless the disk stalls. They were
-    /// asked for that at `requested_ms`.
+    /// Waits until the workers of a stopping log have ended, unless the disk stalls. `requested_ms`
+    /// is when they were asked to stop.
     pub(super) fn stop_workers(&self, requested_ms: u64) -> Result<(), IoFailure> {
         let Some(scheduler) = self.threads.scheduler.lock().take() else { return Ok(()) };
         let workers = self.workers();
@@ -102,6 +104,7 @@ impl LogShared {
         self.health.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX)
     }
 
+    /// The work of the maintenance worker: a loop on its own thread, or one round on a shared one.
     fn serve_maintenance(self: &Arc<Self>, host: Host) {
         if self.threads.is_stopping() {
             return;
@@ -136,7 +139,7 @@ impl LogShared {
             }
             has_lingered = woken_at.elapsed() >= linger;
         }
-        // The log stops, so a worker that is still woken needs no further thread.
+        // The log stops. Clear a pending wake-up, so that no new thread is started for it.
         self.threads.background.take();
     }
 

@@ -88,12 +88,12 @@ impl Log {
         self.shared.sync_for(self.caller())
     }
 
-    /// The program as a caller of this handle.
+    /// Identifies a call that the application makes through this handle.
     pub(crate) fn caller(&self) -> Caller<'_> {
         Caller::through(&self.identity)
     }
 
-    /// Runs an append of the program, and reports its dropped records if that fails.
+    /// Runs an append of the application. If it fails, `report_dropped` chooses the error.
     #[inline]
     pub(super) fn call<T>(
         &self,
@@ -102,7 +102,8 @@ impl Log {
         append(self.caller()).map_err(|error| self.shared.report_dropped(self.caller(), error))
     }
 
-    /// Reports the dropped records of a caller that makes no further append or sync.
+    /// Fails if the log has dropped buffered records of `caller`, and has not told it yet. A close
+    /// calls this, because no later append or sync can report the loss.
     pub(super) fn check_none_dropped(&self, caller: Caller<'_>) -> Result<(), AppendError> {
         self.shared.health.check_process().map_err(AppendError::Poisoned)?;
         let report = self.shared.state.lock().dropped.take_report(caller);
@@ -112,7 +113,8 @@ impl Log {
 
 impl LogShared {
     /// Returns the error that `caller` gets for a failed append. If the disk caused the failure,
-    /// that error also removes the caller's marks. Only a sync lets appends continue.
+    /// this error also counts as telling the caller that its buffered records were dropped. Appends
+    /// still fail until a sync has reported the loss.
     #[cold]
     pub(crate) fn report_dropped(&self, caller: Caller<'_>, error: AppendError) -> AppendError {
         match error {

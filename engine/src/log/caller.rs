@@ -1,4 +1,5 @@
-//! Who calls the append path: through which handle, on which thread, and in which task.
+//! Identifies the caller of an append or a sync: by its `Log` handle, its thread and its async
+//! task. Each of these is a party of the call.
 //!
 //! If the log drops buffered records, for which nobody waits, a later call of whoever appended them
 //! has to fail. So the log has to recognize its callers.
@@ -37,7 +38,7 @@ struct Origin {
 }
 
 impl Identity {
-    /// The same identity, for a handle that stands for the one that has made it.
+    /// Another reference to the same identity. Unlike `clone`, it creates no new one.
     pub(super) fn share(&self) -> Identity {
         Identity(Arc::clone(&self.0))
     }
@@ -76,8 +77,9 @@ impl Clone for Identity {
     }
 }
 
-/// Shows whether a [`Party`] still exists, and keeps its address from being reused. A task has
-/// neither: a later task with its address is taken for it. A handle ends with its whole family.
+/// A weak reference that shows whether a [`Party`] still exists, and keeps its address from being
+/// reused. A handle counts as existing while any handle of its family does. A task has no such
+/// reference, so a later task with the same address is mistaken for it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Presence(Option<Weak<Origin>>);
 
@@ -121,9 +123,9 @@ pub(super) type Parties = [Option<Party>; 3];
 /// The caller of an append or a sync. The default is the log itself, which has no parties.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Caller<'a> {
-    /// With `Some(count)`, the call fails if there was a refusal after `State::refusal_count`
-    /// returned `count`. This keeps a caller from appending later records after earlier ones were
-    /// rolled back.
+    /// With `Some(count)`, the call fails if the log has refused (rolled back) records that were
+    /// not durable yet since `State::refusal_count` returned `count`. This keeps a caller from
+    /// appending later records after it has lost earlier ones.
     pub(super) known_refusals: Option<RefusalCount>,
     /// The call comes through an [`OrderedAppender`](super::OrderedAppender).
     pub(super) is_ordered: bool,

@@ -1,12 +1,12 @@
 //! Lets a replica catch up from another one whose segments are compacted. It cannot rebuild a state
-//! from those, so it first receives a checkpoint that is ahead of its log. The received file is a
-//! transfer until it is installed. The checkpoint then becomes the horizon: the checkpoint
-//! whose dead records may be missing from the log.
+//! from those, so it first receives a checkpoint that is ahead of its log. The received file is
+//! called a transfer until it is installed. The checkpoint then becomes the horizon: records that
+//! are dead in it may be missing from the log.
 //!
 //! The LSN at which the log ended when the first such checkpoint arrived is stored as its rollback
 //! limit (`way_back_lsn`). Up to there, the replica can still rebuild its state from its own
-//! checkpoints. A full replica gives up those checkpoints, if it can free space only by compacting
-//! with a checkpoint that is ahead.
+//! checkpoints. A replica whose disk is full gives up those checkpoints, if it can free space only
+//! by compacting with a checkpoint that is ahead.
 //!
 //! Invariants
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.
@@ -87,6 +87,8 @@ impl Horizon {
         Ok(())
     }
 
+    /// Records the transfer at `lsn` in the superblock, and then renames it to a checkpoint
+    /// (CATCH-UP-3). The caller holds the lock of the checkpoints.
     fn install_locked(
         &self,
         log: &LogShared,

@@ -74,7 +74,8 @@ impl ClosedFile {
     }
 }
 
-/// The error for a file that could not be opened again (DESCRIPTOR-3).
+/// The error for a file that could not be opened again. A lack of descriptors, memory or
+/// permissions becomes `QuotaExceeded`, which callers retry like a full disk (DESCRIPTOR-3).
 pub(crate) fn into_reopen_error(error: io::Error) -> io::Error {
     if !is_process_error(&error) {
         return error;
@@ -121,7 +122,8 @@ impl Descriptor {
         }
     }
 
-    /// Closes a descriptor for writing, if the file system can identify the file without it.
+    /// Closes a descriptor that is open for writing, until the next `get`. Does nothing if it is in
+    /// use or may hold a lock, or if the file could not be recognized later (no `LastingId`).
     pub(super) fn close(&self, directory: Arc<Directory>, name: &str, is_direct: bool) {
         let Some(file) = self.get_if_open() else { return };
         let Some(id) = direct::lasting_id(&file) else { return };

@@ -27,7 +27,7 @@ use crate::disk::{DiskSpace, Process};
 const ALLOCATE_TRIES: u32 = 4;
 /// The unit in which `stat` counts the allocated space, on every file system.
 const STAT_BLOCK_BYTES: u64 = 512;
-/// The most open mode of a file: 640.
+/// The most permissive mode of a new file: 640.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR).union(Mode::RGRP);
 /// The errors of a call that the file system does not implement. The first two differ on macOS.
 const UNSUPPORTED: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
@@ -81,9 +81,9 @@ impl Directory {
         }
     }
 
-    /// The mode of a new file, which may be a copy of others. It is no more open than the lock
-    /// file, which is as old as the log, or than a file whose name it extends, such as the one that
-    /// it will replace.
+    /// The permissions of a new file, which may hold a copy of other files' data. Group and others
+    /// get no more than on the lock file, which is as old as the log, or on a file whose name this
+    /// one extends, as `x.seg.tmp` extends `x.seg`.
     fn mode_for(&self, name: &str) -> Mode {
         let originals = name.match_indices('.').map(|(end, _)| &name[..end]);
         let mut mode = FILE_MODE;
@@ -95,7 +95,8 @@ impl Directory {
         mode
     }
 
-    /// A file system without a limit on inodes, such as btrfs, reports a total of 0.
+    /// Whether no inode is free. A file system without a limit, such as btrfs, reports a total of
+    /// 0.
     fn lacks_inodes(&self) -> bool {
         rustix::fs::fstatvfs(&self.file).is_ok_and(|found| found.f_files > 0 && found.f_favail == 0)
     }

@@ -1,5 +1,6 @@
 //! [`BackgroundJobs`] owns the scrub thread, which exists only while it has work, and shares it
-//! among parity, the scrub, packing and compaction. It is the highest owner, and may call all.
+//! among parity, the scrub, packing and compaction. It may call all other owners of the log's jobs;
+//! see the code map.
 //!
 //! The maintenance thread starts it when a segment has to be protected (get its digest and
 //! parity), packed or compacted, or when a round of the scrub is due. Between two rounds, an idle
@@ -158,6 +159,7 @@ impl BackgroundJobs {
         let mut steps = 0;
         while steps < steps_max && self.rate_limiter.can_scrub_continue() && job.run_step() {
             steps += 1;
+            // Appends wait until packing has freed space for the next segment, so let it run.
             if self.pool.is_segment_held() {
                 break;
             }
@@ -169,6 +171,7 @@ impl BackgroundJobs {
         self.compaction.due_job().is_some() || (self.config.scrubs() && self.has_segment_work())
     }
 
+    /// Whether any job of the scrub thread other than compaction is due.
     fn has_segment_work(&self) -> bool {
         self.compressor.is_estimate_due()
             || self.scrubber.is_round_due()
@@ -182,6 +185,8 @@ impl BackgroundJobs {
             || self.packing.next_segment().is_some()
     }
 
+    /// Whether a segment should get its parity now. Not if it is packed soon, which also adds
+    /// parity.
     fn needs_parity_file(&self, segment: &Segment) -> bool {
         self.scrubber.can_protect(segment) && !self.packing.will_pack_soon(segment)
     }
@@ -191,7 +196,8 @@ impl BackgroundJobs {
     fn advance_parity_round(&self, unprotected: &mut VecDeque<Arc<Segment>>) {
         self.jobs.set_pause(Job::Parity, self.rate_limiter.scrub_cycle_ms_max());
         if unprotected.is_empty() {
-            // During a long round of compaction, each cycle gets here.
+            // Skip the segments that compaction is about to look at. Each cycle of a long round of
+            // compaction gets here, and would otherwise list all of them again.
             for numbers in self.compaction.numbers_beside_backlog(u64::MAX) {
                 unprotected.extend(self.reads.segments().unprotected_in(numbers));
             }
@@ -215,6 +221,7 @@ impl BackgroundJobs {
         }
     }
 
+    /// Reports the round of parity as complete, or as waiting for free space or for packing.
     fn finish_parity_round(&self) {
         if self.space.is_full() || self.packing.delays_parity() {
             self.jobs.record_wait(Job::Parity);
@@ -331,7 +338,8 @@ impl BackgroundJobs {
         self.thread.lock().iter().any(|thread| thread.thread().id() == current_id)
     }
 
-    /// What the jobs need now. Only the scrub thread knows whether a round of parity is unfinished.
+    /// What the jobs need now. `has_unprotected` is always false here: `do_segment_work` fills it
+    /// in.
     fn needs(&self) -> Needs {
         let compaction = self.compaction.due_job();
         Needs {

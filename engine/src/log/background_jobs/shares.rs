@@ -1,4 +1,5 @@
-//! Decides how much each job may do in one cycle of the scrub thread. No I/O, clock or lock.
+//! Decides how much parity, packing and compaction may do in one cycle of the scrub thread: one
+//! pass in which each job that is due gets a turn. No I/O, clock or lock.
 
 /// One cycle computes the digest and parity of this many segments, or one while compaction has work
 /// or packing is urgent. The scrub and packing get one each.
@@ -26,6 +27,7 @@ pub(super) struct Needs {
 /// What each job may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shares {
+    /// How many segments get their digest and parity.
     pub(super) protected_segments: usize,
     pub(super) compaction_steps: usize,
     /// Whether the cycle packs one segment, in addition to any urgent packing.
