@@ -22,7 +22,8 @@ impl Checkpoints {
         self.superblock.front().lsn.max(self.horizon.lsn())
     }
 
-    /// Whether the state needs a checkpoint, and all that would do are damaged or missing.
+    /// Whether the state cannot be rebuilt: the first records were dropped or compacted, and there
+    /// is no intact checkpoint from `first_replayable_lsn` on.
     pub(crate) fn are_all_lost(&self, maintenance: &Maintenance) -> bool {
         let start_lsn = self.first_replayable_lsn();
         start_lsn > Lsn::FIRST && maintenance.checkpoints.intact().all(|lsn| lsn < start_lsn)
@@ -58,8 +59,9 @@ impl Checkpoints {
         (reader, notes)
     }
 
-    /// Records that a checkpoint cannot be read, unless the log has removed it meanwhile.
-    /// Retention may then drop the records that it needs, so a passing failure does not count.
+    /// Records that a checkpoint cannot be read, unless the log has removed it meanwhile. Retention
+    /// may then drop the records after it, so this first reads it again, and ignores a temporary
+    /// failure of the disk.
     pub(crate) fn record_damaged(&self, lsn: Lsn, report: &str) {
         let is_news = self.is_intact(&self.maintenance.lock(), lsn);
         if !is_news || !checkpoint::stays_unusable(&*self.disk, lsn, self.log_id) {
@@ -108,7 +110,7 @@ impl Checkpoints {
         std::mem::take(&mut *self.damage_reports.lock())
     }
 
-    /// Whether the checkpoints should be scrubbed before the next round.
+    /// Whether the checkpoints should be scrubbed now, without waiting for the next periodic scrub.
     pub(in crate::log) fn is_scrub_due(&self) -> bool {
         self.is_scrub_due.load(Ordering::Acquire)
     }

@@ -45,8 +45,8 @@ impl CheckpointList {
         self.damaged.retain(|known| *known >= lsn);
     }
 
-    /// The checkpoints to keep for a rollback: the newest one at or before `undo_lsn`, and the one
-    /// after that (CHECKPOINTS-5).
+    /// The checkpoints to keep so that the log can be rolled back as far as `undo_lsn`: the newest
+    /// one at or before that LSN, and the one after that (CHECKPOINTS-5).
     pub(super) fn for_undo(&self, undo_lsn: Lsn) -> Vec<Lsn> {
         let newer_count = self.lsns.partition_point(|lsn| *lsn > undo_lsn);
         let start = newer_count.saturating_sub(1);
@@ -55,7 +55,8 @@ impl CheckpointList {
     }
 
     /// The first LSN that is needed to restore from the `kept_count` newest checkpoints, or from
-    /// the one before `active_lsn` (CHECKPOINTS-4). `Lsn::MAX` if there are no checkpoints.
+    /// the newest one at or before `active_lsn`, the start of a replica's active segment
+    /// (CHECKPOINTS-4). `Lsn::MAX` if there are no checkpoints.
     pub(super) fn first_needed_lsn(&self, kept_count: usize, active_lsn: Option<Lsn>) -> Lsn {
         let newest = self.intact().take(kept_count);
         let before_active_segment =

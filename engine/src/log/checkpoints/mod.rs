@@ -1,6 +1,10 @@
 //! [`Checkpoints`] owns the checkpoints of the application's state: it writes and removes them, and
 //! keeps trimming from dropping the records that they need. It also writes the segment table.
 //!
+//! The horizon is the LSN of the checkpoint by which the log was compacted. A replica that catches
+//! up from a compacted log may have a rollback limit: the LSN up to which it can still rebuild its
+//! state from its own checkpoints. It removes none of them meanwhile.
+//!
 //! It may call `SpaceManager` and `SegmentPool`.
 //!
 //! Invariants
@@ -97,7 +101,8 @@ pub(crate) struct Checkpoints {
     undo_lsn: AtomicU64,
     /// Streams have lost records below this LSN, and no checkpoint covers that yet; 0 if none.
     unsaved_lsn: AtomicU64,
-    /// The end LSN of a segment that is due, but could not be dropped.
+    /// The end LSN of a segment that retention or a trim wants to drop, but could not; see
+    /// `needed`.
     due_lsn: AtomicU64,
     /// A checkpoint is damaged, or another replica needs one, and none was taken since.
     is_replacement_due: AtomicBool,
@@ -105,7 +110,8 @@ pub(crate) struct Checkpoints {
     is_scrub_due: AtomicBool,
     /// The damaged files, each with its fault, that the application has not fetched yet.
     damage_reports: Mutex<Vec<String>>,
-    /// The newest checkpoint that has replaced older ones by a second copy; 0 for none.
+    /// The checkpoint that has a second file, and so needs no older checkpoint as a fallback
+    /// (`second_copy`); 0 for none.
     copied_lsn: AtomicU64,
     spacing: Mutex<Spacing>,
 
@@ -306,8 +312,8 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Writes the checkpoint at `lsn` to one of its two files. The caller holds the lock of
-    /// checkpoints.
+    /// Reads the checkpoint at `lsn`, and writes it to the file `name`: its main file, or its
+    /// second copy. The caller holds `Checkpoints::lock`.
     pub(crate) fn copy(&self, lsn: Lsn, name: &str) -> io::Result<()> {
         self.copy_to(Target::free_space(&*self.disk), lsn, name)
     }
@@ -325,7 +331,8 @@ impl Checkpoints {
         self.health.sync_directory()
     }
 
-    /// Notes that the newest checkpoint is intact, so that the scrub can remove the damaged ones.
+    /// Ends the request for a new checkpoint, because the newest one is intact. If damaged ones
+    /// exist, makes the scrub due, which removes them.
     fn finish_replacement(&self, maintenance: &Maintenance) {
         let was_due = self.is_replacement_due.swap(false, Ordering::AcqRel);
         if was_due && !maintenance.checkpoints.damaged.is_empty() {
@@ -344,8 +351,9 @@ impl Checkpoints {
         let mut pinned = maintenance.checkpoints.for_undo(undo_lsn.into());
         pinned.extend(self.horizon.needed_checkpoints());
         if undo_lsn == 0 && self.compaction.is_on() {
-            // Just after an open, the two for a rollback are not known. They follow the one at the
-            // horizon. If each restart lost them, the horizon would never advance.
+            // Just after an open, `undo_lsn` is not known. So keep the three oldest checkpoints:
+            // the one at the horizon, and the two for a rollback. If each restart lost those two,
+            // the horizon would never advance.
             pinned.extend(maintenance.checkpoints.lsns.iter().rev().take(3));
         }
 

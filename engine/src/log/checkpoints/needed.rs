@@ -81,8 +81,9 @@ impl Checkpoints {
         (has_later && !exists && lsn >= self.horizon.lsn()).then_some(lsn)
     }
 
-    /// Records that streams have lost records below `lsn`, whose space a checkpoint would free. 0
-    /// if the newest checkpoint covers all removals.
+    /// Records that records below `lsn` were removed from their streams, and that their space can
+    /// be freed only after a checkpoint has saved that. 0 if the newest checkpoint covers all
+    /// removals.
     pub(crate) fn set_unsaved_lsn(&self, lsn: Lsn) {
         self.unsaved_lsn.store(lsn.get(), Ordering::Release);
     }
@@ -95,7 +96,8 @@ impl Checkpoints {
     /// Segments with records at or after this LSN are not dropped.
     pub(in crate::log) fn trim_limit(&self, maintenance: &Maintenance) -> Lsn {
         if self.horizon.has_rollback_limit() {
-            // The replica may have to go back to its own checkpoints (CATCH-UP-2).
+            // The replica is catching up to a checkpoint that it has received. Until then, it may
+            // have to go back to its own checkpoints and records (CATCH-UP-2).
             return Lsn::NONE;
         }
         let committed_lsn = if self.config.is_replica {

@@ -25,7 +25,8 @@ pub(super) struct Spacing {
     growth: Option<Growth>,
 }
 
-/// The bytes of the log from a checkpoint up to an offset in a segment.
+/// A running count of the bytes that were appended since a checkpoint. It has reached `offset` in
+/// `segment`.
 #[derive(Clone, Copy, Debug)]
 struct Growth {
     bytes: u64,
@@ -79,8 +80,8 @@ impl Checkpoints {
         Some(RecentCheckpoint { lsn, content_bytes, growth_bytes, has_dropped_segments })
     }
 
-    /// The place of the first batch from `lsn` on that the sparse index of its segment lists, or
-    /// else the end of that segment.
+    /// An empty count that starts near `lsn`: at the first batch from there on that the sparse
+    /// index of the segment lists, or else at the end of that segment.
     fn start_of_growth(&self, lsn: Lsn) -> Option<Growth> {
         let segment = self.reads.segments().find(lsn)?;
         let index = self.reads.segments().index(&segment, &*self.disk).ok().flatten()?;
