@@ -26,7 +26,8 @@ struct Rewrite {
 }
 
 impl Scrubber {
-    /// Whether the log depends on checkpoints that should not wait for the next round.
+    /// Whether to scrub the checkpoints now, and not only in the next periodic round: that was
+    /// requested, as after an open or damage, and the records alone cannot rebuild the state.
     pub(in crate::log) fn is_checkpoint_scrub_due(&self) -> bool {
         self.checkpoints.is_scrub_due()
             && !self.jobs.is_paused(Job::Scrub)
@@ -69,6 +70,9 @@ impl Scrubber {
         }
     }
 
+    /// Checks the files of a checkpoint at the pace of the scrub. If any has to be rewritten,
+    /// checks again under the lock, and rewrites it. A checkpoint that cannot be read at all is
+    /// recorded as damaged.
     fn check_and_repair_checkpoint(&self, lsn: Lsn) -> io::Result<()> {
         let pace = self.rate_limiter.pace();
         // If the log is stopping, the pace no longer pauses.

@@ -1,6 +1,10 @@
 //! [`Scrubber`] owns the integrity of sealed segments and checkpoints: it computes a digest and
 //! parity for each, and later finds and repairs damage before a reader runs into it.
 //!
+//! The digest is a hash of the records of a segment, and parity is redundant data from which
+//! damaged blocks are rebuilt. To protect a segment is to compute its digest and, if configured,
+//! its parity.
+//!
 //! `round` runs the periodic rounds, `segment` scrubs one segment, `checkpoints` the checkpoints,
 //! and `replacing` puts a new file in place. `offline::repair` works on logs that no process has
 //! open.
@@ -196,7 +200,8 @@ impl Scrubber {
         result.is_ok()
     }
 
-    /// Damage is not an error here, because it is recorded and reported as such.
+    /// Checks and repairs one sealed segment, or protects it if it has no usable parity. Damage
+    /// that remains is recorded in `KnownDamage`, and is not an error.
     pub(super) fn try_scrub_segment(&self, segment: &Arc<Segment>) -> io::Result<()> {
         if self.state.lock().writer.is_poisoned() {
             return Ok(());

@@ -51,8 +51,9 @@ impl Scrubber {
         Ok(true)
     }
 
-    /// Takes the digest from the file that packing has just written, from batches that it has
-    /// verified (SCRUB-1). Does nothing if the segment has stayed plain.
+    /// Marks a segment that was just packed as protected, with the digest from its new file.
+    /// Packing has verified the batches, so they need no scrub (SCRUB-1). Does nothing if the
+    /// segment has stayed plain.
     pub(in crate::log) fn adopt_packed_digest(&self, segment: &Arc<Segment>) -> io::Result<()> {
         if segment.packed_bytes().is_some()
             && let Some(digest) = segment.digest_in_parity(&*self.disk)?
@@ -63,7 +64,8 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Rewrites a packed segment from a view that rebuilds its damaged units.
+    /// Rewrites a packed segment from `rebuilt`, a view of its file in which parity replaces the
+    /// damaged units (blocks of 4 KiB). `damaged_units` is only for the statistics.
     pub(super) fn repair_packed(
         &self,
         segment: &Arc<Segment>,

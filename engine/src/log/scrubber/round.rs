@@ -1,4 +1,5 @@
-//! The periodic rounds of the scrub: when one is due, and with which segment it continues.
+//! The periodic rounds of the scrub, each of which checks all checkpoints and sealed segments: when
+//! one is due, and with which segment it continues.
 //!
 //! A round can take days, so its position is stored in a file. Without a usable file, the age of
 //! the oldest sealed segment stands in for that of the last round.

@@ -1,6 +1,9 @@
 //! Scrubs one sealed segment: checks it against its parity and repairs it, or computes its digest
 //! and parity if they are missing.
 //!
+//! Parity finds and rebuilds damage in units of 4 KiB. Up to 1024 units form a slab, which has its
+//! own parity. The digest is a hash of the records.
+//!
 //! The caller holds the scrub lock. The invariants are listed in `scrubber`.
 
 use std::io;
@@ -43,7 +46,8 @@ impl Scrubber {
     /// Checks a segment against its parity, or protects it if it has no usable parity.
     pub(super) fn check_or_protect(&self, segment: &Arc<Segment>) -> io::Result<Outcome> {
         let may_be_compacted = segment.extent().end_lsn <= self.horizon.lsn();
-        // A summary does not prove that known damage is gone.
+        // Take the digest from the files if possible, without reading the batches. That does not
+        // prove that known damage is gone, so a damaged segment is still checked.
         if may_be_compacted
             && segment.digest().is_none()
             && self.load_own_summary(segment)?
@@ -263,8 +267,9 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Takes the digest and the footer of a segment before the horizon from its file, because the
-    /// segment table may be older. Returns false if the file has to be checked instead.
+    /// Loads the summary (what the footer says about the batches) and the digest of a segment that
+    /// compaction may have rewritten. The segment table may be older than such a file. Returns
+    /// false if either is not available, so that the batches have to be read instead.
     fn load_own_summary(&self, segment: &Arc<Segment>) -> io::Result<bool> {
         let file = self.open_privately(segment)?;
         let Some(summary) = read_summary(&*file, &segment.header, &segment.extent())? else {
@@ -277,7 +282,8 @@ impl Scrubber {
             && !segment.extent().is_compacted()
             && (has_parity || !self.config.parity)
         {
-            // No repair turns a compacted segment back into such a file, so it has never changed.
+            // The file is neither compacted nor packed, and no repair turns a compacted segment
+            // back into such a file. So the digest in the segment table still holds.
             self.reads.segments().handle_protected(segment, digest, has_parity);
             return Ok(true);
         }
