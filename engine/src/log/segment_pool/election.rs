@@ -14,8 +14,8 @@ use crate::log::space::Purpose;
 use crate::wal::steps::PreparedSegment;
 
 impl SegmentPool {
-    /// Before this replica starts an epoch: prepares an election segment, if the active one is
-    /// nearly used up, and this replica or its quorum has no space for an ordinary one.
+    /// Prepares an election segment if the active segment is nearly used up, and this replica or
+    /// its quorum has no space for an ordinary one. Call it before this replica starts an epoch.
     pub(crate) fn make_space_for_election(&self) {
         let state = self.state.lock();
         let Some(bytes) = state.writer.election_segment_bytes() else { return };
@@ -29,7 +29,8 @@ impl SegmentPool {
         }
     }
 
-    /// Returns whether both this replica and its quorum have space for an ordinary segment.
+    /// Tries to prepare an ordinary next segment. Returns whether both this replica and its quorum
+    /// have space for it.
     fn prepare_ordinary_segment(&self) -> bool {
         let quorum_can_roll = || self.state.lock().writer.quorum_can_roll();
         if !quorum_can_roll() || self.prepare_segment().is_err_and(|failure| failure.is_full()) {
@@ -65,7 +66,8 @@ impl SegmentPool {
 
         let mut state = self.state.lock();
         if state.writer.next_segment_number() == number && !state.writer.has_prepared_segment() {
-            // Zeros ahead of the appends could need more space.
+            // Declare the whole file as written, so that no zeros are written ahead of the appends:
+            // they could need more space.
             let written_end = bytes;
             state.writer.handle_prepared(PreparedSegment { number, file, bytes, written_end });
         }

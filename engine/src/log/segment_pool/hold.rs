@@ -58,7 +58,8 @@ impl SegmentPool {
             return Pressure::NONE;
         }
         Pressure {
-            // A measurement is never `Level::Full`, which only the held segment could end.
+            // Use the measured level, which is never `Level::Full`. Only a new segment ends that
+            // level, so a hold that depended on it would wait for itself.
             level: self.space.last_measurement().level,
             is_packing_urgent,
             packed_count: self.packed_since_new_segment.load(Ordering::Relaxed),
@@ -70,7 +71,8 @@ impl SegmentPool {
     fn is_sealing_due(&self) -> bool {
         let Some(last) = self.reads.segments().last() else { return false };
         let state = self.state.lock();
-        // A follower may have queued several segments. A leader's queue may wait for the caller.
+        // A follower counts the segments whose writes are still queued. A leader counts only the
+        // durable ones, because its queued writes may be waiting for the caller.
         let newest_number = if state.writer.leads() {
             last.number()
         } else {

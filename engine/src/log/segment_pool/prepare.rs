@@ -1,5 +1,5 @@
-//! Prepares the file of the next segment: reuses a spare file, or allocates a new one. If space is
-//! short, a new file first waits for packing; see `hold`.
+//! Prepares the file of the next segment: reuses a spare (the file of a dropped segment), or
+//! allocates a new file. If space is short, a new file first waits for packing; see `hold`.
 //!
 //! Invariants
 //!  PREPARE-1. A segment file is renamed to its final name only after its length and its content
@@ -78,6 +78,7 @@ impl SegmentPool {
         self.lock_and_prepare(Length::OfLeader(bytes))
     }
 
+    /// Prepares the next segment. While it has to wait for packing, releases the lock and retries.
     fn lock_and_prepare(&self, length: Length) -> Result<(), IoFailure> {
         while let Some(mut maintenance) = self.lock_for_preparing(length)? {
             let is_prepared = length.is_prepared(&self.state.lock().writer);
@@ -242,11 +243,11 @@ impl SegmentPool {
 
     /// Whether a segment of this length may stand in for a longer one that finds the disk full.
     ///
-    /// Dropping or compacting short segments frees less space than the next segment needs, so a log
-    /// whose retention suits its disk could still be full forever. So could a log that was trimmed
-    /// to its last segment, or one beside such logs. These are the only cases: any other log would
-    /// fill the disk to its end, and have a last segment with hardly any space for the deletions
-    /// that free the disk again.
+    /// That needs a log on this file system to have freed a segment, and is allowed in two cases,
+    /// in which the disk could otherwise stay full forever. Either this log has short segments:
+    /// dropping or compacting one frees less space than a full segment needs. Or it is too small to
+    /// have anything left to free. Any other log would fill the disk to its end, and have a last
+    /// segment with hardly any space for the deletions that free the disk again.
     pub(super) fn may_shorten_to(&self, bytes: u64) -> bool {
         let totals = self.reads.segments().totals();
         let has_short_segment = totals.bytes < totals.segments * self.config.segment_bytes;
@@ -273,7 +274,8 @@ impl SegmentPool {
         let find_spare = |spares: &[Spare]| spares.iter().rposition(|spare| spare.bytes == bytes);
         let needs_new_file = maintenance.pool.prepared != Some(wanted)
             && find_spare(&maintenance.pool.spares).is_none();
-        // ERASING-1 forbids their reuse. In both cases, the new file may need their space.
+        // Delete the spares if an erasure forbids their reuse (ERASING-1), or if segment lengths
+        // vary with the load and none has the wanted length. The new file may need their space.
         if self.compaction.is_erasure_pending()
             || (needs_new_file && self.config.follows_working_set())
         {

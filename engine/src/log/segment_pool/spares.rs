@@ -29,8 +29,9 @@ impl SegmentPool {
         maintenance.pool.spares.iter().map(|spare| spare.bytes).sum()
     }
 
-    /// Whether a file of this length should join the spares. Only a trimmed log without replicas
-    /// has a `plan`; any other log keeps only files of the full length.
+    /// Whether a file of this length should join the spares. `plan` has the lengths that suit a
+    /// trimmed log without replicas (`working_set`). Any other log has no plan, and keeps only
+    /// files of the full length.
     fn wants_spare(&self, maintenance: &Maintenance, plan: Option<FilePlan>, bytes: u64) -> bool {
         let count_max = self.config.spare_segments_max;
         let is_within_count = maintenance.pool.spares.len() < count_max;

@@ -1,5 +1,6 @@
 //! Writes zeros ahead of the appends: to the start of a new segment, and to the active segment as
-//! the log advances. `wal::writer::prewrite` says why, and decides where.
+//! the log advances. The first write to a block also changes metadata of the file system, and the
+//! zeros spare the appends that cost. `wal::writer::prewrite` decides where they go.
 
 use std::io;
 use std::ops::Range;
@@ -23,7 +24,8 @@ impl SegmentPool {
     /// sync would then succeed.
     pub(in crate::log) fn prewrite_active_segment(&self, _locked: &mut Maintenance) {
         if self.horizon.is_catching_up() {
-            // Most of a compacted segment is never written.
+            // This replica is copying compacted segments. Most of such a file is never written, so
+            // zeros would be wasted.
             return;
         }
         for _ in 0..RANGES_PER_ROUND_MAX {
