@@ -1,6 +1,8 @@
 //! Divides the free space of one file system among all logs of the process on it. A job claims
 //! bytes for a purpose, and less important purposes must leave these bytes free.
 //!
+//! The reserve is a file of each log that holds space for the jobs that free a full disk.
+//!
 //! Threads: any. No lock is held during I/O.
 
 use std::collections::BTreeMap;
@@ -71,6 +73,7 @@ impl Budget {
         free_bytes.saturating_sub(before.map(|bytes| bytes.load(Ordering::SeqCst)).sum())
     }
 
+    /// Lets the elections of all logs on this file system borrow from a replica's reserve.
     pub(super) fn share_reserve(&self, reserve: &Arc<Reserve>) {
         let mut reserves = self.reserves.lock();
         reserves.retain(|reserve| reserve.strong_count() > 0);
@@ -108,10 +111,12 @@ impl Entry {
         Entry { budget: Arc::clone(budget), purpose, amounts: Mutex::new(Amounts::default()) }
     }
 
+    /// The bytes that are claimed, and not written yet.
     pub(super) fn bytes(&self) -> u64 {
         self.amounts.lock().claimed_bytes()
     }
 
+    /// Sets how many bytes the job needs in total, including those that it has written.
     pub(super) fn set(&self, bytes: u64) {
         self.change(|amounts| amounts.wanted_bytes = bytes);
     }

@@ -1,6 +1,6 @@
 //! A [`Claim`] is the disk space for one job, such as a checkpoint or a new segment. The job
-//! creates its files through it. On a full disk, they borrow what they lack from the reserve, as
-//! far as the job's purpose allows.
+//! creates its files through it. On a full disk, they borrow what they lack from the reserve (a
+//! preallocated file that holds space for this), as far as the job's purpose allows.
 //!
 //! Crash: leaves a temporary file, which the next open removes.
 
@@ -33,7 +33,7 @@ pub(super) struct Request {
 /// grows back.
 pub(crate) struct Claim(Arc<Space>);
 
-/// What a claim shares with its files.
+/// The state of a `Claim`, which it shares with its files, so that it lasts until all are dropped.
 pub(super) struct Space {
     purpose: Purpose,
     expected_bytes: u64,
@@ -121,7 +121,8 @@ impl Space {
         self.disk.space().map(|space| space.free_bytes)
     }
 
-    /// The file system counts the written bytes itself, so the budget keeps only the rest.
+    /// Records that the file has grown to `bytes`. These are no longer free space, so the budget
+    /// keeps only the rest of the claim.
     pub(super) fn record_length(&self, bytes: u64) {
         self.entry.set_written(bytes);
     }

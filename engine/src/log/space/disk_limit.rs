@@ -48,7 +48,7 @@ pub(in crate::log) struct DiskLimit {
 #[derive(Debug, Default)]
 pub(in crate::log) struct Excess {
     pub(in crate::log) bytes: u64,
-    /// The numbers of these segments.
+    /// The numbers of the segments that wait for packing.
     waiting: BTreeSet<u64>,
 }
 
@@ -113,7 +113,8 @@ impl DiskLimit {
         self.reads.segment_file_bytes() + parity_bytes + next_bytes + other_bytes
     }
 
-    /// A file that cannot be measured counts as empty, so an error removes no record.
+    /// Measures the files for which `is_other_file` holds, if the interval has passed. A file that
+    /// cannot be measured counts as empty, so an error removes no record.
     fn list_if_due(&self) {
         let now_ms = self.disk.elapsed_ms();
         if now_ms < self.next_listing_ms.load(Ordering::Relaxed) {

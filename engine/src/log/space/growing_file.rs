@@ -1,5 +1,5 @@
-//! A file that grows while a job writes it, and borrows from the reserve if the disk is full. It
-//! borrows in one of two ways:
+//! A file that grows while a job writes it, and borrows from the reserve if the disk is full. The
+//! reserve is a preallocated file that holds space for this. There are two ways to borrow:
 //!
 //! - An ordinary file cuts bytes off the reserve whenever a write finds the disk full.
 //! - A file that was the reserve is overwritten. It hides what lies beyond the written bytes, and
@@ -50,6 +50,7 @@ impl GrowingFile {
         Ok(Arc::new(file))
     }
 
+    /// How many of the bytes that were read at `offset` lie within the written part of the file.
     fn visible_bytes(&self, offset: u64, read_bytes: usize) -> usize {
         let rest_bytes = self.length.load(Ordering::SeqCst).saturating_sub(offset);
         to_usize(rest_bytes.min(to_u64(read_bytes)))

@@ -65,6 +65,7 @@ pub(crate) struct Measurement {
     pub(crate) headroom_bytes: u64,
     /// Never [`Level::Full`].
     pub(crate) level: Level,
+    /// The last segment that had a file at the time of the measurement.
     allocated_segment: u64,
     /// On the clock of `Disk::elapsed_ms`.
     expires_ms: u64,
@@ -147,12 +148,12 @@ impl SpaceManager {
         if self.is_full() { Level::Full } else { self.last_measurement().level }
     }
 
-    /// About a second old at most. Does not wait for the disk.
+    /// The stored result of `measure`, about a second old at most. Does not wait for the disk.
     pub(crate) fn last_measurement(&self) -> Measurement {
         *self.last.lock()
     }
 
-    /// Asks the file system.
+    /// Asks the file system for its free space, computes the level, and stores the result.
     pub(crate) fn measure(&self) -> Measurement {
         let allocated_segment = self.state.lock().writer.last_allocated_segment();
         let disk = self.disk.space();
@@ -250,7 +251,7 @@ impl SpaceManager {
     /// Claims space for a job that frees the disk. It is never refused: the job has to try.
     pub(crate) fn claim(&self, purpose: Purpose, expected_bytes: u64) -> Claim {
         let entry = Arc::new(Entry::new(&self.budget, purpose));
-        // Other files are allocated at once, or are short.
+        // Only a rewrite is entered in the budget. Other files are allocated at once, or are short.
         if purpose == Purpose::Rewrite {
             entry.set(expected_bytes);
         }
@@ -292,7 +293,8 @@ impl SpaceManager {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let fits = match self.disk.space() {
-            // Without a claim, the file system itself decides. Its figure may be an estimate.
+            // If no more important job has claimed space, let the file system decide, because the
+            // free space that it reports may be an estimate.
             Some(DiskSpace { free_bytes, .. }) => {
                 let available_bytes = self.budget.available_bytes(purpose, free_bytes);
                 available_bytes == free_bytes || bytes <= available_bytes
@@ -320,15 +322,17 @@ impl SpaceManager {
         self.missing_segment.set(bytes);
     }
 
-    /// The log is closed, although readers may keep it in memory.
+    /// Releases the space that the budget keeps for this log's next checkpoint, missing segment and
+    /// reserve. Call it at the close, because readers may keep the log in memory.
     pub(super) fn end_standing_claims(&self) {
         self.next_checkpoint.set(0);
         self.missing_segment.set(0);
         self.reserve.handle_closed();
     }
 
-    /// Whether a replica on this file system lacks the space of this log's next segment. Only a log
-    /// with streams yields, because only it keeps space for deletions in its active segment.
+    /// Whether this log should do without its next segment, because another log on this file system
+    /// lacks the space to catch up with its leader. Only a log with streams yields, because only it
+    /// keeps space for deletions in its active segment.
     pub(super) fn must_yield_next_segment(&self) -> bool {
         self.superblock.has_streams()
             && self.missing_segment.bytes() == 0

@@ -1,5 +1,5 @@
-//! Measures and resizes the file of the reserve. The caller holds the lock of the reserve
-//! (RESERVE-4).
+//! Measures and resizes the reserve, the file that holds space for the jobs that free a full disk.
+//! The caller holds the lock of the reserve (RESERVE-4).
 
 use std::io;
 
@@ -15,7 +15,8 @@ pub(super) fn length(disk: &dyn Disk) -> io::Result<u64> {
     }
 }
 
-/// A copy of the directory, as by `cp`, can keep the length of the file and drop its blocks.
+/// Whether blocks of the file are not allocated, so that it holds less space than its length. A
+/// copy of the directory, as by `cp`, can keep the length of the file and drop its blocks.
 pub(super) fn has_holes(disk: &dyn Disk) -> io::Result<bool> {
     Ok(!disk.open(RESERVE_FILE_NAME, Access::Write)?.is_preallocated())
 }

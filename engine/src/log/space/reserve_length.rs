@@ -1,5 +1,9 @@
 //! Decides how long the reserve of a log should be. No I/O, clock or lock.
 //!
+//! The reserve is a file that holds space for the jobs that free a full disk. Its usual length is
+//! `Config::fork_reserve_bytes`. Its goal is the length to which it grows back after a job has used
+//! its space.
+//!
 //! Invariants
 //!  RESERVE-2. A log with streams reserves enough to compact a segment of which half is live, even
 //!      before compaction is on. Test: `half_live_segments_are_compacted_on_a_full_disk`.
@@ -49,8 +53,9 @@ impl Config {
     }
 }
 
-/// While the segments are short, the length of their files suffices: a truncation cannot remove
-/// more, and no segment to rewrite is longer.
+/// The length that the reserve should have: enough for compaction (RESERVE-2), or else the
+/// configured length. While the segments are short, the length of their files suffices: a
+/// truncation cannot remove more, and no segment to rewrite is longer.
 pub(super) fn reserve_bytes(config: &Config, log: LogShape) -> u64 {
     if reserves_for_compaction(config, log) {
         config.compaction_reserve_bytes()
@@ -61,7 +66,8 @@ pub(super) fn reserve_bytes(config: &Config, log: LogShape) -> u64 {
     }
 }
 
-/// Whether the log may give up a part of its reserve for a segment (RESERVE-5).
+/// Whether the log may give up a part of its reserve for a segment (RESERVE-5). That holds for a
+/// replica with streams that starts with short segments, while it reserves nothing for compaction.
 pub(super) fn may_shrink(config: &Config, log: LogShape) -> bool {
     let grows = SegmentLengths::of(config).is_short(1);
     grows && config.is_replica && log.has_streams && !reserves_for_compaction(config, log)
@@ -81,7 +87,7 @@ pub(super) fn least_bytes(config: &Config, longest_file_bytes: u64, segment_byte
 
 /// Decides whether the reserve or a new segment comes first when space is short.
 pub(super) fn need(config: &Config, log: LogShape) -> Need {
-    // As in a `StateLog`.
+    // Such a log, as under a `StateLog`, must write a checkpoint before it can drop a segment.
     let is_freed_by_checkpoints =
         config.trim_needs_checkpoint && !config.is_replica && !log.has_streams;
     if config.fork_reserve_bytes == 0 {
@@ -95,7 +101,7 @@ pub(super) fn need(config: &Config, log: LogShape) -> Need {
     }
 }
 
-/// The reserve as it is.
+/// The current lengths of the reserve.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Present {
     pub(super) goal_bytes: u64,

@@ -76,7 +76,9 @@ impl SpaceManager {
         }
     }
 
-    /// Gives the reserve its length before a new segment can use up that space.
+    /// Resizes the reserve before a new segment can use up the space: enlarges it if the log needs
+    /// that, or shortens it so that the segment fits. Fails with `StorageFull` if the segment must
+    /// not be created, because too little would be left for the reserve.
     pub(super) fn make_reserve_before_segment(
         &self,
         purpose: Purpose,
@@ -85,11 +87,13 @@ impl SpaceManager {
         let log = self.log_shape();
         let need = reserve_length::need(&self.config, log);
         let bytes = reserve_length::reserve_bytes(&self.config, log);
-        // RESERVE-5.
+        // A small replica shrinks its reserve to `least_bytes` if the segment fits only then
+        // (RESERVE-5).
         if let Some(least_bytes) = self.least_reserve_bytes(purpose, segment_bytes) {
             let total_bytes = self.bytes_for_rewrite();
             if total_bytes < segment_bytes + least_bytes {
-                // A disk reports no free space while root uses the blocks that are kept for it.
+                // A report of no free space at all is not trusted: root may still be able to write,
+                // to the blocks that are kept for it.
                 let is_certain = total_bytes > self.reserve.held_bytes();
                 if need != Need::Optional && is_certain {
                     return Err(io::ErrorKind::StorageFull.into());
