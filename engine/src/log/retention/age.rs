@@ -22,12 +22,13 @@ use crate::segment::Segment;
 use crate::segment::batches::ReadMode;
 use crate::sync::Mutex;
 
-/// Which segments are older than `retain_seconds`. By default, none are.
+/// Which segments are older than `retain_seconds`. In the default value, none are.
 #[derive(Default)]
 pub(super) struct Expiry {
     /// A segment has expired if its last record is from before this time.
     cutoff_ms: u64,
-    /// The records from this LSN on may be younger than the times of their segments say (AGE-3).
+    /// The records from this LSN on have not expired, whatever the times of their segments say.
+    /// Lost records at the end of a segment may be as young as the next segment (AGE-3).
     young_lsn: Lsn,
     /// The segments that have expired even though their timestamps are in the future; see
     /// [`FutureDatedSegments`].
@@ -90,10 +91,11 @@ pub(super) struct YoungRecords {
     last_search: Mutex<Option<Search>>,
 }
 
+/// The last result of `YoungRecords::first_lsn`, and what it was computed for.
 #[derive(Debug)]
 struct Search {
-    /// Of the first segment that had not expired. It has the checksum of the batch before it, so it
-    /// differs after a truncation.
+    /// The header of the first segment that had not expired. It has the checksum of the batch
+    /// before it, so it differs after a truncation.
     header: SegmentHeader,
     first_lsn: Lsn,
 }
@@ -126,8 +128,9 @@ impl YoungRecords {
 }
 
 impl Retention {
-    /// The time from which the age of records is measured: the trusted time, capped by the leader's
-    /// estimated time. Locks `maintenance`.
+    /// The time from which the age of records is measured: the trusted time (a wall clock that
+    /// follows forward jumps only slowly; see `trusted_clock`), capped by the leader's estimated
+    /// time. Locks `maintenance`.
     pub(crate) fn now_ms(log: &LogShared) -> u64 {
         let mut maintenance = log.maintenance.lock();
         let trusted_ms = maintenance.trusted_clock.now_ms(log, &maintenance.superblock);

@@ -12,7 +12,8 @@ pub(crate) struct FollowerRetention {
     segment: AtomicU64,
     /// The most bytes that may be retained only for followers.
     bytes_max: AtomicU64,
-    /// Dead records from this LSN on are retained, because the leader still stores them.
+    /// Dead records (deleted, expired or trimmed in their streams) from this LSN on are retained,
+    /// because the leader still stores them.
     dead_lsn: AtomicU64,
     /// All other replicas have dropped the records before this LSN.
     first_lsn_of_others: AtomicU64,
@@ -53,7 +54,8 @@ impl FollowerRetention {
         self.first_lsn_of_others.store(lsn.get(), Ordering::Release);
     }
 
-    /// No other replica can repair the records before this LSN.
+    /// All other replicas have dropped the records before this LSN, so none can repair damage
+    /// there. 0 if that is unknown.
     pub(crate) fn first_lsn_of_others(&self) -> Lsn {
         Lsn::new(self.first_lsn_of_others.load(Ordering::Acquire))
     }

@@ -43,12 +43,13 @@ impl TrustedClock {
         TrustedClock::new(self.stored_at_ms)
     }
 
-    /// The time up to which retention by age trusts the wall clock. It counts from the stored
-    /// time, so a restart excuses no jump.
+    /// The trusted time: the wall clock, but at most an hour more than the stored time plus the
+    /// monotonic time since the store or the open. So a restart does not hide a jump of the clock.
     pub(in crate::log) fn now_ms(&self, log: &LogShared, store: &SuperblockStore) -> u64 {
         let passed_ms = log.disk.elapsed_ms().saturating_sub(self.stored_at_ms);
-        // A stored time of 0 means that none was stored yet. One that this log no longer
-        // advances would turn the time back at each open.
+        // A stored time of 0 means that none was stored yet. The stored time is also ignored if
+        // nothing expires by age: it is then not updated, and would turn the time back at each
+        // open.
         let base_ms = match store.current().age_horizon_ms {
             stored_ms if stored_ms > 0 && log.retention.depends_on_record_age(&log.config) => {
                 stored_ms
