@@ -40,7 +40,8 @@ impl Log {
         loop {
             let all_lsns = self.checkpoints();
             let horizon_lsn = shared.horizon.lsn();
-            // The records after an earlier checkpoint may lack operations.
+            // Compaction may have removed records before its horizon, so replaying from a
+            // checkpoint before that LSN could miss operations.
             let lsns = &all_lsns[..all_lsns.partition_point(|lsn| *lsn >= horizon_lsn)];
             let (reader, damage_notes) = shared.checkpoints.first_usable(lsns);
             if reader.is_none() {
@@ -83,7 +84,8 @@ impl Log {
     }
 
     /// Whether a checkpoint has failed because the disk is full, and a retry may not use the
-    /// reserve. A replica with streams denies the reserve to routine checkpoints (CHECKPOINTS-6).
+    /// reserve, the file that holds space for freeing a full disk. A replica with streams denies
+    /// the reserve to routine checkpoints (CHECKPOINTS-6).
     #[must_use]
     pub fn keeps_reserve_despite(&self, failure: &IoFailure) -> bool {
         failure.is_full() && !self.shared.checkpoints.may_use_reserve()

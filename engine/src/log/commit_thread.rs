@@ -2,8 +2,9 @@
 //! keeps several writes in flight.
 //!
 //! The thread loops: it submits batches to a [`WriteQueue`] and collects the completions. If
-//! background threads are disabled, the caller that waits for a ticket runs this loop instead.
-//! The module `committer` chooses the driver, and the invariants listed there also apply here.
+//! background threads are disabled, the caller that waits for a ticket runs this loop instead. The
+//! module `committer` chooses the driver, the one thread that hands writes to the disk. The
+//! invariants listed there also apply here.
 //!
 //! The thread and its queue exist only while the log needs them (see `worker`). The kernel cancels
 //! the io_uring requests of a thread that exits, so the thread drops its queue first, which waits
@@ -59,6 +60,7 @@ impl CommitWaker {
 /// How a wait of the commit thread has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Waited {
+    /// A write has completed, or the thread was woken, so it runs `run_round` again.
     RoundDue,
     /// Nothing is in flight, and the thread was not needed for a while.
     InVain,
@@ -75,6 +77,8 @@ pub(crate) fn should_wake_commit_thread(state: &State) -> bool {
 }
 
 impl LogShared {
+    /// Writes pending batches: in a loop if the worker has its own thread, and otherwise only one,
+    /// so that the thread which all logs share is not held up.
     pub(super) fn serve_commits(&self, host: Host) {
         match host {
             Host::OwnThread => self.run_commit_thread(),
@@ -218,7 +222,8 @@ impl LogShared {
 
             state = match state.writer.poll_write(self.clock.now_ms()) {
                 Poll::Write(write) => self.submit_write(state, queue, write, finished),
-                // Both wait for the disk, so acknowledge the writes in flight first.
+                // Preparing a segment, or waiting for the zeros that maintenance writes ahead of
+                // the appends, blocks this thread. So acknowledge the writes in flight first.
                 Poll::NeedSegment | Poll::AwaitZeros if state.writer.writes_in_flight() > 0 => {
                     break;
                 }

@@ -1,6 +1,9 @@
 //! The second half of the append path: decides which thread writes a batch, and wakes the threads
 //! that wait for the batch.
 //!
+//! A `Commit` is the outcome of one batch on this disk, for which its appenders wait. It is
+//! unrelated to the commit of a record by a quorum.
+//!
 //! One thread at a time, the driver of the writer, hands writes to the disk:
 //!  - If there is no driver, an appending thread writes its own batch, so a lone append needs no
 //!    second thread. Meanwhile the next batch fills. When the write is durable, the driver stops,
@@ -198,8 +201,9 @@ impl LogShared {
         state
     }
 
-    /// Waits until the zeros that block the next write have been written, or the log has failed.
-    /// May return earlier, so the caller must poll the writer again.
+    /// Waits until maintenance has finished writing zeros where the next write goes
+    /// (`wal::writer::prewrite`), or the log has failed. May return earlier, so the caller must
+    /// poll the writer again.
     pub(super) fn wait_for_zeros<'a>(
         &'a self,
         state: StateGuard<'a>,
@@ -309,6 +313,8 @@ impl LogShared {
         }
     }
 
+    /// Adds a durable batch to its segment and to the statistics, and to the tail cache if it has
+    /// records.
     fn publish_batch(&self, segment: u64, batch: &CachedBatch) {
         let header = BatchHeader::decode(&batch.bytes).expect("the writer has checked the batch");
         self.reads

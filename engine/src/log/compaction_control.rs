@@ -42,7 +42,7 @@ pub(crate) trait CompactionJob: std::fmt::Debug + Send + Sync {
     fn run_step(&self) -> bool;
 }
 
-/// The work that compaction can do now.
+/// The work that compaction can do now. A round removes what is dead in one checkpoint.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CompactionBacklog {
     /// How many segments wait, in the current round or behind it.
@@ -61,9 +61,11 @@ pub(crate) struct CompactionControl {
     uses_default_undo_window: AtomicBool,
     /// The greatest `end_lsn` of a committed erasure.
     pub(crate) erase_lsn: AtomicU64,
-    /// Compaction has had its turn at the segments before this LSN.
+    /// Compaction has no work left in the segments before this LSN, so packing need not wait for
+    /// it.
     pub(crate) visited_lsn: AtomicU64,
-    /// Mirrors the value in the superblock.
+    /// How far erasures are finished, whereas `erase_lsn` is how far they are requested. A copy of
+    /// the value in the superblock.
     erased_lsn: AtomicU64,
     /// `None` until the application has said what its replicas need.
     pub(crate) holds: Mutex<Option<CompactionHolds>>,
@@ -111,6 +113,7 @@ impl CompactionControl {
         Lsn::new(self.erased_lsn.load(Ordering::SeqCst))
     }
 
+    /// Whether an erasure is committed, but not finished in this directory.
     pub(super) fn is_erasure_pending(&self) -> bool {
         self.erase_lsn.load(Ordering::SeqCst) > self.erased_lsn().get()
     }

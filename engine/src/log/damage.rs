@@ -2,9 +2,10 @@
 //! the damage on.
 //!
 //! This module decides when that is allowed. It changes only the superblock, where it stores two
-//! things: a cut at the end of the intact part, and a `Missing` marker, which says that records
-//! were lost. Recovery then moves the files after the cut aside, and never overwrites them
-//! (`recovery::cut`). The replication crate decides what a replica with missing records may do.
+//! things: a cut (a truncation point) at the end of the intact part, and a `Missing` marker, which
+//! says that records were lost. Recovery then moves the files after the cut aside, and never
+//! overwrites them (`recovery::cut`). The replication crate decides what a replica with missing
+//! records may do.
 //!
 //! Invariants
 //!  DAMAGE-1. Only a replica discards damage, because other replicas may have the records, and only
@@ -44,8 +45,9 @@ const READ_RETRY_PAUSE: Duration = Duration::from_secs(2);
 const READ_RETRY_TIMEOUT_MS: u64 = 60_000;
 
 impl Opening {
-    /// Examines the directory, and retries as long as records would be discarded only because
-    /// blocks cannot be read.
+    /// Examines the directory, and retries while records would be discarded only because blocks
+    /// cannot be read. Accepts the loss once the result has stayed the same for `OUTAGE_MS_MAX`
+    /// (DAMAGE-3).
     pub(super) fn examine_with_retries(&mut self) -> Result<(Vec<Entry>, Examined), OpenError> {
         let disk = Arc::clone(&self.disk);
         let (mut entries, mut found) = self.examine_directory()?;
@@ -202,13 +204,15 @@ fn can_restore_state(
     if start_lsn == Lsn::FIRST {
         return true;
     }
-    // This checkpoint stays, although it may cover records that the log does not have.
+    // A cut does not remove the checkpoint of a received snapshot, or the one at the horizon of
+    // compaction. So that checkpoint counts even if it is after `end_lsn`.
     let kept_lsn = superblock.beginning.state_lsn.max(horizon_lsn);
     entries.iter().any(|entry| match classify(&entry.name) {
         Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn) => {
             (start_lsn..=end_lsn).contains(&lsn) || lsn == kept_lsn
         }
-        // A crash has interrupted its installation.
+        // A checkpoint that was received from another replica, and whose installation a crash has
+        // interrupted.
         Name::Transfer(lsn) => lsn == superblock.beginning.state_lsn,
         _ => false,
     })

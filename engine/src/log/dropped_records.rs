@@ -1,13 +1,13 @@
 //! Reports dropped buffered records to those who appended them.
 //!
-//! No caller waits for a buffered record. So after a loss, all appends of the program fail until a
-//! sync has reported it.
+//! Buffered records are lost if the log refuses their batch, as on a full disk, and no caller waits
+//! for them. So after a loss, all appends of the program fail until a sync has reported it.
 //!
-//! That sync may be one of another transaction. So the log also notes the *parties* (the handles,
-//! threads and tasks; see `caller`) that have such records in flight, and marks them if it refuses
-//! these records. A *marked* party's next append or sync fails, and removes the mark. The family
-//! of a handle is that handle and all clones that descend from it. Families are found only at the
-//! refusal, so they cost an append nothing.
+//! That sync may come from another part of the program than the one whose records were lost. So the
+//! log also notes the *parties* (the handles, threads and tasks; see `caller`) that have such
+//! records in flight, and marks them if it refuses these records. A *marked* party's next append or
+//! sync fails, and removes the mark. The family of a handle is that handle and all clones that
+//! descend from it. Families are found only at the refusal, so they cost an append nothing.
 //!
 //! Invariants, with tests in tests/embedding/dropped.rs
 //!  DROPPED-1. No record of a marked party enters the log. The mark is set and checked under the
@@ -32,12 +32,14 @@ use crate::{AppendError, IoFailure, Lsn};
 const MARKED_TASKS_MAX: usize = 1 << 14;
 /// Once this many parties have records in flight, the entries of dropped handles are pruned.
 const PRUNED_PARTIES_MIN: usize = 256;
-/// The operation in the failure of a report.
+/// The `operation` of an `IoFailure` that reports dropped records. Such a failure is recognized by
+/// it.
 const REPORTED_OPERATION: &str = "store earlier buffered records in";
 
 /// What the log knows about a party with buffered records.
 #[derive(Debug)]
 struct Note {
+    /// Tells whether the party still exists.
     presence: Presence,
     /// All these records came through ordered appenders. Such an appender fails for good after a
     /// refusal, and the program continues with a new one, which the mark must not stop.
@@ -164,7 +166,8 @@ impl DroppedRecords {
         }
     }
 
-    /// A handle has a mark apart from that of its family, which any of its clones can remove.
+    /// Marks a party and, for a handle, its own family and those of its ancestors. Any clone can
+    /// remove the mark of a family, so the handle gets a separate one.
     fn mark_with_families(&mut self, party: Party, entry: InFlight) {
         let Note { presence, is_ordered } = entry.note;
         let mut mark = |party: Party, presence: Presence| {
@@ -200,7 +203,9 @@ impl DroppedRecords {
         }
     }
 
-    /// The log's own records, such as those that a truncation restores, follow no buffered one.
+    /// Whether `caller` must fail until a sync has reported a loss (DROPPED-3). The log's own
+    /// appends, as in a truncation, are exempt. So is an ordered appender, if all dropped records
+    /// came through ordered appenders.
     fn awaits_sync(&self, caller: Caller<'_>) -> bool {
         caller.is_program()
             && self.unreported.is_some_and(|loss| !(loss.is_ordered && caller.is_ordered))
@@ -213,7 +218,8 @@ impl DroppedRecords {
         !self.marked.is_empty() && caller.parties_and_families().any(stops_caller)
     }
 
-    /// Removes the marks of `caller`. If it had any, it must return the error that this returns.
+    /// Removes the marks of `caller`. If it had any, returns the error with which its call must
+    /// fail.
     pub(super) fn take_report(&mut self, caller: Caller<'_>) -> Option<AppendError> {
         let mut was_marked = false;
         if !self.marked.is_empty() {

@@ -2,6 +2,10 @@
 //! Compaction has removed them from the batches of the log. This module removes the other copies,
 //! and records that none are left. `stale_bytes` clears the unused parts of the files that stay.
 //!
+//! Such copies can be in spares (files of dropped segments, kept for reuse), forks (records that a
+//! truncation has removed), parity, and the checkpoints before the horizon, which is the checkpoint
+//! by which the log was compacted.
+//!
 //! Invariants
 //!  ERASING-1. While an erasure is pending, no file becomes a spare, and no spare is reused.
 //!  ERASING-2. The erased LSN is stored only after all removals and zeros are durable. Test:
@@ -23,9 +27,10 @@ use crate::segment::fork::{ForkError, ForkReader};
 use crate::{Epoch, Log, Lsn};
 
 impl Log {
-    /// The present time for deletion by age on the node that dates the records, in milliseconds
-    /// since 1970. With [`Config::guards_time`](crate::Config::guards_time), it follows a forward
-    /// jump of the wall clock by at most an hour. A downtime counts as such a jump.
+    /// The current time by which records expire, in milliseconds since 1970. It is meant for the
+    /// node that assigns their timestamps. With
+    /// [`Config::guards_time`](crate::Config::guards_time), it follows a forward jump of the wall
+    /// clock by at most an hour. A downtime counts as such a jump.
     #[must_use]
     pub fn trusted_time_ms(&self) -> u64 {
         let maintenance = self.shared().maintenance.lock();
@@ -62,7 +67,8 @@ impl LogShared {
     /// Removes what is left of dead records outside the batches of the log, and stores `end_lsn` as
     /// erased. The segments with records below it must have been compacted.
     pub(crate) fn finish_erasure(&self, end_lsn: Lsn) -> io::Result<()> {
-        // A file goes from spare to prepared, active and sealed. In this order, none is missed.
+        // A file goes from spare to prepared, active and sealed. These steps follow that order, so
+        // a file that moves on meanwhile is not missed.
         self.remove_leftovers()?;
         self.clear_after_end()?;
         self.clear_between_batches()?;
@@ -136,8 +142,9 @@ impl LogShared {
 
     /// Whether all records of a fork were certainly appended after those below `end_lsn`.
     ///
-    /// Its name does not prove that. The first batch may begin earlier. And after a second
-    /// truncation, the log uses the LSNs before the fork again, in a later epoch.
+    /// The LSN in its name does not prove that, so this reads its first batch, which may begin
+    /// earlier. It also compares epochs: after a second truncation, the log uses the LSNs before
+    /// the fork again, in a later epoch.
     fn is_fork_later(&self, lsn: Lsn, epoch: Epoch, end_lsn: Lsn) -> bool {
         let epochs = self.epochs.lock().list();
         let started_before = epochs.iter().rfind(|started| started.lsn < end_lsn);

@@ -48,7 +48,8 @@ pub(crate) struct Horizon {
     pub(super) reads: Arc<ReadState>,
     /// Mirrors the superblock; see [`Horizon::accepted_lsn`].
     accepted_lsn: AtomicU64,
-    /// Mirrors the superblock; 0 without a rollback limit.
+    /// While a replica catches up to a received checkpoint: the LSN up to which it can still
+    /// rebuild its state from its own checkpoints. Otherwise 0. Mirrors the superblock.
     rollback_limit_lsn: AtomicU64,
     /// The checkpoint to which the horizon is about to move; 0 for none. It is not pruned.
     pinned_lsn: AtomicU64,
@@ -84,9 +85,9 @@ impl Horizon {
         self.rollback_limit_lsn.store(state.way_back_lsn.get(), Ordering::SeqCst);
     }
 
-    /// The horizon; 0 if no record of the log can have been removed. With streams, a received
-    /// checkpoint counts, unless compaction is known to be off in it. On a replica, the log may not
-    /// have reached it yet.
+    /// The horizon; 0 if no record of the log can have been removed. In a log with streams, a
+    /// checkpoint from another replica counts as the horizon, unless compaction is known to be off
+    /// in it. So the horizon of a replica may be beyond the end of its log.
     pub(crate) fn lsn(&self) -> Lsn {
         if !self.superblock.has_streams() {
             return Lsn::NONE;
@@ -151,7 +152,8 @@ impl Horizon {
         let _one_at_a_time = log.checkpoints.lock();
         log.health.check_changes_allowed()?;
         match log.checkpoints.copy(lsn, &horizon_name(lsn)) {
-            // Compaction frees the space for the copy, which then follows.
+            // Go on without the second copy. `ensure_both_files` writes it when compaction has
+            // freed space.
             Err(error) if is_full(&error) => {}
             written => written.map_err(|error| {
                 ChangeError::NotTaken(IoFailure::new("write", &horizon_name(lsn), error))

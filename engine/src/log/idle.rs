@@ -44,6 +44,8 @@ impl LogShared {
         }
     }
 
+    /// Tells `SegmentPool` that the log is idle, so that the next round of maintenance deletes the
+    /// spare files of a trimmed log, and shortens its next segment.
     fn shrink_working_set(&self) {
         let end = self.last_write.lock().as_ref().map(|last| last.end);
         if let (Some(end), Some(mut maintenance)) = (end, self.maintenance.try_lock()) {
@@ -67,6 +69,7 @@ impl LogShared {
         now_ms.saturating_sub(last.noticed_ms)
     }
 
+    /// Closes the descriptors that the next append does not need. They are opened again on use.
     fn close_unused_files(&self) {
         // The holder of this lock may be between a write and its sync.
         let Some(mut maintenance) = self.maintenance.try_lock() else { return };
@@ -85,6 +88,8 @@ impl LogShared {
         }
     }
 
+    /// Frees the write buffers and the cached batches. Does nothing while records wait to be
+    /// written, or if the log has failed.
     fn release_buffers(&self) {
         let mut state = self.state.lock();
         if state.has_driver() || state.writer.has_pending() || state.writer.is_poisoned() {

@@ -28,7 +28,7 @@ pub(crate) struct LaterCheckpoint {
     pub(crate) needed_lsn: Lsn,
     /// The position of the slowest consumer of the whole log, or [`Lsn::MAX`] if there is none.
     pub(crate) consumed_lsn: Lsn,
-    /// `None` unless the replica may compact by this checkpoint.
+    /// The bytes of the checkpoint. `None` unless the replica may compact by it.
     pub(crate) content: Option<Vec<u8>>,
 }
 

@@ -1,8 +1,9 @@
 //! Background maintenance of an open log. It runs in rounds. In each, `SegmentPool` preallocates
 //! the next segment and writes zeros ahead of the appends, and `SpaceManager` maintains the
-//! reserve. Then the round seals full segments (`seal`), drops old ones (`retention`), has
-//! `Checkpoints` write the segment table if it is due, and updates the `watermark`. In a log
-//! without threads, a round also computes parity and packs segments.
+//! reserve, a file that holds space for a full disk. Then the round seals full segments (`seal`),
+//! drops old ones (`retention`), has `Checkpoints` write the segment table if it is due, and
+//! updates the `watermark`, the file that says how far the log is durable. In a log without
+//! threads, a round also computes parity and packs segments.
 //!
 //! Maintenance owns all files except the segment that is being appended to. There it writes only
 //! zeros, to a range that the writer has given to it.
@@ -34,8 +35,8 @@ use crate::{ChangeError, IoFailure};
 /// The segment table is rewritten when this many sealed segments are missing from it. Opening the
 /// log must read the header of each unlisted segment.
 const UNLISTED_SEGMENTS_MAX: u64 = 16;
-/// A long log waits until one in this many segments is missing, so that the bytes of tables that
-/// are written for each new segment do not grow with the log.
+/// In a long log, the threshold rises to the number of segments divided by this. The table grows
+/// with the log, so a fixed threshold would write ever more bytes for each new segment.
 const SEGMENTS_PER_UNLISTED: u64 = 32;
 /// The lower threshold that applies when the log is closed.
 const UNLISTED_SEGMENTS_MAX_AT_CLOSE: u64 = 4;

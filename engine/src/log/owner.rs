@@ -1,6 +1,9 @@
 //! Shuts down an open log: makes its records durable, stops its threads, and releases the
 //! directory.
 //!
+//! This `Owner` is only the handle that closes the log. It is not one of the owners of jobs, such
+//! as `SpaceManager`.
+//!
 //! All clones of a [`Log`](super::Log) share one [`Owner`]. The log shuts down at the first
 //! `close`, or when the last clone is dropped. Tickets, readers and appenders do not keep a log
 //! open.
@@ -77,6 +80,8 @@ impl Owner {
         }
     }
 
+    /// Syncs the records, stops the threads, stores what speeds up the next open, and unlocks the
+    /// directory.
     fn run_shutdown(&self) -> Result<(), AppendError> {
         let shared = &*self.shared;
         let synced = self.close_for_appends();

@@ -4,7 +4,8 @@
 //! a checkpoint that is being written. A segment that a consumer has not read is protected from an
 //! explicit trim, but not from the size and age limits.
 //!
-//! A segment is *due* if the limits or a trim call for dropping it.
+//! A segment is *due* if the limits or a trim call for dropping it. A record is dead once it is
+//! deleted, expired or trimmed in its stream.
 //!
 //! Invariants
 //!  RETENTION-1. The trim point is durable in the superblock before a file is dropped: in both
@@ -86,8 +87,8 @@ impl Retention {
         limits.retain_bytes.is_some() || limits.retain_seconds.is_some() || self.has_disk_limit
     }
 
-    /// Frees what [`Config::retain_disk_bytes`] can get without dropping a record, and returns the
-    /// excess that remains.
+    /// By how much the files exceed `Config::retain_disk_bytes`, not counting the segments that
+    /// wait for packing. Near that limit, first deletes the spare files, which costs no record.
     fn disk_excess(&self, log: &LogShared, maintenance: &mut Maintenance) -> Excess {
         let Some(limit) = log.space.disk_limit() else { return Excess::default() };
         if let Some(plan) = log.pool.file_plan(maintenance) {
@@ -240,16 +241,18 @@ impl Retention {
         trimmed.map_err(|failure| log.health.handle_superblock_failure(failure))
     }
 
-    /// The end of the oldest segments that may be dropped if all records before `dead_lsn` are
-    /// dead. `None` if there is no such segment.
+    /// How far the log may be trimmed if all records before `dead_lsn` are dead: the end of the
+    /// leading segments of such records that neither the backup nor a follower needs. `None` if
+    /// there is no such segment.
     pub(crate) fn end_of_unneeded_dead(&self, log: &LogShared, dead_lsn: Lsn) -> Option<Lsn> {
         let is_dead =
             |segment: &Arc<Segment>| segment.is_sealed() && segment.extent().end_lsn <= dead_lsn;
         let dead: Vec<_> = log.reads.segments().iter_from(0).take_while(is_dead).collect();
         let measure = Measure::of(log);
         let mut due_bytes = measure.total_bytes(dead.iter().cloned());
-        // A follower can start again without these records, but the backup would lose restore
-        // points. So it has no limit, as in compaction.
+        // Followers hold dead segments back only up to a limit of bytes, because they can start
+        // again without them. The backup would lose restore points, so it holds them without a
+        // limit, as it does in compaction.
         let holds = log.compaction.holds.lock().clone();
         let backup_segment = holds.and_then(|holds| holds.backup_segment).unwrap_or(u64::MAX);
 
@@ -358,8 +361,9 @@ fn reason_for(segment: &Segment, expiry: &Expiry, due_bytes: u64) -> DropReason 
     }
 }
 
-/// Reads the footers of the plain segments before the horizon that the scrub has not seen since the
-/// log was opened. One that arrived compacted just before would otherwise count at its full length.
+/// Finds the segments that are compacted but not packed, so that the size limits do not count them
+/// at their full length. Only the footer shows that. So this reads the footers of the unpacked
+/// segments before the horizon of compaction, unless the scrub has done so since the open.
 fn find_plain_compacted_segments(log: &LogShared, maintenance: &mut Maintenance) {
     let horizon_lsn = log.horizon.lsn();
     for segment in log.reads.segments().iter_from(0) {

@@ -32,7 +32,8 @@ use crate::sync::{Arc, Condvar, Instant, Mutex, Weak, thread};
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Pollers are added if fewer polls have begun between two checks.
 const POLLS_PER_CHECK_MIN: usize = 8;
-/// The child of a fork may inherit [`SHARED`] locked. After this time, a log does without it.
+/// The child of a fork may inherit [`SHARED`] locked. After waiting this long for the lock, a log
+/// starts a scheduler of its own.
 const SHARED_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The schedulers that a new log may join.
@@ -94,6 +95,7 @@ impl State {
         self.alarms.entry(at).or_default().push(alarm);
     }
 
+    /// Schedules the next poll of the worker, at the next multiple of `period`.
     fn add_periodic_alarm(&mut self, worker: Arc<Worker>, period: Duration, now: Duration) {
         let past_ns = u64::try_from(now.as_nanos() % period.as_nanos()).expect("periods are short");
         let at = now + period - Duration::from_nanos(past_ns);
@@ -117,7 +119,8 @@ impl State {
         to_wake
     }
 
-    /// A poll that cannot get stuck in the disk goes first.
+    /// Queues a poll of the worker, unless one is queued. A poll that does not use the disk, and so
+    /// cannot get stuck, goes to the front.
     fn queue_poll(&mut self, worker: &Arc<Worker>) {
         if worker.is_queued.swap(true, Ordering::SeqCst) {
             return;
@@ -269,6 +272,8 @@ impl Scheduler {
         }
     }
 
+    /// The timer thread: starts the threads of workers, fires the alarms, and adds pollers if
+    /// needed.
     fn run_timer(self: &Arc<Self>) {
         let mut state = self.state.lock();
         while state.log_count > 0 {
@@ -310,7 +315,8 @@ impl Scheduler {
         }
     }
 
-    /// Makes the polls that detect a stall on the timer, because all pollers may be stuck.
+    /// Runs the polls that use no disk on the timer's own thread. They detect a stalled disk, so
+    /// they must run even if all pollers are stuck, and no further one can start.
     fn poll_workers_without_disk(&self) {
         loop {
             let Some(worker) = self.state.lock().take_poll_without_disk() else { return };

@@ -1,6 +1,9 @@
 //! Removes the newest records of an open log, for example because they have diverged from the
 //! leader's.
 //!
+//! A cut is the point between two batches at which the log will end, and a fork is a file that
+//! keeps the removed records.
+//!
 //! The order is that of DURABILITY.md, "Truncate": pause appends (`pause`), find the cut
 //! (`cut_point`), copy the removed records to a fork (`save_fork`), record the cut, and then let
 //! recovery finish it as after a crash. The in-memory state is rebuilt from the result of recovery.
@@ -91,9 +94,10 @@ pub(crate) struct Reach<'a> {
     pub(crate) log_id: u128,
     pub(crate) first_lsn: Lsn,
     pub(crate) durable_lsn: Lsn,
-    /// The horizon, which may be that of a received checkpoint.
+    /// The LSN of the checkpoint by which the log was compacted, or of one that was received from
+    /// another replica.
     pub(crate) horizon_lsn: Lsn,
-    /// The horizon without such a checkpoint.
+    /// Like `horizon_lsn`, but a received checkpoint does not count.
     pub(crate) own_horizon_lsn: Lsn,
     /// Newest first.
     pub(crate) checkpoints: &'a [Lsn],
@@ -147,8 +151,9 @@ impl Reach<'_> {
     }
 }
 
-/// The last LSN at which a replica can continue without the others, if its log ends before its
-/// horizon. `None` if that is the end of the log.
+/// For a replica that has not reached the checkpoint that it has received (`horizon_lsn`): the last
+/// LSN at which it can rebuild its state without the other replicas. `None` if that is the end of
+/// the log. Fails if compaction has left no such LSN.
 pub(crate) fn rollback_limit_before_horizon(
     state: CompactionState,
     segments: &Segments,
@@ -345,7 +350,8 @@ impl LogShared {
                 segment.release();
             }
         }
-        // A kept file counts as a reader, for whom the cut would copy the segment.
+        // Close the cached files. An open one counts as a reader, and for a reader the cut would
+        // have to copy the segment.
         self.reads.segments().cache().release(Release::All);
         // Close the writer's files. `reload_from_disk` replaces the writer.
         self.state.lock().writer.release();

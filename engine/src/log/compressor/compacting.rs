@@ -32,8 +32,8 @@ impl Compressor {
         estimate(segment, Arc::clone(&file), live, &|bytes| paced.report(bytes))
     }
 
-    /// Removes the dead records of a sealed segment. If the segment has no digest yet, its records
-    /// must have that of `estimate`.
+    /// Removes the dead records of a sealed segment. The records are checked against the digest of
+    /// the segment or, if it has none yet, against the digest in `estimate`.
     ///
     /// # Errors
     /// `Interrupted` if the log stops, or has dropped the segment.
@@ -60,7 +60,8 @@ impl Compressor {
         if self.horizon.lsn() < live.horizon_lsn() {
             return Err(interrupted());
         }
-        // A received checkpoint has become the horizon during this round (CATCH-UP-2).
+        // Meanwhile, this replica has received a checkpoint that is ahead of its log. It must not
+        // remove records until it has caught up with that checkpoint (CATCH-UP-2).
         if self.horizon.has_rollback_limit() {
             return Err(interrupted());
         }

@@ -2,8 +2,9 @@
 //! space, makes them plain again before a truncation or a downgrade, and removes dead records for
 //! compaction (`compacting`). Packing changes no segment number, LSN or offset.
 //!
-//! `PackingQueue` says which segment is next, and `RateLimiter` how fast it may be read. It may
-//! also call `SpaceManager`, `SegmentPool` and `Scrubber`.
+//! A plain segment is one that is not packed. `PackingQueue` says which segment is ready to be
+//! packed next, and `RateLimiter` how fast it may be read. `Compressor` may also call
+//! `SpaceManager`, `SegmentPool` and `Scrubber`.
 //!
 //! Invariants
 //!  PACKING-1. The superblock records that there may be packed segments before the first one is
@@ -126,7 +127,8 @@ impl Compressor {
         }
     }
 
-    /// Reports the state of packing, if it is on. A round is complete when no segment waits.
+    /// Updates the status of the packing job in `Log::jobs`, if packing is on. The job counts as
+    /// having completed a round when no segment waits.
     pub(super) fn report_packing(&self) {
         if !self.config.packs() {
             return;
@@ -178,7 +180,7 @@ impl Compressor {
             Err(_) => self.scrubber.scrub_segment(&segment),
             Ok(()) => self.pool.record_packed_segment(),
         }
-        // Damage is reported as such.
+        // A damaged segment shows in `Log::damage`, and is not also a failure of packing.
         if self.damage.fault_of(segment.number()).is_none() {
             self.packing.record_attempt(segment.number(), packed);
         }
@@ -246,7 +248,9 @@ impl Compressor {
         Ok(Some(self.space.claim(Purpose::Rewrite, expected_bytes)))
     }
 
-    /// Packs a segment at the pace of the scrub, if that is worthwhile.
+    /// Packs a segment, if that is worthwhile: at the pace of the scrub, or at full speed if it is
+    /// compacted. If the segment lacks its digest (the hash of its records), it gets it from the
+    /// same pass where possible, and otherwise from a scrub before.
     fn pack(&self, segment: &Arc<Segment>) -> io::Result<()> {
         let is_compacted = || segment.extent().is_compacted();
         let lacks_digest = || segment.digest().is_none() && !is_compacted();
@@ -265,7 +269,8 @@ impl Compressor {
         Ok(())
     }
 
-    /// The caller holds the scrub lock.
+    /// Replaces the file of a segment by a packed one, unless that saves too little. The caller
+    /// holds the scrub lock.
     fn pack_if_worthwhile(&self, segment: &Arc<Segment>, speed: Speed) -> io::Result<()> {
         let Some(claim) = self.claim_if_worthwhile(segment)? else { return Ok(()) };
         let file = self.scrubber.open_privately(segment)?;
@@ -303,7 +308,7 @@ impl Compressor {
         unpack().map_err(|error| IoFailure::new("unpack", &file_name(segment.number()), error))
     }
 
-    /// See `Log::archive`.
+    /// The statistics on packing that `Log::archive` returns.
     pub(super) fn archive(&self) -> Archive {
         let segments = &self.reads.segments();
         let ready_end = self.packing.ready_end();
@@ -328,7 +333,8 @@ impl Compressor {
         }
     }
 
-    /// Decides whether the scrub thread should renew the estimate.
+    /// Asks the scrub thread to estimate again what packing would save, unless the current estimate
+    /// is from the newest segment that is ready.
     pub(super) fn schedule_estimate(&self) {
         self.is_estimate_due.store(self.segment_to_estimate().is_some(), Ordering::Relaxed);
     }

@@ -2,8 +2,8 @@
 //! its footer. They come from the dropped segment that used the file before, or from torn and
 //! refused writes.
 //!
-//! The reserve can have them too: a job renames it and fills it with records, and a power cut may
-//! keep those records and lose the rename.
+//! The reserve, the file that holds space for a full disk, can have them too: a job renames it and
+//! fills it with records, and a power cut may keep those records and lose the rename.
 //!
 //! Invariants
 //!  STALE-1. Zeros never overwrite a batch: no write is in flight or starts while they are written.
@@ -66,7 +66,8 @@ impl LogShared {
         self.seal_finished_segments(&mut maintenance).map_err(io::Error::other)
     }
 
-    /// Clears the part of a file that the log has not reached. The file is segment `number`.
+    /// Zeroes the part of a file that the log has not reached. `number` is the segment of the file,
+    /// or `u64::MAX` for the reserve, which is cleared entirely.
     fn clear_unwritten(&self, name: &str, number: u64) -> io::Result<()> {
         let unwritten_offset = |end: LogPosition| match end.segment.cmp(&number) {
             std::cmp::Ordering::Less => 0,
@@ -100,7 +101,8 @@ impl LogShared {
             self.reads.segments().all().iter().map(|one| one.number()).collect();
         // A repair or a truncation may replace later segments meanwhile.
         for segment in numbers.into_iter().filter_map(|number| self.reads.segments().get(number)) {
-            // A replica may have received a lost range into any segment, and that has a gap too.
+            // A compacted batch leaves a gap before the next one. So does a batch that stands for
+            // lost records, which a replica may have received into any segment.
             let may_have_gaps = is_replicated || segment.extent().is_compacted();
             let cleared = self.clear_segment(&segment, may_have_gaps);
             if let Err(error) = cleared
@@ -115,6 +117,8 @@ impl LogShared {
         Ok(())
     }
 
+    /// Zeroes the stale bytes of a segment that is not packed, after removing its parity (STALE-2).
+    /// Fails if the segment is damaged, or was replaced meanwhile.
     fn clear_segment(&self, segment: &Arc<Segment>, may_have_gaps: bool) -> io::Result<()> {
         if segment.packed_bytes().is_some() {
             return Ok(());
@@ -210,7 +214,8 @@ impl LogShared {
     }
 }
 
-/// Whether a chunk reads as zeros. An unreadable one may become readable again, so it does not.
+/// Whether a chunk reads as zeros. An unreadable chunk counts as not clear, because its old content
+/// may become readable again.
 fn is_clear(file: &dyn DiskFile, chunk: &Range<u64>) -> io::Result<bool> {
     let bytes = if_readable(read_blocks(file, chunk.start, to_usize(chunk.end - chunk.start)))?;
     Ok(bytes.is_some_and(|bytes| is_all_zeros(&bytes)))

@@ -201,8 +201,9 @@ fn with_owners(parts: BaseParts, at_open: AtOpen) -> LogShared {
     }
 }
 
-/// Builds the segment list from the result of recovery. Segments that the scrub has already
-/// processed are marked as protected.
+/// Builds the segment list from the result of recovery. Segments that already have their digest
+/// and, if configured, their parity are marked as protected, so that the scrub does not compute
+/// these again.
 fn build_segment_list(found: Vec<Segment>, config: &Config, cache: ReadCache) -> Segments {
     let segments = Segments::with_cache(cache);
     for segment in found {

@@ -17,7 +17,7 @@ use crate::{IoFailure, Lsn, OpenError};
 /// The files that the clean-up has kept, besides the segments of the log.
 #[derive(Default)]
 pub(in crate::log) struct CleanedUp {
-    /// The spare files, oldest first.
+    /// The files of dropped segments that are kept for reuse, oldest first.
     pub(super) spares: Vec<Spare>,
     /// LSNs of the application's checkpoints, newest first.
     pub(super) checkpoints: Vec<Lsn>,
@@ -80,7 +80,8 @@ impl Opening {
                 // The parity file is stale: its segment was dropped, replaced or packed.
                 None => disk.remove(name)?,
             },
-            // A crash has interrupted their removal (COMPACTION-HORIZON-2).
+            // No state can be rebuilt from a checkpoint before the horizon of compaction. A crash
+            // has interrupted its removal (COMPACTION-HORIZON-2).
             Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn)
                 if lsn < self.superblock.compaction().horizon_lsn =>
             {
@@ -101,7 +102,9 @@ impl Opening {
         Ok(())
     }
 
-    /// Whether a later segment may have this length. Those of a replica only get longer.
+    /// Whether a spare file of this length can become a future segment. The full length always can.
+    /// One of the short lengths with which a log starts can only without replication, because the
+    /// segments of a replica only get longer.
     fn may_reuse_length(&self, bytes: u64) -> bool {
         let is_planned = SegmentLengths::of(&self.config).is_planned_up_to(u64::MAX, bytes);
         bytes == self.config.segment_bytes || (is_planned && !self.config.is_replica)

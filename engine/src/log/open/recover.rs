@@ -1,5 +1,9 @@
 //! Recovers a log that is being opened: finds its end, removes everything after that end, and
 //! stores the new epoch. This file orders the steps, and `crate::recovery` implements them.
+//!
+//! A cut is a truncation point that the superblock records until it is carried out. If a truncation
+//! splits a batch, the whole batch is cut off, and its kept records are appended again from the
+//! fork, the file with the removed records.
 
 use std::io;
 
@@ -67,8 +71,9 @@ impl Opening {
             // offline repair may have created a new superblock without this flag.
             self.superblock.allow_packing()?;
         }
-        // The level needs no write of its own, so a full disk takes it whenever the log can open.
-        // Only new batches get it. The old ones are part of the chain of checksums.
+        // Raise the format level with the superblock write below. It needs no write of its own, so
+        // it cannot make an open fail on a full disk. Only new batches get the new level: the old
+        // ones are part of the chain of checksums.
         self.superblock.raise_level_with_next_change();
         self.store_epoch_and_settings(&found, &report)?;
 
@@ -84,8 +89,8 @@ impl Opening {
     ) -> Result<(), IoFailure> {
         let inflight_bytes_max = self.config.inflight_bytes_max as u64;
         let depends_on_record_age = self.config.depends_on_record_age();
-        // A log without a stored trusted time starts with the time of its last batch, or with the
-        // current time.
+        // Records expire by the trusted time (`age_horizon_ms`; see `retention::trusted_clock`). If
+        // none is stored, it starts at the time of the last batch, or at the current time.
         let trusted_ms = if found.end.time_ms > 0 { found.end.time_ms } else { self.disk.now_ms() };
         let end_lsn = found.end.lsn;
 
@@ -219,8 +224,9 @@ impl Opening {
         Ok(())
     }
 
-    /// The examination passes over an unreadable checkpoint. Fails if such a checkpoint becomes
-    /// readable, and proves that records from `end_lsn` on were durable.
+    /// Reads the checkpoints again, with retries, because the examination skips unreadable ones.
+    /// Fails if one now proves that records from `end_lsn` on were durable: the log must then not
+    /// be cut there.
     fn check_no_evidence_missed(&self, entries: &[Entry], end_lsn: Lsn) -> Result<(), IoFailure> {
         let superblock = self.superblock.current();
         let read = read_reliably(&*self.disk, Patience::Full, &|| (), |disk| {

@@ -2,8 +2,9 @@
 //! next. The `Compressor` does the work. The queue is apart from it because a new segment may have
 //! to wait for packing, and the rate of packing follows the length of the queue.
 //!
-//! A segment is ready for packing if it is sealed, is followed by a committed record, and is not
-//! the newest sealed segment. While space is short, packing does not wait for compaction.
+//! A plain segment is one that is not packed. It is ready for packing if it is sealed, is followed
+//! by a committed record, and is not the newest sealed segment. A ready segment is due, unless it
+//! waits because compaction may soon rewrite it. While space is short, none waits for that.
 //!
 //! A packed file has its own parity. So a segment that will be packed soon gets no parity file, and
 //! is read only once: packing and parity take *one pass*.
@@ -33,12 +34,12 @@ use crate::{Config, Lsn};
 /// A segment that could not be packed is retried after this delay.
 const RETRY_DELAY_MS: u64 = 60_000;
 
-/// Compaction may rewrite a segment when its undo window has passed. Packing that is on only by
-/// default waits for that, if the window is at most this long. During a longer one, the saved space
-/// is worth a second rewrite.
+/// Compaction may rewrite a segment after the undo window, in which deletions can be rolled back.
+/// Packing that is on only by default waits for that, if the window is at most this long. During a
+/// longer one, the saved space is worth a second rewrite.
 const AWAITED_UNDO_SECONDS_MAX: u64 = 600;
 
-/// After the undo window, it waits at most this long for compaction to take up a segment.
+/// After the undo window, packing waits at most this long for compaction to take up a segment.
 const COMPACTION_START_SECONDS: u64 = 10;
 
 /// Packing that has found the disk full is retried when an eighth of a segment more is free.
@@ -196,7 +197,8 @@ impl PackingQueue {
         })
     }
 
-    /// Whether a segment is packed only by default.
+    /// Whether nothing requires packing this segment: `Config::pack` is not set, and the segment is
+    /// not compacted. Only `Config::packs_by_default` would pack it.
     fn is_optional(&self, segment: &Segment) -> bool {
         !self.config.pack && !segment.extent().is_compacted()
     }
@@ -283,7 +285,8 @@ impl PackingQueue {
             && age_ms < (undo_seconds + COMPACTION_START_SECONDS) * 1000
     }
 
-    /// Measures the headroom. Returns whether packing is urgent.
+    /// Measures the free space, and decides whether packing is urgent: space is short, and a
+    /// segment can be packed now. Returns that decision.
     pub(super) fn update_pressure(&self) -> bool {
         if self.config.packs() {
             self.space.measure();
@@ -295,7 +298,7 @@ impl PackingQueue {
         is_urgent
     }
 
-    /// Whether the log packs, and had little headroom when that was last measured.
+    /// Whether the log packs, and had little free space when that was last measured.
     pub(super) fn is_space_short(&self) -> bool {
         self.config.packs() && self.config.scrubs() && self.space.level() >= Level::Short
     }

@@ -38,14 +38,15 @@ use crate::stats::Counters;
 use crate::sync::Arc;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
-/// One cycle of the scrub thread reads and writes at most about this many segments.
+/// One cycle of the scrub thread, in which each due job gets a step, reads and writes at most about
+/// this many segments.
 const SEGMENTS_PER_CYCLE: u64 = 16;
 
 /// The size of each read of the scrub.
 pub(super) const CHUNK_BYTES: usize = 32 << 10;
 
-/// The same for a job that has fallen behind. With short reads, the latency of the disk would limit
-/// the job, and so the appends.
+/// The size of a read for a job that has fallen behind. With short reads, the latency of the disk
+/// would limit the job, and so the appends.
 const LONG_CHUNK_BYTES: usize = 512 << 10;
 /// The size of a read while appends make large writes. Those take longer than the read that they
 /// may wait for, and fewer reads save CPU time.
@@ -162,8 +163,8 @@ impl Pace<'_> {
         self.wait_until_due();
     }
 
-    /// Whether a job cannot afford the usual pause for these bytes. That also holds for the other
-    /// jobs of its thread, which it waits for.
+    /// Whether to skip the usual pause for these bytes: packing or compaction is urgent, or credit
+    /// covers them, which is then spent. All jobs share one thread, so each hurries if any has to.
     fn hurries(&self, read_bytes: u64) -> bool {
         if self.limiter.packing.is_urgent() {
             return true;
@@ -262,6 +263,7 @@ impl RateLimiter {
         }
     }
 
+    /// Wraps the file of a segment, so that reading it keeps to the rate.
     pub(super) fn paced<'a>(
         &'a self,
         segment: &'a Arc<Segment>,
@@ -270,6 +272,7 @@ impl RateLimiter {
         PacedFile { pace: self.pace(), segment, file }
     }
 
+    /// A new rate limit for a job that reports its own reads and writes.
     pub(crate) fn pace(&self) -> Pace<'_> {
         Pace {
             limiter: self,

@@ -17,7 +17,8 @@ const BACKLOG_SEGMENTS: u64 = 256;
 /// slow appends down.
 const DEFAULT_PACKING_BACKLOG_MAX: u64 = 16;
 
-/// An appended byte is read up to seven times until it is compacted. The rest reduces a backlog.
+/// The most bytes that the credit of one appended byte covers. The jobs read a byte up to seven
+/// times until it is compacted, so the other five reduce a backlog.
 const READS_PER_APPENDED_BYTE_MAX: u64 = 12;
 /// Parity reads a byte once, and packing about two and a half times. With this many reads for each
 /// waiting segment, their backlog settles where they keep up, and their work is spread evenly.
