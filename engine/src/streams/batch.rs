@@ -1,4 +1,7 @@
 //! Finds the records of streams inside one batch. Performs no I/O.
+//!
+//! A run is an entry of the batch that labels consecutive records, for example with their stream
+//! and first sequence number. The place of a record is the range of its bytes in the batch.
 
 use std::ops::Deref;
 

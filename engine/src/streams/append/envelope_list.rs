@@ -1,4 +1,7 @@
 //! [`EnvelopeList`]: the encoded envelopes of a part, without an allocation for each.
+//!
+//! An envelope has the key, headers and timestamp of a record; a plain record has none. A part is
+//! what an append does to one stream.
 
 use std::ops::Range;
 

@@ -1,4 +1,7 @@
 //! Appends the trims, deletions, renewals and aborts that `retention::expiry` has decided on.
+//!
+//! A renewal is an operation that restarts the idle time after which a stream expires. A proposal
+//! is an operation of the cleaner, or of the erasure of a key, which takes the same path.
 
 use super::submit::admit_operation;
 use super::{StreamAppend, StreamSubmission, TransactionRequest};
@@ -41,7 +44,8 @@ impl ReplicaStreams {
         live.roll_back_refused(self.log.shared());
         let (parts, space_use) = due.parts();
         for part in parts {
-            // A retry repeats nothing: the operations before this one are then obsolete.
+            // If the log has no capacity, the caller retries all parts. Those that were already
+            // appended are then obsolete, so none is appended twice.
             if !self.admit_due(&mut live, part, space_use)? {
                 return Ok(false);
             }
@@ -89,7 +93,7 @@ impl ReplicaStreams {
             return admitted;
         }
         match admitted {
-            // An operator has to accept the loss first.
+            // A repair has discarded records. Retention waits until an operator accepts that.
             Err(error @ StreamError::Lost(_)) => {
                 self.log.shared().jobs.record_error(Job::StreamRetention, error);
                 Ok(true)
@@ -133,7 +137,8 @@ impl ReplicaStreams {
         let operation = self.retention.expiry.lock().handle_use(&live.table, stream, kind, reading);
         let Some(operation) = operation else { return Ok(false) };
         let first_lsn = live.table.end_lsn();
-        // Any reader can cause this, so it leaves the space for an operator's changes.
+        // Any reader can cause this operation, so it must not take the last space of a full disk,
+        // which is kept for an operator's changes.
         let space_use = operation.space_use().min(SpaceUse::Positions);
         let is_appended = admit_operation(live, self.log.shared(), &operation, space_use)?;
         if is_appended {

@@ -74,6 +74,7 @@ pub struct StreamAppend<'a> {
     /// so it never stores such a record as a plain one.
     #[serde(rename = "envelopes", skip_serializing_if = "std::ops::Not::not")]
     has_envelopes: bool,
+    /// Set if a record of the part is a `trim` command.
     #[serde(skip_serializing_if = "Option::is_none")]
     trim_hint: Option<TrimHint>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,7 +85,8 @@ pub struct StreamAppend<'a> {
     /// The id that the stream must have. Another stream may have taken over the name.
     #[serde(skip_serializing_if = "Option::is_none")]
     stream_id: Option<Lsn>,
-    /// Like `stream_id`, but also detects that the log was restored since the claim was made.
+    /// Like `stream_id`, for a worker that has claimed records of the stream. Also detects that the
+    /// log was restored since then.
     #[serde(skip_serializing_if = "Option::is_none")]
     claim_id: Option<Cow<'a, str>>,
     /// The sequence number that the first record must get.
@@ -94,12 +96,15 @@ pub struct StreamAppend<'a> {
     expected_settings: Option<Box<ExpectedSettings>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<Cow<'a, str>>,
+    /// The append is refused unless this sorts after every earlier mark of the stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     mark: Option<Cow<'a, str>>,
+    /// Set if the new stream is a branch: it begins with records of another stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     branch: Option<BranchPoint<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     transaction: Option<Box<InTransaction>>,
+    /// The append is refused unless this process leads in this epoch.
     #[serde(skip)]
     leader_epoch: Option<Epoch>,
     /// Applied in this order, except that new settings, options and trims precede the records.

@@ -1,5 +1,8 @@
 //! Reconstructs what a stored append did. A leader needs this to respond to a retry as it would
 //! have responded to the first attempt.
+//!
+//! A part is what the append did to one stream. A run is an entry of a batch that labels
+//! consecutive records: as records of one stream, as operations, or as one atomic append.
 
 use super::{Change, StreamAppend, StreamPlace};
 use crate::error::ReadError;
@@ -143,8 +146,8 @@ impl ReplicaStreams {
     }
 }
 
-/// Whether compaction has left the append of `count` records from index `first` on as it was,
-/// apart from operations.
+/// Whether the append of `count` records from index `first` on has survived compaction: some record
+/// is still stored, and only operations were removed.
 fn is_whole(places: &[RecordPlace], runs: &[ProducerRun], first: u32, count: u32) -> bool {
     let is_stored = |index: u32| places.get(index as usize).is_some_and(|p| !p.is_removed());
     let is_operation =

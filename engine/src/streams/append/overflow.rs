@@ -65,7 +65,7 @@ impl<'t> OverflowEntry<'t> {
         self.unless_idle()?.find(&ProducerBatch { producer: self.key, ..*batch })
     }
 
-    /// The newest batch of a producer that its stream does not have.
+    /// The newest saved batch of the producer, with its real id. `None` if it is idle or not saved.
     pub(super) fn newest(&self) -> Option<ProducerBatch> {
         let newest = self.unless_idle()?.newest(self.key)?;
         Some(ProducerBatch { producer: self.producer, ..newest })
@@ -76,8 +76,9 @@ impl<'t> OverflowEntry<'t> {
         age_ms_max(self.producer, self.now_ms) > self.kept_ms(0)
     }
 
-    /// An idle entry may be out of date: its producer may have returned to the stream, and have
-    /// been evicted again, this time as idle.
+    /// The producers of the overflow stream, if this one is among them and is not idle. An idle
+    /// entry may be out of date: its producer may have returned to its stream, and have been
+    /// evicted again, this time as idle and so without being saved.
     fn unless_idle(&self) -> Option<&'t BatchProducers> {
         let active_ms = self.producers?.active_ms(self.key)?;
         self.producers.filter(|_| self.now_ms.saturating_sub(active_ms) <= IDLE_MS)

@@ -2,6 +2,10 @@
 //!
 //! `planner` builds a plan without changing the table. The table changes only in [`Plan::apply`],
 //! after the log has accepted the records.
+//!
+//! A part is what the append does to one stream. A run is an entry of the batch that labels
+//! consecutive records, for example with their stream. A hole is a range of sequence numbers
+//! without records. A marker is the record that ends a transaction in one stream.
 
 use std::borrow::Cow;
 
@@ -33,12 +37,13 @@ pub(in crate::streams) struct Plan<'a> {
     is_noop: bool,
     /// The `end_lsn` of an erasure among the operations, or 0.
     erase_lsn: Lsn,
-    /// The least helpful use of space among the records so far. `None` while no record counts.
+    /// The lowest rank among the records so far, which decides how much of a full disk's last space
+    /// the append may take. `None` while no record counts.
     space_use: Option<SpaceUse>,
     /// The stream times that the next appends to the same streams need.
     last_times: Vec<LastTime>,
-    /// A stream that this append makes keep the last record of each key for ever. The append is
-    /// refused if the log's retention would drop those records.
+    /// The name of a stream that, after this append, keeps the last record of each key for ever.
+    /// The append is refused if the log's retention would drop those records.
     pub(super) keeper_of_keys: Option<&'a str>,
     /// This many of the last `positions` belong to the records that end a transaction, and not to a
     /// part of the append.
@@ -184,7 +189,8 @@ impl<'a> Plan<'a> {
         self.push_operation_as(operation, space_use)
     }
 
-    /// Like [`Plan::push_operation`], with another right to the reserve of a full disk.
+    /// Like [`Plan::push_operation`], but the caller sets how much of a full disk's last space the
+    /// operation may take.
     pub(super) fn push_operation_as(&mut self, operation: Operation, space_use: SpaceUse) -> u32 {
         let first_record = self.record_count();
         if let Operation::Erase { end_lsn } = operation {
@@ -263,7 +269,8 @@ impl<'a> Plan<'a> {
         self.records.iter().rev().take(count).map(|record| record.length() as u64).sum()
     }
 
-    /// Splits the run of the records that were just added, at each of these ascending jumps.
+    /// Leaves holes between the records of the part that was just added: splits their run and their
+    /// step at each of these ascending jumps.
     pub(super) fn spread_last_records(&mut self, stream_id: Lsn, jumps: &[Jump]) {
         let Step { first_record: base, effect } = self.steps.pop().expect("the part has records");
         let Effect::StreamRecords { part, stream, mut first_sequence, count, .. } = effect else {

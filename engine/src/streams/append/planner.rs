@@ -2,6 +2,9 @@
 //!
 //! Changes nothing and performs no I/O. If several conditions fail, the client gets the error of
 //! the first one, so the order of the checks is part of the interface.
+//!
+//! A part is what the append does to one stream. A command is a record that also trims its stream
+//! or sets its fencing token. A batch, in this file, is that of an idempotent Kafka producer.
 
 mod commits;
 mod staging;
@@ -89,7 +92,9 @@ impl<'a> Plan<'a> {
             }
         }
         if planner.has_keyed_stream && table.expiry_on(table.timeline()) == Expiry::Undecided {
-            // In the same append, so that a rollback to any later point pauses the cleaner.
+            // Compaction by key runs only on the timeline that `Expire` names, and a rollback
+            // starts a new one. With `Expire` in this append, a rollback to any later point pauses
+            // the cleaner.
             planner
                 .plan
                 .push_operation(Operation::Expire { timeline: table.timeline().to_owned() });
@@ -109,6 +114,7 @@ struct Planner<'a, 't> {
     created_streams: usize,
     /// Whether the stream of some part has the option `keys`, or gets it.
     has_keyed_stream: bool,
+    /// The evicted Kafka producers that the plan saves so far (`overflow`).
     saved_producers: Saved,
     /// Set if the parts belong to a transaction.
     staging: Option<Staging<'a>>,
@@ -219,7 +225,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             context.record_count += self.plan.push_holes(self.table, part, target)?;
         }
 
-        // The table never depends on an envelope, so each command also needs its operation.
+        // The table never reads records, so each command also needs an operation with its effect.
         if let Some(token) = fencing_token {
             let operation = Operation::Fence { stream: name.to_owned(), token: token.to_owned() };
             self.plan.push_operation(operation);
@@ -317,7 +323,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         stamp(&stamping)
     }
 
-    /// Adds the trim that the commands of a part demand. Its records begin at `first_new`.
+    /// Adds the trim to `first_sequence` that the commands of a part demand. The records of the
+    /// part begin at `first_new`.
     fn add_trim_of_command(
         &mut self,
         name: &str,
@@ -325,7 +332,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
         first_new: u64,
         first_sequence: u64,
     ) {
-        // The hint comes from the client. Its LSN is a lower bound only for later records.
+        // The hint comes from the client, and may not match the commands. Its LSN is a valid lower
+        // bound only if the trim reaches the hinted record, or removes all records before this
+        // part.
         let hint = part
             .trim_hint
             .filter(|hint| hint.first_sequence <= first_sequence || first_new <= first_sequence);
@@ -448,6 +457,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         }
     }
 
+    /// Replaces the settings. If a new size limit has to apply to the records that the stream
+    /// already has, a second operation confirms that.
     fn add_settings(&mut self, name: &str, settings: &StreamSettings) -> Result<(), StreamError> {
         settings.check_at(self.now_ms)?;
         self.add_operation(Operation::Set { stream: name.to_owned(), settings: settings.clone() })?;
@@ -459,6 +470,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         Ok(())
     }
 
+    /// Turns compaction on, and erases what was dead at `end_lsn`. 0 erases nothing, and so adds no
+    /// operation if compaction is on already.
     fn add_erasure(&mut self, end_lsn: u64) -> Result<(), StreamError> {
         let log_end = self.table.end_lsn().get();
         if end_lsn > log_end {

@@ -77,6 +77,7 @@ fn first_lsn_after_trim(
 impl BranchPoint<'_> {
     /// Looks up the LSN of the last record that the branch inherits.
     fn prepare(&mut self, streams: &Streams) -> Result<(), StreamError> {
+        // A branch from the end of its source stops before the first open transaction.
         if self.sequence.is_none() {
             self.sequence =
                 streams.with_table(|table| table.find(&self.source).ok()?.first_open_sequence());
@@ -105,7 +106,8 @@ impl ReplicaStreams {
         }
     }
 
-    /// Whether this is the last record of a stream whose stream time may be in the future.
+    /// Whether this is the last record of a stream that has or had the option `uncapped`, which
+    /// lets its stream time be in the future.
     fn ends_uncapped_stream(&self, lsn: Lsn) -> bool {
         let mut is_uncapped = false;
         self.streams.scan(|stream| {
@@ -115,9 +117,11 @@ impl ReplicaStreams {
         is_uncapped
     }
 
-    /// Reads the stream time of a record into the leader's cache.
+    /// Reads the stream time of the newest record of a stream into the leader's cache. The next
+    /// record must not get an earlier time. If the record is gone, caches a safe substitute.
     fn load_last_time(&self, lsn: Lsn) -> Result<(), StreamError> {
-        // The append is planned again afterwards, and then notices if the record was rolled back.
+        // Only a durable record can be read. If the sync does not reach it, it was rolled back,
+        // which the append notices when it is planned again.
         let shared = self.log.shared();
         let refusals = shared.state.lock().refusal_count();
         if lsn >= self.log.durable_lsn() && shared.sync(Some(refusals))? <= lsn {
@@ -126,7 +130,7 @@ impl ReplicaStreams {
         let epoch = self.led();
         let time_ms = match self.log.read(lsn) {
             Ok(record) => record.stream_time_ms(),
-            // Retention has removed this record, and so all earlier ones.
+            // Retention has removed this record and all earlier ones, so any time may follow.
             Err(ReadError::OutOfRange { .. }) if lsn < self.log.first_lsn() => 0,
             // The same holds if the record was trimmed, and compaction has removed it.
             Err(ReadError::Removed { .. }) => 0,

@@ -28,7 +28,7 @@ impl ProducerBatch {
     }
 }
 
-/// An upper bound for the time since this id was issued.
+/// An upper bound for the time since the id `producer` was issued, from the minute in that id.
 pub(super) fn age_ms_max(producer: u64, now_ms: u64) -> u64 {
     let minute = now_ms / MINUTE_MS + SKEW_MINUTES;
     let whole_minutes = minute.wrapping_sub(producer >> MINUTE_SHIFT) & MINUTE_MASK;

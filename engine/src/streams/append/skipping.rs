@@ -1,6 +1,9 @@
 //! Lets a stream begin above sequence number 0, and leave holes between its records, so that a
 //! restored copy keeps its numbers.
 //!
+//! A skip sets the first sequence number of a new stream. A hole is a range of numbers without
+//! records; the log stores it as a `remove` operation. A part is what an append does to one stream.
+//!
 //! Invariant SKIPPING-1. The append that leaves out numbers also logs them as holes, and has a
 //! record after each. Test: `an_append_leaves_holes`.
 
@@ -114,7 +117,8 @@ impl Plan<'_> {
         }
 
         self.spread_last_records(stream.id, &jumps);
-        // The table does not notice that a record after a hole is the oldest one of its stream.
+        // If the stream is empty, the record after a hole may become its oldest one. The table does
+        // not notice that, so the operation gives it a lower bound for that record's LSN.
         let first_lsn = stream.sequences().is_empty().then(|| table.end_lsn());
         let mut next = 0;
         while next < holes.span().end {

@@ -6,6 +6,11 @@
 //! before it. Unless the stream has the option `uncapped`, a timestamp is first capped at the
 //! leader's clock. A record without a timestamp gets at least the time of its batch.
 //!
+//! A command is a record that also trims its stream (`trim`) or sets its fencing token (`fence`).
+//! `StreamTime::ARRIVAL` stands for the time of the batch, which is not known yet; `has_floor`
+//! means "at least that time". A correction is what the leader adds to a timestamp to get the
+//! stream time.
+//!
 //! Invariants
 //!  STAMPING-1. Stream time never decreases within a stream. Test: `stream_time_never_goes_back` in
 //!     tests/streams.
@@ -52,6 +57,8 @@ pub(super) struct Stamped<'a> {
 }
 
 impl Stamping<'_> {
+    /// Validates the records of a part, and computes their stream times and final envelopes.
+    ///
     /// # Errors
     /// An envelope is invalid, a required timestamp is missing, or `last_time` fails.
     pub(super) fn stamp<'a>(&self, part: &'a StreamAppend<'a>) -> Result<Stamped<'a>, StreamError> {

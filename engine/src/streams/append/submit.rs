@@ -186,6 +186,8 @@ pub(in crate::streams) fn admit_append<'a>(
         shared.end_segment_before(plan.erase_lsn());
     }
     let space_use = space_use_of(&plan, &live.table, shared);
+    // The disk must keep space to end the open transactions, including what this append adds to
+    // them. Afterwards the table has that part too, or the append was not accepted.
     live.reserve_for_ends(shared, plan.added_ends);
     let enqueued = enqueue(
         shared,
@@ -205,7 +207,8 @@ pub(in crate::streams) fn admit_append<'a>(
     Ok(Attempt::Done(Admitted::Appended { ticket, positions: plan.into_positions() }))
 }
 
-/// ENDING-6.
+/// Refuses the commit of a transaction that is torn: a trim or the log's retention may have removed
+/// some of its records (ENDING-6).
 fn check_not_torn(live: &LiveTable, shared: &LogShared, id: &str) -> Result<(), StreamError> {
     let log_start =
         shared.reads.segments().first().map_or(Lsn::NONE, |first| first.header.base_lsn);
@@ -217,9 +220,11 @@ fn check_not_torn(live: &LiveTable, shared: &LogShared, id: &str) -> Result<(), 
     }
 }
 
-/// Checks that one append can end a transaction.
+/// Checks that the markers and offset commits that end a transaction, `end_bytes` in all, fit into
+/// one append.
 fn check_end_fits(shared: &LogShared, id: &str, end_bytes: u64) -> Result<(), StreamError> {
-    // The rest is for the operations on the id, and for a leader with shorter segments.
+    // They may take a quarter of an append. The rest is for the operations on the transactional id,
+    // and for a later leader with shorter segments.
     let bytes_max = shared.config.stream_payload_bytes_max() as u64 / 4;
     if end_bytes > bytes_max {
         let text = format!(
@@ -230,7 +235,8 @@ fn check_end_fits(shared: &LogShared, id: &str, end_bytes: u64) -> Result<(), St
     Ok(())
 }
 
-/// Checks that the log drops no last values of the stream `name`, which has no retention itself.
+/// Refuses to let the stream `name` keep the last record of each key for ever if the log has a
+/// retention limit, which would drop those records.
 fn check_no_retention(live: &LiveTable, shared: &LogShared, name: &str) -> Result<(), StreamError> {
     // A server applies the limits in the list of logs only some time after its start.
     let entry = live

@@ -1,4 +1,7 @@
 //! The methods of [`StreamAppend`] for records with envelopes, commands, fencing and options.
+//!
+//! A "whole" record has an envelope, with its key, headers and timestamp, besides its body. A
+//! command is a record that also trims its stream or sets its fencing token.
 
 use std::borrow::Cow;
 

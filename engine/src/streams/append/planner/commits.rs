@@ -1,5 +1,8 @@
 //! Plans the commits of consumer positions.
 //!
+//! An offset that is sent in a Kafka transaction is pending: it becomes the consumer's position
+//! only if that transaction commits. A share is what one transaction has in one stream.
+//!
 //! Invariant SUPERSEDING-1. Of the offsets of a consumer that are committed, the one that was sent
 //! last wins. Test: `the_offset_that_was_sent_last_wins` in tests/streams/transactions.
 
@@ -108,6 +111,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
 
     /// Voids the pending offsets of `consumer` that were sent before its new position `next`.
     /// `committing` is the key of the transaction that has that position, if any (SUPERSEDING-1).
+    /// The key is the id of the stream that stands for its transactional id.
     pub(super) fn supersede_offsets(
         &mut self,
         stream: &Stream,

@@ -1,7 +1,8 @@
 //! Plans the records and offsets that join an open transaction.
 //!
-//! What a transaction has in one stream is its [`Share`]. The end of the transaction appends
-//! records for each share, so their length (`end_bytes`) is counted as the shares grow.
+//! What a transaction has in one stream, records and consumer offsets, is its [`Share`]. Ending the
+//! transaction appends a marker record and the commits of the offsets for each share. Their length
+//! (`end_bytes`) is counted as the shares grow.
 //!
 //! Invariants, with tests in tests/streams/transactions
 //!  STAGING-1. They are stored only while their id has an open transaction in their epoch, and the
@@ -19,9 +20,10 @@ use crate::streams::table::{SHARE_BYTES, Share, Stream, StreamTable};
 const STREAMS_PER_TRANSACTION_MAX: usize = 10_000;
 const TRANSACTIONS_PER_STREAM_MAX: usize = 10_000;
 const OFFSETS_PER_STREAM_MAX: usize = 1000;
-/// For their names and metadata. A commit may exceed the limits for consumers by this much.
+/// The limit for the consumer names and the metadata of a stream's pending offsets. Committing them
+/// may exceed the limits for consumers by this much.
 const OFFSET_BYTES_PER_STREAM_MAX: usize = 256 << 10;
-/// For the shares of all open transactions.
+/// The limit for the total size of the shares of all open transactions.
 const SHARE_BYTES_MAX: u64 = 32 << 20;
 
 /// The transaction of an append, with the parts that are planned so far.
@@ -93,6 +95,8 @@ impl<'a> Staging<'a> {
         Err(TransactionFault::Limit(text).of(self.id))
     }
 
+    /// Checks the limits for the pending offsets of a stream, if this transaction had `share` in
+    /// it.
     fn check_offsets(&self, stream: &Stream, share: &Share) -> Result<(), StreamError> {
         let others = stream.shares().iter().filter(|(key, _)| *key != self.key);
         let mut count = 0;
@@ -140,6 +144,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         Ok(())
     }
 
+    /// Adds a consumer offset to the transaction, unless that would change nothing.
     pub(super) fn stage_offset(
         &mut self,
         name: &str,
@@ -149,7 +154,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let id = staging.id;
         let stream = self.table.find(name)?;
         let mut share = stream.shares().get(staging.key).cloned().unwrap_or_default();
-        // Beside the offset of another transaction, a repetition changes which one is the last.
+        // A repeated offset is left out, unless another transaction has an offset for the same
+        // consumer: then it matters which one was sent last (SUPERSEDING-1).
         let rivals = stream.shares().offsets().filter(|other| other.consumer == offset.consumer);
         if share.offsets.contains(&offset) && rivals.count() == 1 {
             return Ok(());

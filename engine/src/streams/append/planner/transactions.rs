@@ -4,6 +4,10 @@
 //! A marker is the record that ends a transaction in one stream. "The fence" is an operation that
 //! fences all earlier producers after the log may have lost its end (`replica_streams::fencing`).
 //!
+//! The owner of an id is the producer instance that may use it. A timeline is the history of the
+//! log since its last restore or rollback. Each id has a stream without records, whose stream id is
+//! the `key` of its transactions.
+//!
 //! Invariants, with tests in tests/streams/transactions
 //!  ENDING-1. One append has the outcome, the commits of the offsets, and the markers.
 //!  ENDING-2. An abort that the producer has not requested raises the epoch in the same append.
@@ -59,6 +63,7 @@ pub(super) fn owned_by<'t>(
     Err(fault.of(id))
 }
 
+/// The error for a request about a transactional id that shares its append with anything else.
 pub(super) fn not_alone() -> StreamError {
     StreamError::setting("transaction", "a request about an id must be the whole append")
 }
@@ -192,6 +197,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         Ok(())
     }
 
+    /// Begins a transaction. If one is open, only records that a later connection now adds to it
+    /// (ENDING-3).
     fn begin(
         &mut self,
         id: &str,
@@ -213,6 +220,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         Ok(())
     }
 
+    /// Commits or aborts the open transaction for its producer. A retry adds nothing.
     fn end(
         &mut self,
         id: &str,
@@ -236,6 +244,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         }
     }
 
+    /// Aborts the transaction that began at `first_lsn` without its producer's request, and so
+    /// raises the epoch (ENDING-2).
     fn abort(&mut self, id: &str, first_lsn: Lsn) -> Result<(), StreamError> {
         let state = self.table.transactional_id(id).map(|(_, state)| state);
         let Some(state) = state.filter(|state| state.is_open() && state.since_lsn == first_lsn)
@@ -246,7 +256,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         owner.previous = Some(owner.current);
         owner.current.epoch = owner.current.epoch.saturating_add(1);
         if self.table.is_restored(state) {
-            // The abort moves the id past the fence.
+            // The abort makes the id newer than the fence, which then no longer applies to it. A
+            // timeline that no log has keeps the owner fenced.
             LOST_TIMELINE.clone_into(&mut owner.timeline);
         }
         self.replace_owner(id, owner)
