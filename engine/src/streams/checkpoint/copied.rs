@@ -3,6 +3,8 @@
 //!
 //! A "transfer" is a checkpoint that was received, and is not installed yet.
 //!
+//! The horizon is the checkpoint by which compaction has decided which records are dead.
+//!
 //! Invariant COPIED-1. The superblock says that the log has streams before it refers to a transfer
 //! with their table. Test: `a_snapshot_raises_the_level_before_it_is_installed`.
 
@@ -45,7 +47,8 @@ impl ReplicaStreams {
         if table.is_some() {
             ReplicaStreams::switch_on(replica)?;
         }
-        // Only a checkpoint with compaction can be the horizon of the batches that follow.
+        // If compaction was off at this checkpoint, it cannot serve as the horizon of compacted
+        // batches that follow. `uncompacted_lsn` records that.
         let is_compaction_on = table.is_some_and(|table| table.erase_lsn().is_some());
         let uncompacted_lsn = if is_compaction_on { Lsn::NONE } else { state_lsn };
         let compaction = CompactionState { uncompacted_lsn, ..CompactionState::default() };

@@ -23,7 +23,8 @@ impl ReplicaStreams {
     ) -> Option<WantedCheckpoint> {
         let shared = replica.log().shared();
         let lsn_min = shared.later_checkpoints.wanted_lsn(shared, leader_commit_lsn)?;
-        // A deposed leader may still send other records than those of a newer checkpoint.
+        // Ask for no checkpoint beyond the leader's commit LSN. If that leader is deposed, it may
+        // still send records that contradict a newer checkpoint.
         Some(WantedCheckpoint { lsn_min, lsn_max: leader_commit_lsn, must_be_horizon: false })
     }
 

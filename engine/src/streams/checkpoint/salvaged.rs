@@ -41,6 +41,7 @@ impl SalvagedTable {
         self.table.end_lsn()
     }
 
+    /// Applies the records of an intact batch that the table does not have yet.
     pub(crate) fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), StreamError> {
         if self.end_lsn() < header.end_lsn() {
             apply_batch_up_to(&mut self.table, header, batch, Lsn::MAX)?;
@@ -49,6 +50,7 @@ impl SalvagedTable {
         Ok(())
     }
 
+    /// Moves the table past records that cannot be read, and notes them as lost.
     pub(crate) fn add_loss(&mut self, lost: &LsnRange) {
         if self.end_lsn() < lost.end {
             self.table.apply_loss(lost.start.max(self.end_lsn())..lost.end);
@@ -56,6 +58,7 @@ impl SalvagedTable {
         }
     }
 
+    /// A copy of the stream with this name, as far as the replay has come.
     pub(crate) fn stream(&self, name: &str) -> Result<SalvagedStream, StreamError> {
         Ok(SalvagedStream { stream: self.table.find(name)?.clone() })
     }

@@ -13,8 +13,9 @@ use crate::{Epoch, Lsn};
 
 /// The number of streams that are encoded each time the table is locked.
 const STREAMS_PER_CHUNK: u32 = 1024;
-/// A stream with a thousand producers or consumers is long. Appends wait for the lock, and a leader
-/// that waits for a few hundred milliseconds is replaced.
+/// The lock is also released after this many bytes, because a stream with a thousand producers or
+/// consumers has a long encoding. Appends wait for the lock, and a leader that waits for a few
+/// hundred milliseconds is replaced.
 const CHUNK_BYTES_MAX: usize = 128 << 10;
 /// A clean close may leave records to replay if the checkpoint before them is this many times as
 /// large, so that loading it takes most of the next open.
