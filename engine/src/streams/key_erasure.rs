@@ -5,6 +5,9 @@
 //! the stream, and then what its branches inherit, because a hole hides a record only in the
 //! source. The caller keeps the search between its steps, so that any leader can take the next one.
 //!
+//! A hole is a range of sequence numbers that readers skip. A branch is a stream that begins with
+//! records of another one, its source. The timeline of a log changes with each restore or rollback.
+//!
 //! Invariants, with tests in tests/horizon/erased_keys.rs
 //!  KEY-ERASURE-1. The oldest records go first, so an interruption brings no earlier value back.
 //!     Test: `an_interrupted_removal_leaves_the_newest_records`.
@@ -169,7 +172,8 @@ impl KeySearch {
         })
     }
 
-    /// A command that only takes an offset, because the newest record cannot become a hole.
+    /// An append of one record without any effect. It is needed if the newest record of the stream
+    /// has the key, because the newest record cannot become a hole.
     pub fn marker(&self) -> StreamAppend<'_> {
         // The stream may require a timestamp. The lowest one leaves its stream time as it is.
         let marker = StreamAppend::to(&self.stream).command(Command::Trim(0), Some(0));
@@ -202,7 +206,8 @@ impl KeySearch {
         Ok(KeyStep::Next(next))
     }
 
-    /// Fails if the offsets of earlier steps now belong to other records.
+    /// In the first step, ties the search to this stream and timeline. Later, fails if either has
+    /// changed, because the offsets of earlier steps would then belong to other records.
     fn bind_to(&mut self, replica: &ReplicaStreams, stream: &Stream) -> Result<(), StreamError> {
         let timeline = timeline_of(replica.log.shared());
         if *self.stream_id.get_or_insert(stream.id) != stream.id
@@ -214,6 +219,8 @@ impl KeySearch {
         Ok(())
     }
 
+    /// One step of the second search: reads on, and returns the removal of the records with the
+    /// key.
     fn remove(mut self, replica: &ReplicaStreams, key: &[u8]) -> Result<KeyStep, StreamError> {
         let Some(mut removal) = Removal::for_erasure(replica, &self.stream)? else {
             return Ok(KeyStep::Next(self));
@@ -279,7 +286,8 @@ impl KeySearch {
         Ok(())
     }
 
-    /// A removal stops at the stable end. Fails when it is there, and a later record has the key.
+    /// Where a removal has to stop: at the first record in an open transaction (the stable end) at
+    /// the latest. Fails if the search has arrived there, and a later record has the key.
     fn removable_end(&self, stream: &Stream) -> Result<u64, StreamError> {
         let stable_end = stream.stable_end();
         if stable_end <= self.next_sequence && self.next_sequence < self.end_sequence {
@@ -293,6 +301,7 @@ impl KeySearch {
         Ok(self.end_sequence.min(stable_end))
     }
 
+    /// Restarts the position, to read the branches from this id on.
     fn turn_to_branch(&mut self, branch_id: Lsn) {
         self.branch_id = Some(branch_id);
         self.next_sequence = self.first_sequence;

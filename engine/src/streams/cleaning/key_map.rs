@@ -1,5 +1,8 @@
 //! Maps keys to the sequence numbers of their last records. Performs no I/O.
 //!
+//! The cleaner reads a stream twice. The first read inserts each key, and the second one visits
+//! each record, to learn whether a later one has the same key.
+//!
 //! Invariant KEYMAP-1. A key is known by 128 bits of a hash with a secret, so no writer can prepare
 //! a key that supersedes another one. Test: `no_key_can_be_prepared_to_match_another`.
 //!
@@ -9,8 +12,8 @@ use std::fmt;
 
 use crate::format::bytes::to_u64;
 
-/// The two halves of a hash, and the sequence number plus 1. All zeros if the slot is free. With
-/// such an array, the system supplies only the pages that are used.
+/// The two halves of a hash, and the sequence number plus 1. A free slot is all zeros, so the
+/// operating system supplies memory only for the pages that are used.
 type Slot = [u64; 3];
 
 /// A hash table with linear probing.

@@ -5,6 +5,9 @@
 //! cannot bring a deleted key back. `schedule` picks a stream. A `pass` reads it twice (`reader`),
 //! with a `key_map`. `removal` checks the result, and proposes its operations one by one.
 //!
+//! A hole is a range of sequence numbers whose records were removed. The table of streams stores
+//! all holes.
+//!
 //! Crash: a pass is not resumed. Each prefix of its operations leaves every key its last value.
 //! Bounds: 30 MiB for the map, 20 MiB for the ranges to remove, and one batch. After the reads, up
 //! to 60 MiB for a second version of the holes take the place of the map.
@@ -109,9 +112,10 @@ struct Running {
     pass: Option<Pass>,
     /// The time in steps, and in pauses for the rate.
     spent_ms: u64,
-    /// When the current window of the rate begins.
+    /// The start of the period over which the read rate is measured. If it is in the future, the
+    /// pass pauses until then.
     window_ms: u64,
-    /// What the pass had read before that window.
+    /// The bytes that the pass had read before that window, which the rate limit has accounted for.
     paced_bytes: u64,
 }
 
@@ -179,7 +183,8 @@ impl Cleaner {
         self.finish(streams, Outcome::Failed { reason: reason.to_string(), is_lasting });
     }
 
-    /// Whether the last pass over this stream has left records for lack of memory.
+    /// Whether the last pass over this stream has reached a memory limit, and so has left work for
+    /// another pass.
     pub(super) fn is_unfinished(&self, id: Lsn) -> bool {
         self.schedule.unfinished.contains(&id)
     }

@@ -3,7 +3,11 @@
 //!
 //! The first read takes the records that no pass has seen and that are older than `lag_seconds`,
 //! and maps each key to its last record. The second read begins at the start of the stream, and
-//! collects what the map supersedes. `Stream::cleaned` and `Stream::dated` store the progress.
+//! collects what the map supersedes. Removed records leave holes in the sequence numbers.
+//!
+//! `Stream::cleaned` stores where the next first read begins. `Stream::dated` stores when the timer
+//! for the kept tombstones has started, and which ones it covers. The stable end of a stream is its
+//! first record in an open transaction, or else its end.
 //!
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  PASS-1. The new `cleaned` follows the last record that was mapped.
@@ -50,6 +54,7 @@ pub(super) struct Pass {
     removal: Removal,
     reader: PassReader,
     map: KeyMap,
+    /// Tells whether a record of the log is older than some number of seconds.
     ages: Ages,
     lag_seconds: u64,
     /// The first read has covered the records before this one.
@@ -75,7 +80,8 @@ pub(super) fn first_new(stream: &Stream) -> u64 {
 }
 
 impl Pass {
-    /// `None` if the stream does not have the option, or its last change is not committed.
+    /// Starts a pass over the stream `id`. `None` if it lacks the option `keys`, or its last change
+    /// is not committed.
     pub(super) fn begin(
         streams: &ReplicaStreams,
         id: Lsn,
@@ -158,7 +164,8 @@ impl Pass {
         Ok(CleaningStep::Worked)
     }
 
-    /// Returns false if the first read ends before this record.
+    /// Enters a record of the first read into the map. Returns false if that read ends before this
+    /// record, because it is too young or the map is full.
     fn map_record(
         &mut self,
         streams: &ReplicaStreams,
@@ -187,6 +194,7 @@ impl Pass {
         CleaningStep::Worked
     }
 
+    /// Decides whether a record of the second read is kept or removed.
     fn collect(&mut self, record: &StreamRecord) -> Result<(), StreamError> {
         let sequence = record.sequence;
         let envelope = record.record.envelope();
@@ -215,18 +223,22 @@ impl Pass {
         } else if is_superseded || (is_expired && !is_newest) {
             self.removal.remove(record);
         } else {
-            // The newest record always stays. If it were dated again, an idle stream would be due
-            // for ever. The pass after the next append dates it.
+            // The newest record stays even if it is an expired tombstone. It must not restart the
+            // timer, or an idle stream would be due for ever. The pass after the next append
+            // restarts it.
             self.has_kept_tombstone |= envelope.is_tombstone() && !is_expired;
             self.removal.keep(sequence);
         }
         Ok(())
     }
 
+    /// Whether the ranges to remove have reached their memory limit (PASS-5).
     fn has_full_ranges(&self) -> bool {
         self.removal.collected_bytes() > to_u64(self.limits.range_bytes_max)
     }
 
+    /// Checks the result of the second read (PASS-2, PASS-4), and sets the progress that the last
+    /// operation of the pass stores.
     fn end_collecting(&mut self, streams: &ReplicaStreams) -> Result<CleaningStep, StreamError> {
         if !self.map.has_found_all_from(self.trimmed_end) {
             return Err(inconsistency("the second read has missed the last record of a key"));

@@ -1,6 +1,9 @@
 //! Reads the records of a stream for a pass of the cleaner, and finds out why any record is
 //! missing.
 //!
+//! A hole is a range of sequence numbers whose records were removed by key or aborted. A loss is
+//! what a repair has discarded; an operator has to accept it.
+//!
 //! Invariant PASS-READER-1. A pass skips only holes, committed trims and accepted losses. Another
 //! replica or a backup may still have any other record, which would outlive its tombstone.
 //! Tests: `a_pass_first_trims_what_the_log_has_dropped`, `a_pass_waits_for_a_trim_in_flight`.
@@ -113,7 +116,9 @@ impl PassReader {
         Ok(item.unwrap_or_else(|| Item::Lost(self.skip_to(end))))
     }
 
-    /// `None` unless a trim or the log's retention has passed the reader.
+    /// Handles records that are missing at the start of the stream. Skips those of a committed
+    /// trim, waits for an uncommitted one, and proposes a trim for those that the log's retention
+    /// has dropped. `None` if the stream still begins at or before the reader's position.
     fn cross_front(
         &mut self,
         streams: &ReplicaStreams,
@@ -147,7 +152,8 @@ impl PassReader {
         Ok(Some(Item::Blocked(CleaningStep::Submit(trim.due()))))
     }
 
-    /// The next record that the log has. A wrong index must not make a record count as lost.
+    /// The sequence number of the next unread record, found by scanning the log without the index.
+    /// A wrong index must not make a record count as lost.
     fn find_in_log(
         &self,
         streams: &ReplicaStreams,

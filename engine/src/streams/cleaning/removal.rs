@@ -2,6 +2,9 @@
 //! `remove` operations. It collects their sequence numbers as ranges, checks the encoded ranges,
 //! and then proposes the operations: it hands them to the caller to append, one at a time.
 //!
+//! Removed sequence numbers become holes of the stream. The revision of a stream is an LSN that
+//! rises with each removal by key, and when its option `keys` changes.
+//!
 //! Invariants
 //!  REMOVAL-1. Nothing is proposed unless the encoded ranges leave exactly the records that were
 //!     kept. Test: `wrong_ranges_are_never_proposed`.
@@ -73,6 +76,7 @@ enum Stage {
 #[derive(Debug)]
 pub(in crate::streams) struct Removal {
     stream: Stream,
+    /// What must not change while the removal runs: the leader, the stream and its revision.
     expected: Expected,
     ranges_per_operation: usize,
     stage: Stage,
@@ -83,7 +87,9 @@ pub(in crate::streams) struct Removal {
     /// equal that of all reported records (REMOVAL-1).
     accounted: Fingerprint,
     collected: HolesBuilder,
+    /// The sequence numbers to remove, once collecting has ended.
     ranges: Holes,
+    /// The total length of the records to remove.
     bytes: u64,
     /// Where the next operation to check or to propose begins.
     cursor: u64,
@@ -147,6 +153,7 @@ impl Removal {
         &self.expected
     }
 
+    /// Reports that the record with this sequence number stays.
     pub(in crate::streams) fn keep(&mut self, sequence: u64) {
         self.reported_end = sequence + 1;
         self.first_kept.get_or_insert(sequence);
@@ -163,6 +170,7 @@ impl Removal {
         }
     }
 
+    /// Reports that this record is to be removed.
     pub(in crate::streams) fn remove(&mut self, record: &StreamRecord) {
         self.reported_end = record.sequence + 1;
         self.collected.push(record.sequence..self.reported_end);
@@ -212,7 +220,8 @@ impl Removal {
         Ok(CleaningStep::Submit(proposal.due()))
     }
 
-    /// `None` if the stream is as expected, and all proposed operations are committed.
+    /// What the caller must do before the removal goes on: submit the last proposal, wait for its
+    /// commit, or give up. `None` if the stream is as expected, and all proposals are committed.
     pub(super) fn obstacle(&mut self, streams: &ReplicaStreams) -> Option<CleaningStep> {
         let mut live = streams.streams.lock();
         // If this replica still leads afterwards, the committed records are its own.
@@ -279,13 +288,15 @@ impl Removal {
         remove
     }
 
+    /// Estimates the length of the removed records before `sequence`, as if all were equally long.
     fn bytes_before(&self, sequence: u64) -> u64 {
         let records = u128::from(self.ranges.count_in(&(0..sequence)));
         let bytes = u128::from(self.bytes) * records / u128::from(self.ranges.count().max(1));
         u64::try_from(bytes).unwrap_or(self.bytes)
     }
 
-    /// The start of the batch with the first kept record. Without it, segments only stay longer.
+    /// The start of the batch with the first kept record. `None` if the lookup fails, which only
+    /// keeps old segments for longer.
     fn first_kept_lsn(&self, streams: &ReplicaStreams) -> Option<Lsn> {
         let stream = &self.stream;
         let sequence = stream.holes().next_kept(self.first_kept.unwrap_or(self.reported_end));

@@ -133,6 +133,7 @@ struct Candidate {
     options: KeyOptions,
     /// The sequence number of the first record that no pass has seen.
     first_new: u64,
+    /// The first record in an open transaction, or else the end of the stream. A pass stops there.
     stable_end: u64,
     /// The records that earlier passes have kept.
     kept_records: u64,
@@ -140,6 +141,7 @@ struct Candidate {
     last_lsn: Lsn,
     /// The LSN of the last pass, or else of the stream's creation.
     cleaned_lsn: Lsn,
+    /// The LSN at which the timer for the stream's kept tombstones has started, if it runs.
     dated_lsn: Option<Lsn>,
 }
 
@@ -244,7 +246,7 @@ impl Schedule {
         self.doubled.next_ms.min(self.daily.next_ms)
     }
 
-    /// TURNS-5.
+    /// Makes both rounds due at once if the disk has just become full (TURNS-5).
     pub(super) fn end_pauses_if_full(&mut self, streams: &ReplicaStreams) {
         let is_full = is_disk_full(streams);
         if is_full && !self.was_disk_full {
@@ -323,7 +325,8 @@ impl Schedule {
                     round.has_more_than(streams, &candidate, count)
                 }
             };
-            // The pass meets the error too, and reports it.
+            // After an error the stream counts as due: its pass meets the same error, and reports
+            // it.
             if is_due.unwrap_or(true) {
                 round.due_since_ms.get_or_insert(now_ms);
                 return Some(Turn { id, urgency });
@@ -332,7 +335,7 @@ impl Schedule {
         None
     }
 
-    /// Larger streams wait for a later round (TURNS-4).
+    /// The size of the largest stream that gets a pass now. It doubles with each round (TURNS-4).
     fn stream_bytes_max(&self, streams: &ReplicaStreams) -> u64 {
         let rate = match streams.log.shared().config.scrub_bytes_per_second {
             0 => UNLIMITED_BYTES_PER_SECOND,
@@ -385,7 +388,8 @@ impl Schedule {
         }
     }
 
-    /// No round is complete while a stream waits for its retry.
+    /// Reports the end of a round to the jobs of the log, as a failure while any stream waits for
+    /// its retry. Also forgets the streams that no longer have compaction by key.
     fn report_round(&mut self, streams: &ReplicaStreams) {
         let is_keyed = |id: &Lsn| streams.streams.with_table(|table| table.is_keyed(*id));
         self.unfinished.retain(is_keyed);
