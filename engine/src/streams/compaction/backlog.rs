@@ -1,4 +1,7 @@
 //! Counts the segments that wait for compaction, and notices when their number grows.
+//!
+//! A round compacts the segments before one checkpoint. A segment waits for a later round once it
+//! is older than the undo window, the time for which a deletion can be undone.
 
 use super::Compactor;
 use super::round::Round;
@@ -43,7 +46,8 @@ impl Compactor {
         }
     }
 
-    /// The number of the first segment that a checkpoint at `lsn` cannot judge.
+    /// The number of the first segment that is unsealed or ends after `lsn`. A checkpoint at `lsn`
+    /// cannot tell which of its records are dead.
     fn first_segment_beyond(&self, lsn: Lsn) -> u64 {
         let segments = &self.shared.reads.segments();
         let first = segments.first_after(|one| one.is_sealed() && one.extent().end_lsn <= lsn);

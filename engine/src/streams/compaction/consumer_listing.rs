@@ -1,9 +1,10 @@
-//! Caches the position of the slowest consumer that has a file, for one round of compaction.
-//! Listing these files takes time in proportion to the number of segments, because it reads the
-//! whole directory.
+//! Caches the position of the slowest consumer for one round of compaction, among those that store
+//! their position in a file. Listing these files reads the whole directory, so it takes time in
+//! proportion to the number of segments.
 //!
-//! A consumer that appears or moves back is noticed by the next listing. Reading a segment harms
-//! no consumer, so only a rewrite needs a new one (COMPACTION-3).
+//! A consumer that appears or moves back is noticed only by the next listing. That is harmless
+//! while the round only reads a segment, so it lists them again only before a rewrite
+//! (COMPACTION-3).
 
 use std::io;
 

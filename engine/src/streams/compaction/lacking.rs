@@ -4,6 +4,9 @@
 //! The table of streams has only a lower bound for the LSN of a stream's oldest record. So the
 //! search reads the first batches, until it has met each stream that may begin before them.
 //!
+//! A branch begins with records of other streams. So a stream consists of extents: ranges of its
+//! records that were all appended under one stream id.
+//!
 //! Bounds: a copy of those streams, and [`SCAN_BYTES_MAX`] of batches. Beyond that, the counts are
 //! upper bounds.
 
@@ -103,8 +106,9 @@ impl LackingSearch {
         }
     }
 
-    /// Takes the content of a checkpoint at or after the first LSN, in the place of all batches
-    /// after that checkpoint.
+    /// Ends the search with the content of a checkpoint at or after the first LSN, instead of
+    /// reading the batches after it. A stream that no batch has had so far lacks all records up to
+    /// its end in that checkpoint.
     ///
     /// # Errors
     /// As for [`LackingSearch::is_needed`].
@@ -127,6 +131,7 @@ impl LackingSearch {
         lacking.filter(|lacking| lacking.records > 0).collect()
     }
 
+    /// Counts the missing records at the start of a stream, up to the first one that is present.
     fn describe(&self, stream: &Stream) -> LackingStream {
         let mut end_sequence = stream.first_sequence;
         let mut is_exact = true;

@@ -6,6 +6,10 @@
 //!
 //! The log lacks the records to check that checkpoint. It is trusted like that of a snapshot.
 //!
+//! The horizon is the checkpoint by which compaction removes records. While a replica has a
+//! rollback limit, it can still go back to its own checkpoints, and so removes nothing
+//! (`log::catching_up`).
+//!
 //! Invariants
 //!  LATER-1. The replica keeps its own state until a segment is worth rewriting. Test:
 //!      `a_later_checkpoint_without_deletions_changes_nothing`.
@@ -45,7 +49,8 @@ pub(super) struct LaterRound {
 }
 
 impl Compactor {
-    /// What a later checkpoint allows to compact now.
+    /// The later checkpoint, and the segments that it may compact now. `None` if there is no usable
+    /// one, or compaction is not allowed at present.
     fn possible_later_round(&self) -> Option<LaterRound> {
         let shared = &*self.shared;
         let checkpoint = shared.later_checkpoints.usable(shared)?;
@@ -80,7 +85,8 @@ impl Compactor {
         let Some(content) = &later.checkpoint.content else { return Ok(false) };
         let done = work.later_done;
         let first_segment = if done.lsn == later.scope.lsn { done.end_segment } else { 0 };
-        // COMPACTION-3. The table of this replica has outdated positions.
+        // Stop at the slowest consumer (COMPACTION-3). Its position comes from the later
+        // checkpoint, because the table of this replica is outdated.
         let end_lsn = self.committed_lsn().min(later.checkpoint.consumed_lsn).min(later.scope.lsn);
         let mut segments = self.segments_within(first_segment, end_lsn);
         if segments.is_empty() {

@@ -3,6 +3,9 @@
 //! A record is *alive* if a stream that is not deleted has its sequence number: as its own record
 //! outside its holes, or through any chain of branches.
 //!
+//! A hole is a range of sequence numbers whose records were removed by key or aborted. A branch is
+//! a stream that begins with records of another one.
+//!
 //! Bounds: those of [`LivingRecords`]. The table of streams is not kept in memory.
 
 use std::io::{self, Read};
@@ -94,7 +97,8 @@ impl LivingStreams {
     }
 }
 
-/// Adds the records of a stream, each under the id of the stream that it was appended to.
+/// Adds the live records of a stream, each under the id of the stream that it was appended to. Its
+/// own records go to `sparse` if it has holes, and all others to `ranges`.
 fn add_ranges(stream: &Stream, ranges: &mut Vec<LiveRange>, sparse: &mut Vec<SparseRange>) {
     let mut first_sequence = stream.first_sequence;
     for extent in stream.extents() {

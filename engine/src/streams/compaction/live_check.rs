@@ -1,6 +1,9 @@
 //! Checks that a log has every record that is alive in a checkpoint. Checksums cannot show that: a
 //! compacted batch that lacks a live record is intact. Performs no I/O on the log.
 //!
+//! A hole is a range of sequence numbers whose records were removed by key or aborted, and so may
+//! be absent. A branch inherits records of another stream, which stay under the id of that origin.
+//!
 //! Bounds: about 100 bytes and the name for each stream that has records. Holes stay packed.
 
 use std::io::{self, Read};
@@ -153,6 +156,8 @@ impl LivingCheck {
         Ok(())
     }
 
+    /// Marks a stored record as seen. The expected records before it that were not seen are
+    /// missing.
     fn add_record(&mut self, origin_id: Lsn, sequence: u64, lsn: Lsn) {
         for list in [&mut self.expected, &mut self.sparse] {
             let index = list.partition_point(|range| {

@@ -7,6 +7,10 @@
 //! `live` reads it, and `log::compressor::compacting` replaces the file of one segment. `surveyed`
 //! remembers the segments that a round need not read.
 //!
+//! A round is routine, or runs for a full disk, or for an erasure: an operator's request to remove
+//! from the files all that was dead at some LSN. `reclaim` is the job that drops the oldest
+//! segments whole, once all their records are dead (`retention::reclaim`).
+//!
 //! Invariants
 //!  COMPACTION-1. Only what is dead in a checkpoint of committed records is removed.
 //!  COMPACTION-2. A deletion can be undone for `undo_seconds`, unless the disk is nearly full, or
@@ -204,6 +208,8 @@ impl Compactor {
         let urgency = (inputs.erase_lsn, inputs.is_disk_full);
         let is_own = work.round.as_ref().is_some_and(|round| round.later.is_none());
         let is_routine = work.round.as_ref().is_some_and(|round| round.purpose == Purpose::Routine);
+        // Drop a routine round if an erasure or the fullness of the disk has changed, and a round
+        // by one of this log's own checkpoints while the replica catches up.
         if (is_routine && work.planned_for != urgency)
             || (is_own && self.shared.horizon.is_catching_up())
         {
@@ -256,7 +262,8 @@ impl Compactor {
         {
             return Err(CompactionWait::CatchUp);
         }
-        // The copy is missing after a full disk. A failure is repeated with the next round.
+        // The checkpoint at the horizon is stored twice, but a full disk may have prevented the
+        // copy. If writing it fails, the next round tries again.
         let _ = self.shared.horizon.ensure_both_files(&self.shared);
         let before = self.checkpoint_limits(inputs);
         if let Some(end_lsn) = self.pending_erasure()
@@ -290,6 +297,7 @@ impl Compactor {
         Ok(work.round.is_some())
     }
 
+    /// How new the checkpoint of a round may be at this moment (COMPACTION-1, COMPACTION-2).
     fn checkpoint_limits(&self, inputs: &Inputs) -> CheckpointLimits {
         CheckpointLimits {
             committed_lsn: self.committed_lsn(),

@@ -5,6 +5,10 @@
 //! ones. So the disk holds about twice the live bytes, and reading the segments again costs a
 //! constant share of the appends. It is also due when they reach a quarter of the free space, and
 //! on request. Bytes that were dropped with their segments do not count (`dead_bytes`).
+//!
+//! The horizon is the checkpoint by which records were last removed; no round uses an older one. An
+//! erasure removes all that was dead at its `end_lsn`. An obstacle is the first segment that a
+//! round could not finish, with the reason.
 
 use super::consumer_listing::ConsumerListing;
 use super::dead_bytes::{DeadBytes, Usage};
@@ -167,7 +171,8 @@ impl Compactor {
         Ok(Some(Round::new(Purpose::Routine, read_live()?, segments)))
     }
 
-    /// The LSN up to which a round that has ended has left out no segment and no deletion.
+    /// After a round has ended, the LSN up to which all segments are compacted by a checkpoint that
+    /// reaches it. 0 if the round shows no such LSN.
     pub(super) fn compacted_lsn(&self, history: &History, round: &Round) -> Lsn {
         match (round.purpose, &round.obstacle) {
             (Purpose::Routine, obstacle) => {
@@ -240,8 +245,9 @@ impl Compactor {
             }
             Some(_) => {}
         }
-        // No file has a digest of a new segment that this process does not know. The survey
-        // computes one, so that a segment gets no parity just before it is replaced.
+        // A segment must be known to be intact, which normally takes a scrub. One that this process
+        // has sealed is exempt: no stored digest exists to compare it with. The round computes one
+        // as it reads, so the segment gets no parity just before it is replaced.
         let is_new = number >= self.first_new_segment
             && segment.packed_bytes().is_none()
             && !segment.extent().is_compacted()

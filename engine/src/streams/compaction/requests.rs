@@ -1,5 +1,9 @@
 //! The calls by which the owner of a log tells the [`Compactor`] what it needs to know, asks it for
 //! a round, or runs it in the calling thread.
+//!
+//! An erasure, or a request for a round, makes compaction ignore the undo window: the time for
+//! which a deletion can be undone. `reclaim` is the job that drops the oldest segments whole
+//! (`retention::reclaim`). Routine rounds yield to it, that is, they wait while it has work.
 
 use std::sync::atomic::Ordering;
 

@@ -1,6 +1,10 @@
 //! One round of compaction: goes through the segments before a checkpoint, and rewrites those that
 //! gain enough. Each step reads or rewrites one segment.
 //!
+//! The horizon is the checkpoint by which records may be removed; the log cannot be rolled back
+//! before it. A segment is surveyed if a round has found too little in it to remove. Routine rounds
+//! skip it until one of a sample of its records, the watched ones, dies (`surveyed`).
+//!
 //! Invariants
 //!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.
 //!      Only a checkpoint that is ahead of the log cannot be checked (`later`).
@@ -64,6 +68,7 @@ pub(super) struct Round {
     unread: VecDeque<Arc<Segment>>,
     /// The segments to rewrite. The last one is next.
     chosen: Vec<(Estimate, Arc<Segment>)>,
+    /// The check of the checkpoint while it runs (ROUND-1).
     check: Option<TableCheck>,
     /// Set if the checkpoint is ahead of the log.
     pub(super) later: Option<LaterRound>,
@@ -98,7 +103,8 @@ impl Round {
         }
     }
 
-    /// Whether the index is worth purging after this round. A purge reads the index.
+    /// Whether to remove the entries of dead records from the index of streams after this round.
+    /// That reads the index, so it is skipped after a routine round that has rewritten nothing.
     pub(super) fn needs_purge(&self) -> bool {
         self.has_rewritten || self.purpose != Purpose::Routine
     }
@@ -107,7 +113,7 @@ impl Round {
         self.live.records.horizon_lsn()
     }
 
-    /// Stops a round that was planned wrongly, before its first step.
+    /// Panics if the round was planned wrongly. Call it before the first step.
     pub(super) fn assert_within(&self, limits: CheckpointLimits) {
         let lsn = self.checkpoint_lsn();
         assert!(lsn <= limits.committed_lsn, "COMPACTION-1: checkpoint {lsn} is not committed");
@@ -247,6 +253,7 @@ impl Round {
         Ok(())
     }
 
+    /// Replaces the file of a segment by one with only its live records, or else notes an obstacle.
     fn rewrite(&mut self, compactor: &Compactor, segment: &Arc<Segment>, estimate: Estimate) {
         let shared = &*compactor.shared;
         // A consumer may have appeared or moved back since the last listing.
@@ -313,6 +320,7 @@ fn is_too_short_to_gain(segment: &Segment) -> bool {
     routine_bytes_max(segment.file_bytes()) < EMPTY_FILE_BYTES
 }
 
+/// Adds one rewritten segment to the totals in the status.
 fn count(status: &mut CompactionStatus, old_bytes: u64, new_bytes: u64) {
     status.segments_compacted += 1;
     status.written_bytes += new_bytes;

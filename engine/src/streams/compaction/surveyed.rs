@@ -99,7 +99,8 @@ impl SurveyedSegments {
     }
 }
 
-/// Uses only what is known after an open without reading the segment.
+/// A hash that changes when the file of a segment does. It uses only what is known after an open
+/// without reading the segment.
 fn fingerprint(segment: &Segment) -> u32 {
     let extent = segment.extent();
     let mut hasher = crc32fast::Hasher::new();
