@@ -44,7 +44,7 @@ impl Index {
     /// Advances the index to `lsn`, and leaves a blank.
     pub(in crate::streams) fn skip_to(&mut self, lsn: Lsn, cause: BlankCause) {
         self.seal();
-        // RECENT-1.
+        // The entries in memory must have no gap (RECENT-1), so those before the blank go.
         self.recent = Recent::default();
         self.add_blank(Blank { lsns: self.end.lsn..lsn, cause });
         self.end = LogPosition { lsn, ..LogPosition::START };
@@ -78,7 +78,8 @@ impl Index {
         true
     }
 
-    /// Takes over the files and blanks of `rebuilt`, a sealed index that begins at `start_lsn`.
+    /// Replaces a blank, or a part of it, with the files and blanks of `rebuilt`: a separate index
+    /// of the log from `start_lsn` on, all of whose entries are in files.
     pub(in crate::streams) fn fill_blank(
         &mut self,
         disk: &dyn Disk,
@@ -107,7 +108,8 @@ impl Index {
             self.add_blank(blank);
         }
 
-        // The gap of a compacted batch can reach past the blank, and cover later files.
+        // A compacted batch also covers the removed batches after it. So the rebuilt range can
+        // reach past the blank, and replace later files.
         let start = self.files.partition_point(|file| file.start_lsn < lsns.start);
         let end = self.files.partition_point(|file| file.end.lsn <= lsns.end).max(start);
         let covered = self.files.splice(start..end, rebuilt.files);

@@ -3,6 +3,9 @@
 //! A stream has one entry for each of its runs in a batch, which are consecutive records of that
 //! stream. Adjacent runs count as one.
 //!
+//! The place of a run is the range of its bytes in the batch. With it, a reader fetches and
+//! verifies only the run. For an "unplaced" run, it reads the whole batch.
+//!
 //! Invariants
 //!  ENTRY-1. The checksum of a run covers all that a reader takes from the entry, and no byte of
 //!     another run. Test: `a_stale_entry_gives_no_wrong_record`.
@@ -210,7 +213,7 @@ fn joined_runs(header: &BatchHeader, runs: &[ProducerRun]) -> Vec<RunEntry> {
     joined
 }
 
-/// Whether no hole lies between these runs of one stream.
+/// Whether the sequence numbers of these runs of one stream follow each other without a gap.
 fn are_consecutive(runs: &[RunEntry]) -> bool {
     runs.windows(2).all(|pair| {
         let end = pair[0].entry.sequence.checked_add(pair[0].run.record_count.into());
@@ -225,6 +228,7 @@ fn place_in(offsets: &[u32], run: RunPlace) -> Option<RunPlace> {
     Some(RunPlace { start, length: end - start, ..run })
 }
 
+/// Whether a stream with this many bytes in a batch should read the whole batch, and not its runs.
 fn fills_batch(header: &BatchHeader, bytes: u64) -> bool {
     bytes >= WHOLE_BATCH_BYTES_MIN && 2 * bytes >= u64::from(header.length)
 }

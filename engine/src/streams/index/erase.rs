@@ -1,5 +1,6 @@
-//! Removes the checksums of dead records from an index file. A checksum would confirm a guess of an
-//! erased record. The entries stay, and their readers read the whole batch.
+//! Removes the checksums of dead records from an index file, as part of an erasure. An entry has a
+//! checksum of the records that it points to, which would confirm a guess of their content. The
+//! entries stay, and their readers read and verify the whole batch instead.
 //!
 //! Crash: leaves the old or the new file, which have the same name.
 
@@ -28,7 +29,8 @@ impl ErasedRecords<'_> {
         file: &Arc<IndexFile>,
     ) -> io::Result<Option<IndexFile>> {
         let file = if file.is_outdated() {
-            // This format has no checksums, but a replacement that failed may have taken the name.
+            // The older format has no checksums. But a failed upgrade may have left a file of the
+            // current format under the same name, so look at what is on the disk.
             match IndexFile::open(disk, &file.name, log_id)? {
                 Some(stored) if stored.is_outdated() => return Ok(None),
                 Some(stored) => Arc::new(stored),
@@ -46,6 +48,7 @@ impl ErasedRecords<'_> {
         IndexFile::write(disk, log_id, file.coverage(), run_entries(batches)).map(Some)
     }
 
+    /// Whether an entry has a checksum that covers a dropped or dead record.
     fn has_checksum_in(&self, batch: &BatchEntry) -> bool {
         let mut sequences = batch.sequence..batch.end_sequence().unwrap_or(u64::MAX);
         let is_dead = |sequence| !self.live.has_record(Lsn::new(batch.stream_id), sequence);

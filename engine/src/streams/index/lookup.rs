@@ -1,6 +1,9 @@
 //! Searches the index for the batches of one stream. The entries in memory are searched while the
 //! index is locked. The files are searched afterwards, and only if the record may be in one.
 //!
+//! A blank is a range of the log for which the index has no entries, for example because its file
+//! was damaged. The index cannot tell which records of a stream lie in it.
+//!
 //! Invariants
 //!  INDEXLOOKUP-1. A reader of new records reads no file. Test: `a_live_reader_reads_no_file`.
 //!
@@ -88,7 +91,8 @@ impl Lookup {
         Ok(matches)
     }
 
-    /// The last file with an entry at or before the record. `None` to begin with the oldest file.
+    /// Bisects the files for the last one with an entry of the stream at or before the queried
+    /// record. `None` to begin with the oldest file.
     fn first_file(&self) -> Result<Option<FirstFile>, BadFile> {
         let key = self.query.key;
         let count = match key {

@@ -1,8 +1,9 @@
 //! The index of streams: which batches hold the records of a stream.
 //!
-//! The index is derived from the batches, and is only a hint: a reader verifies the runs or the
-//! batch that an entry points to. Background work writes the index files into the log's directory.
-//! A missing or damaged file leaves a blank, which is rebuilt from its range of the log.
+//! The index is derived from the batches, and is only a hint: a reader verifies what an entry
+//! points to, which is a whole batch, or the stream's runs of consecutive records in it. Background
+//! work writes the index files into the log's directory. A missing or damaged file leaves a blank:
+//! a range of the log without entries, which is then indexed again.
 //!
 //! As in an LSM tree, new entries are kept in memory in the order of the log, and are written to a
 //! file sorted by stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one level are
@@ -128,6 +129,7 @@ pub(super) struct Index {
     recent_bytes: u64,
     /// The length of the batches from `recent_lsn` on.
     recent_batch_bytes: u64,
+    /// The bytes of the stream records in each range of the log.
     pub(super) tallies: Tallies,
     /// The end of the batches that the index covers.
     end: LogPosition,
@@ -234,7 +236,8 @@ impl Index {
         bytes: u64,
     ) {
         if header.is_compacted() && header.base_lsn < self.end.lsn {
-            // The index ends in the gap of this batch, and so has its records.
+            // A compacted batch also covers the removed batches after it. The index ends among
+            // those, so it already has the records of this one.
             self.end = LogPosition::after(header);
             return;
         }
@@ -374,7 +377,8 @@ impl Index {
     }
 }
 
-/// Whether files have the same level, no blank between them, and are not too large or outdated.
+/// Whether files have the same level and no blank between them, and are neither too large nor in
+/// the older format.
 fn can_merge(files: &[Arc<IndexFile>]) -> bool {
     let level = files[0].level;
     let entries: u64 = files.iter().map(|file| file.entries).sum();

@@ -1,6 +1,8 @@
 //! Removes the entries of dead records from the index files, after a round of compaction. Otherwise
 //! the index alone would grow with all records that the log has ever had.
 //!
+//! The horizon is the checkpoint by which compaction has decided which records are dead.
+//!
 //! Invariants
 //!  PURGE-1. An entry stays if its batch may have a live record of its stream.
 //!     Test: `the_index_loses_its_dead_entries`.
@@ -88,7 +90,8 @@ impl Purge {
         }))
     }
 
-    /// `next` is the following entry of the file. Only that tells where the records of `entry` end.
+    /// Whether the stream has no live record in the batch of `entry`. `next` is the following entry
+    /// of the file, which tells where the records of `entry` end.
     fn is_dead(&self, entry: &BatchEntry, next: Option<&BatchEntry>) -> bool {
         let end_sequence = match next {
             Some(next) if next.stream_id == entry.stream_id => next.sequence,

@@ -84,6 +84,8 @@ impl Recent {
         self.find_from(self.sealed_count, query)
     }
 
+    /// Searches the entries from position `first` on. A stream may have several entries for one
+    /// batch, one for each run of its records, and the result has all of them.
     fn find_from(&self, first: usize, query: &Query) -> Vec<BatchEntry> {
         let Some(own) = self.positions.get(&query.stream_id.get()) else { return Vec::new() };
         let batches = &self.batches[self.batches.partition_point(|(_, at)| *at < first)..];

@@ -3,6 +3,10 @@
 //! One search covers one *part of the index*: a file, or some of the entries in memory. The caller
 //! searches again where the result ends.
 //!
+//! A run is consecutive records of one stream in a batch, and has one entry. A hole is a range of
+//! sequence numbers whose records were removed by key or aborted. A search skips the runs that lie
+//! in holes; all other records are "kept".
+//!
 //! Invariants
 //!  SEARCH-1. A result has every batch with kept records of the wanted streams from the start of
 //!     the search up to [`Batches::end_lsn`]. Test: `a_prefix_read_equals_a_scan`.
@@ -192,6 +196,8 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Adds the batches of one stream in a file. If it has more than one lookup returns, the search
+    /// ends at the last of those, unless that lies in a hole: then it goes on after the hole.
     fn look_up(&mut self, file: &IndexFile, stream: &WantedStream) -> io::Result<()> {
         let mut key = Key::Lsn(self.start_of(stream));
         let mut searched_sequence = 0;

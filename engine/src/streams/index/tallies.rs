@@ -1,5 +1,8 @@
 //! Counts the bytes of the stream records in each range of the log. The index keeps these counts,
 //! because it sees each batch once.
+//!
+//! A tally is the count for one range. A run is an entry of a batch that labels consecutive records
+//! with their stream or producer; its bytes are overhead, and do not count.
 
 use std::collections::VecDeque;
 
@@ -63,10 +66,10 @@ impl Tallies {
         }
     }
 
-    /// Adds the counts of a rebuilt blank.
+    /// Adds the counts of a range that was indexed again, except where counts already exist.
     pub(super) fn fill_from(&mut self, rebuilt: Tallies) {
         for tally in rebuilt.tallies {
-            // The tallies of a discarded file have stayed.
+            // If the range had a damaged file, the tallies of that file are still here.
             let position = self.tallies.partition_point(|other| other.lsns.end <= tally.lsns.start);
             if self.tallies.get(position).is_none_or(|next| next.lsns.start >= tally.lsns.end) {
                 self.tallies.insert(position, tally);
