@@ -118,7 +118,7 @@ pub struct OptionsChange {
     notes: BTreeMap<String, Option<String>>,
 }
 
-/// The new value of an optional limit. In JSON, `null` removes the limit.
+/// The new value of an option that can be unset. In JSON, `null` unsets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct NewLimit<T>(Option<T>);
 

@@ -1,4 +1,7 @@
 //! The operation that removes records from the middle of a stream. Layout: FORMAT.md, "Holes".
+//!
+//! A hole is a range of sequence numbers whose records are removed. A tombstone is a record that
+//! deletes its key; compaction by key removes it too, after a while.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,8 @@
 //! Says how each operation affects disk space. That decides whether a full disk still accepts it
 //! (FULL-3 in `wal::writer::disk_full`).
+//!
+//! The result is a rank: the higher it is, the more of a full disk's last space the operation may
+//! take. A rank is named after its typical operation, so `Positions` also has removals by key.
 
 use super::Operation;
 use crate::wal::space_use::SpaceUse;

@@ -1,12 +1,17 @@
 //! The steps of a transaction, as the log stores them. Layout: FORMAT.md, "Transactions".
+//!
+//! These are Kafka's transactions. A producer takes over a transactional id (`Init`), begins a
+//! transaction, adds records and consumer offsets, and ends it. A marker is the record that ends a
+//! transaction in one stream.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Lsn;
 use crate::wal::space_use::SpaceUse;
 
-/// Marks, in place of its metadata, a pending offset that a later commit has overtaken. Version
-/// 0.1.4 does not know the mark and commits the offset, so the offset is set to the later position.
+/// A pending offset has this text as its metadata if a later commit has overtaken it, so that it
+/// must not take effect. Version 0.1.4 does not know the text and commits the offset anyway. So
+/// such an offset also gets the position of that later commit.
 const SUPERSEDED: &str = "__cairnlog/superseded";
 
 /// One instance of a transactional producer. A later epoch fences the earlier ones.
@@ -38,7 +43,8 @@ pub(crate) struct Owner {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) previous: Option<ProducerEpoch>,
     pub(crate) timeout_ms: u32,
-    /// The instance is fenced on any other timeline.
+    /// The timeline of the log, which changes with each restore or rollback. The instance is fenced
+    /// on any other one.
     #[serde(rename = "line")]
     pub(crate) timeline: String,
 }

@@ -1,5 +1,9 @@
 //! Picks the records of some generations out of the batches of a backup. Performs no I/O.
 //!
+//! A generation is one of the streams that have had a name, in its last known state (`history`). A
+//! record is absent if the generation has it but the batches do not. Holes, the records that were
+//! removed by key or aborted, are not absent.
+//!
 //! Invariant EXTRACTION-1. Each record that a generation has is either returned, or lies in one of
 //! its absent ranges. Tests: cli/tests/backup/single_streams.rs.
 //!
@@ -47,11 +51,12 @@ struct Extracted<'a> {
     absent: Vec<AbsentRecords>,
 }
 
+/// The ranges of the log so far whose batches were missing, lost or compacted.
 #[derive(Default)]
 struct Interruptions {
     /// Where the newest interruption of each cause ends.
     end_lsns: BTreeMap<UnseenCause, Lsn>,
-    /// The greatest horizon of the compacted batches.
+    /// The LSN of the newest checkpoint by which any batch so far was compacted.
     horizon_lsn: Lsn,
 }
 
@@ -188,6 +193,8 @@ impl Extracted<'_> {
         });
     }
 
+    /// The worst interruption since the last returned record that can explain why the next is
+    /// absent.
     fn cause_of_absence(&self, interruptions: &Interruptions) -> UnseenCause {
         // Compaction by an earlier checkpoint has kept every record of the generation.
         let may_be_compacted = interruptions.horizon_lsn > self.generation.end_lsn;

@@ -111,10 +111,13 @@ pub struct StreamHistory {
     is_watched: Watch,
     /// What the table lacks since its checkpoint, oldest first.
     unseen: Vec<Unseen>,
+    /// The watched streams that were deleted.
     ended: Vec<Generation>,
+    /// The name and the time of each deletion of a watched stream whose creation is unseen.
     unknown_deletions: Vec<(String, u64)>,
     first_content_types: HashMap<Lsn, String>,
     prefix: Option<String>,
+    /// The streams under `prefix` that users have deleted last, whether or not they are watched.
     prefix_deletions: VecDeque<Generation>,
     /// The time of the newest batch, and the first LSN with that time.
     time_ms: u64,
@@ -238,7 +241,8 @@ impl StreamHistory {
         Ok(())
     }
 
-    /// The table ends before the append that has this operation.
+    /// Saves the generation that this deletion ends. A creation ends one too if the table still has
+    /// the name, because its deletion was unseen. The table must end before the operation's append.
     fn note_operation(&mut self, lsn: Lsn, operation: Operation) {
         let (name, fate) = match operation {
             Operation::Delete { stream, .. } => (stream, Fate::Deleted),
@@ -261,7 +265,8 @@ impl StreamHistory {
         }
     }
 
-    /// The table ends before the append that deletes this stream.
+    /// Saves a stream under `prefix` that is about to be deleted, unless it never had a record. The
+    /// table must end before the append that deletes it.
     fn note_prefix_deletion(&mut self, name: &str) {
         let Ok(stream) = self.table.find(name) else { return };
         if stream.next_sequence == 0 {
@@ -354,8 +359,11 @@ impl StreamHistory {
         self.table.logs().map(|logs| &*logs.list)
     }
 
+    /// The generation of a stream at the present end of the replay. Its open transactions count as
+    /// aborted.
     fn describe(&self, stream: &Stream, fate: Fate) -> Generation {
-        // The source of a branch is older than the branch.
+        // Unseen ranges from before its creation cannot affect a stream, unless it is a branch,
+        // which inherits older records.
         let since_lsn = if stream.source_id().is_some() { Lsn::NONE } else { stream.id };
         let affecting = self.unseen.iter().filter(|unseen| unseen.lsns.end > since_lsn);
         let unseen = affecting.cloned().reduce(Unseen::merge);

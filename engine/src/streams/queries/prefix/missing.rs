@@ -5,6 +5,9 @@
 //! the read: the first one of each stream that begins in the page, and the successor of each
 //! record.
 //!
+//! A page is the result of one call of the read. Compaction removes records only below its horizon,
+//! the LSN of the checkpoint that it uses.
+//!
 //! Bounds: only below the horizon. [`READS_MAX`] reads of a record for one page, and none for a
 //! record that is in the page.
 
@@ -21,7 +24,8 @@ const READS_MAX: usize = 32;
 /// In a prefix with more streams, first records are not checked.
 const LISTED_STREAMS_MAX: usize = 1024;
 
-/// A record that a reader must get if it passes `after_lsn`.
+/// A live record that the page lacks. It cannot be before `after_lsn`, so if it is missing from the
+/// log, the reader must stop there.
 struct Expected {
     after_lsn: Lsn,
     name: Arc<str>,

@@ -43,7 +43,8 @@ const RECORD_OVERHEAD_BYTES: usize = 8;
 const INITIAL_BUDGET_BYTES: u64 = 128 << 10;
 /// The budget that is needed for each stream that is listed.
 const BUDGET_BYTES_PER_STREAM: u64 = 1 << 10;
-/// This many streams are looked up whatever the budget is, so that they gain in large files too.
+/// Up to this many streams are looked up whatever the budget is. Otherwise a prefix with few
+/// streams would be scanned where the index files are large.
 const STREAMS_WITHOUT_BUDGET: usize = 8;
 /// A prefix with more streams is always scanned.
 const STREAMS_MAX: usize = 32_768;
@@ -93,7 +94,7 @@ impl<'a> PrefixRead<'a> {
         }
     }
 
-    /// Returns the records, and the LSN at which the next read continues.
+    /// Runs the whole read. Returns the records, and the LSN at which the next read continues.
     pub(super) fn finish(mut self) -> Result<(Vec<FolderRecord>, Lsn), StreamError> {
         while !self.is_done() {
             match self.step() {
@@ -201,6 +202,8 @@ impl<'a> PrefixRead<'a> {
             drop(live);
 
             if continue_after.is_none() {
+                // Holes are records removed by key or aborted. The table may have uncommitted ones,
+                // whose records a reader must still get, so use only the committed holes.
                 for stream in wanted.iter_mut().filter(|stream| !stream.holes.is_empty()) {
                     let removed = self.streams.committed_removed(stream.id).unwrap_or_default();
                     stream.lsns.start = stream.lsns.start.min(removed.first_lsn).max(stream.id);
