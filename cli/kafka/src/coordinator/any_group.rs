@@ -1,4 +1,5 @@
-//! A group of either protocol, as the coordinator keeps it.
+//! A group of either protocol, as the coordinator keeps it: Kafka's classic protocol, in which a
+//! member assigns the partitions, or the new consumer protocol (KIP-848), in which the server does.
 
 use super::consumer::{self, ConsumerGroup};
 use super::group::{Context, Group};
@@ -42,7 +43,8 @@ impl AnyGroup {
         }
     }
 
-    /// Whether the member must not commit in a transaction.
+    /// Whether the member was adopted from an earlier coordinator, which may have expelled it. Such
+    /// a member must not commit in a transaction.
     pub(super) fn may_be_expelled(&self, id: &str) -> bool {
         match self {
             AnyGroup::Classic(group) => group.members[id].may_be_expelled,
@@ -50,7 +52,8 @@ impl AnyGroup {
         }
     }
 
-    /// Does what is due, after any change.
+    /// Runs the timers that are due. A group of the new protocol becomes a classic one here, once
+    /// it has only classic members and they are ready. Call it after each change.
     pub(super) fn advance(&mut self, name: &str, context: &mut Context<'_>) -> Advanced {
         match self {
             AnyGroup::Classic(group) => Advanced {

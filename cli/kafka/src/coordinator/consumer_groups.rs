@@ -43,7 +43,8 @@ pub enum PatternState {
 }
 
 impl Coordinator {
-    /// Converts a classic group if a member of the new protocol joins it.
+    /// Handles ConsumerGroupHeartbeat, and registers its pattern (a regular expression for topics)
+    /// if that is new. Converts a classic group if a member of the new protocol joins it.
     pub fn handle_consumer_heartbeat(
         &mut self,
         request: &Heartbeat,
@@ -86,7 +87,7 @@ impl Coordinator {
         result
     }
 
-    /// The pattern of a member is that of its request, or else its last one.
+    /// What is known of the sender's pattern: the one in the request, or else its last one.
     pub fn pattern_state(&self, request: &Heartbeat) -> PatternState {
         let group = self.consumer_group(&request.group).filter(|_| request.epoch != JOIN_EPOCH);
         let last = || group?.pattern_of(&request.member_id);
@@ -122,7 +123,9 @@ impl Coordinator {
             || (self.has_consumer_groups() && now_ms >= self.next_lookup_ms)
     }
 
-    /// The driver must end each lookup before it begins the next, so that no topic goes back.
+    /// Returns the topics to look up: periodically those of all groups, and otherwise those of the
+    /// groups that wait for a lookup. The driver must end each lookup before it begins the next, so
+    /// that an older result never replaces a newer one.
     pub fn begin_lookup(&mut self, now_ms: u64) -> Option<Lookup> {
         if !self.wants_lookup(now_ms) {
             return None;
@@ -164,7 +167,8 @@ impl Coordinator {
         Some(self.patterns.names().cloned().collect())
     }
 
-    /// Fails if the matches of a pattern do not fit into the memory. The others are applied.
+    /// Stores the topics that match each pattern. Fails if those of a pattern do not fit into the
+    /// memory, but still stores the others.
     pub fn end_matching(&mut self, found: BTreeMap<String, Matches>) -> Result<(), GroupError> {
         let mut result = Ok(());
         for (pattern, matches) in found {
@@ -181,6 +185,8 @@ impl Coordinator {
         &self.due_targets
     }
 
+    /// The input for the group's assignor, which computes the partitions that each member should
+    /// get (its target). `None` if no run is due.
     pub fn begin_targets(&mut self, group: &str, now_ms: u64) -> Option<TargetRequest> {
         self.change_consumers(group, now_ms, |group, _| group.begin_targets(now_ms))?
     }

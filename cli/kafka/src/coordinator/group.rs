@@ -1,4 +1,9 @@
-//! One classic group: its states, its timers, and all requests but the join.
+//! One group of Kafka's classic protocol: its states, its timers, and all requests but JoinGroup.
+//!
+//! A rebalance waits for all members to join (`PreparingRebalance`), and then begins a new
+//! generation. One member, the leader, sends the assignments in its SyncGroup
+//! (`CompletingRebalance`), which makes the group `Stable`. A `Ticket` stands for a request that
+//! waits for its response.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,7 +24,9 @@ pub(super) const PENDING_BYTES: usize = 96;
 /// What a group needs from its coordinator while it changes.
 pub(super) struct Context<'a> {
     pub(super) now_ms: u64,
+    /// Until then, members of an earlier coordinator are taken in, and no generation begins.
     pub(super) adoption_end_ms: u64,
+    /// How long the first rebalance waits for a further member.
     pub(super) initial_delay_ms: u64,
     /// The memory that the other groups leave for this one.
     pub(super) bytes_max: usize,
@@ -114,6 +121,7 @@ impl Group {
         self.members.contains_key(id) || self.pending.contains_key(id)
     }
 
+    /// Fails if the instance id belongs to another member, which has replaced the sender.
     pub(super) fn check_fence(&self, id: &str, instance: Option<&str>) -> Result<(), GroupError> {
         match instance.and_then(|instance| self.instances.get(instance)) {
             Some(holder) if holder != id => Err(GroupError::FencedInstanceId),
@@ -212,7 +220,8 @@ impl Group {
         Ok(())
     }
 
-    /// Takes over the ticket, unless it returns an error.
+    /// Handles SyncGroup, whose response waits for the leader's assignments. Unless this returns an
+    /// error, the group responds to `ticket`, now or later.
     pub(super) fn sync(
         &mut self,
         ticket: Ticket,
@@ -240,6 +249,8 @@ impl Group {
         Ok(())
     }
 
+    /// Stores the leader's assignments, which makes the group stable. Starts another rebalance if
+    /// they do not fit into the memory.
     fn assign(
         &mut self,
         assignments: &[(String, Bytes)],
@@ -298,6 +309,7 @@ impl Group {
         }
     }
 
+    /// When the wait for joins, or for syncs, times out: after the longest rebalance timeout.
     fn phase_end_ms(&self) -> u64 {
         let timeouts = self.members.values().map(|member| member.profile.rebalance_ms);
         self.phase_start_ms.saturating_add(timeouts.max().unwrap_or(0))
@@ -332,6 +344,8 @@ impl Group {
         expiries.chain(self.phase_due_ms(context.adoption_end_ms)).min().unwrap_or(u64::MAX)
     }
 
+    /// Ends the wait for joins: removes the members that have not joined, chooses leader and
+    /// protocol, and responds to the joins.
     fn begin_generation(&mut self, context: &mut Context<'_>) {
         // A static member stays until its session ends, if there is metadata to assign it by.
         self.remove_where(context, |member| {

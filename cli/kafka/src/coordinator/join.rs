@@ -14,8 +14,9 @@ use super::member::{Member, Profile};
 use super::messages::{GroupError, GroupResponse, Join, Ticket};
 
 impl Group {
-    /// Takes over the ticket, unless it returns an error. `id` is the id in the request, or a new
-    /// one if that is empty.
+    /// Handles JoinGroup. Unless this returns an error, the group responds to `ticket`, now or
+    /// later. `id` is the member id in the request, or a new one if that is empty. `adoptable` says
+    /// whether an unknown id is accepted as one from an earlier coordinator.
     pub(super) fn join(
         &mut self,
         ticket: Ticket,
@@ -135,7 +136,8 @@ impl Group {
         self.insert(id, member);
     }
 
-    /// Updates a known member. Returns the leader to tell it, if no rebalance is needed.
+    /// Updates a known member. `unchanged` says that it offers the same protocols and metadata.
+    /// Returns the id of the leader for an immediate response, or `None` if a rebalance is needed.
     fn rejoin(
         &mut self,
         id: &str,
@@ -154,9 +156,10 @@ impl Group {
         }
     }
 
-    /// Gives a static member's place to its successor. Returns the leader to tell it, if no
-    /// rebalance is needed. Only a leader notices new partitions, so a leader's successor learns
-    /// that it leads, unless it would then make assignments, which are ignored.
+    /// Gives a static member's place to its successor. Returns the id of the leader for an
+    /// immediate response, or `None` if a rebalance is needed. A leader's successor should learn
+    /// that it leads, because only a leader notices new partitions. But a client that cannot skip
+    /// the assignment gets the old leader's id, since its assignments would be ignored.
     fn replace(
         &mut self,
         previous_id: &str,

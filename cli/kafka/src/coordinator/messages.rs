@@ -8,13 +8,15 @@ use bytes::Bytes;
 /// What a coordinator is told at its start.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// A hash of the lineages. Member ids begin with it and a `-`.
+    /// A hash of the lineages of the logs, which change at a restore or a rollback. Member ids
+    /// begin with it and a `-`, so that a later coordinator recognizes them.
     pub id_prefix: String,
     /// The prefixes from when the cluster had fewer logs. Members with these are adopted too.
     pub earlier_id_prefixes: Vec<String>,
     /// A random number, so that two coordinators give out different ids.
     pub id_seed: u64,
-    /// How long members of an earlier coordinator are adopted. May be 0.
+    /// How long members of an earlier coordinator are adopted: accepted although this one does not
+    /// know them. May be 0.
     pub adoption_ms: u64,
     /// How long the first rebalance of an empty group waits for a further member.
     pub initial_delay_ms: u64,
@@ -24,7 +26,7 @@ pub struct Settings {
     pub memory_bytes_max: usize,
 }
 
-/// Names a waiting request. The driver never uses one twice.
+/// Names a request that waits for its response. The coordinator's caller never uses one twice.
 pub type Ticket = u64;
 
 /// Why a request is refused. All but the last three are named after Kafka's errors.

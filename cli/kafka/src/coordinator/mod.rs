@@ -8,8 +8,9 @@
 //! may still have running members. So for its first seconds, it adopts any member whose id an
 //! earlier coordinator of this cluster has given out.
 //!
-//! A join or a sync waits for other members. The driver gives it a number, the [`Ticket`], and
-//! later gets its response from [`Coordinator::poll_response`].
+//! The driver, which is the module `groups`, passes in requests and the time. A join or a sync
+//! waits for other members. The driver gives it a number, the [`Ticket`], and later gets its
+//! response from [`Coordinator::poll_response`].
 //!
 //! COORDINATOR-1. Each ticket gets exactly one response. Test: `groups_survive_faults`.
 //!
@@ -154,7 +155,7 @@ impl Coordinator {
         std::mem::take(&mut self.changed)
     }
 
-    /// The response comes from `poll_response`, now or after a later call.
+    /// Handles JoinGroup. The response comes from `poll_response`, now or after a later call.
     pub fn handle_join(&mut self, ticket: Ticket, join: Join, now_ms: u64) {
         let adoptable = self.is_adoptable(&join.group, &join.member_id, now_ms);
         let id = if join.member_id.is_empty() {
@@ -177,7 +178,7 @@ impl Coordinator {
         }
     }
 
-    /// The response comes from `poll_response`, now or after a later call.
+    /// Handles SyncGroup. The response comes from `poll_response`, now or after a later call.
     pub fn handle_sync(&mut self, ticket: Ticket, sync: SyncRequest<'_>, now_ms: u64) {
         let result = check_name(sync.member.group).and_then(|()| {
             self.adopt(sync.member, now_ms)?;
@@ -212,7 +213,8 @@ impl Coordinator {
         }
     }
 
-    /// Ignores the generation. An instance id without a member id removes that static member.
+    /// Handles LeaveGroup. Ignores the generation. An instance id without a member id removes that
+    /// static member.
     pub fn handle_leave(&mut self, member: MemberRef<'_>, now_ms: u64) -> Result<(), GroupError> {
         check_name(member.group)?;
         let result = self.change(member.group, now_ms, |group, context| match group {
@@ -336,7 +338,8 @@ impl Coordinator {
         }
     }
 
-    /// Any `handle_*` call can make responses ready, also for other tickets.
+    /// The next response to a join or a sync. Any `handle_*` call can make responses ready, also
+    /// for other tickets.
     pub fn poll_response(&mut self) -> Option<(Ticket, GroupResponse)> {
         self.responses.pop_front()
     }
@@ -440,13 +443,15 @@ impl Coordinator {
         self.is_adopting(now_ms) && is_ours && !knows_all_members
     }
 
-    /// An id ends with the session timeout, for the coordinator that may adopt the member.
+    /// A new id for a classic member. It ends with the session timeout, so that a coordinator that
+    /// adopts the member knows that timeout.
     fn new_id(&mut self, session_ms: i32) -> String {
         let number = self.new_number();
         format!("{}-{number:016x}.{session_ms}", self.settings.id_prefix)
     }
 
-    /// Without the prefix, because such members are never adopted.
+    /// A new id for a member of the new protocol. It lacks the prefix, because such members are
+    /// never adopted.
     fn new_consumer_id(&mut self) -> String {
         format!("{:016x}", self.new_number())
     }

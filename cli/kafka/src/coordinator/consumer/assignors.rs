@@ -1,4 +1,6 @@
-//! The assignors: pure functions from subscriptions, topics and previous targets to new targets.
+//! The assignors, which decide in a group of the new protocol who should read each partition. They
+//! are pure functions from subscriptions, topics and previous targets to new targets. The target of
+//! a member is the set of partitions that it should get.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +9,8 @@ use super::messages::{
     GROUP_PARTITIONS_MAX, MEMBER_PARTITIONS_MAX, Partition, Subscription, TopicName,
 };
 
-/// Equal subscriptions are balanced after one pass. Only long chains of overlapping ones need many.
+/// The limit for the passes of `Plan::balance`. Equal subscriptions are balanced after one. Only
+/// long chains of overlapping ones need many.
 const PASSES_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,7 @@ pub(super) struct Subscriber {
     pub(super) id: String,
     pub(super) instance_id: Option<String>,
     pub(super) subscription: Arc<Subscription>,
+    /// Its target before this run.
     pub(super) previous: Vec<Partition>,
 }
 
@@ -88,8 +92,8 @@ impl TargetRequest {
     }
 }
 
-/// A partition, with the position of its topic in the plan. In this order, the partitions that a
-/// member gives away come from all of its topics.
+/// A partition, with the position of its topic in the plan. Slots sort by `index` first, so that
+/// the last ones of a member, which it gives away, come from all of its topics.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Slot {
     index: i32,
@@ -123,7 +127,9 @@ struct Plan<'a> {
     topics: Vec<SubscribedTopic<'a>>,
     classes: Vec<BTreeSet<Load>>,
     class_of_member: Vec<usize>,
+    /// The partitions that each member has got so far.
     shares: Vec<BTreeSet<Slot>>,
+    /// The number of partitions in all shares.
     given: usize,
 }
 
@@ -166,7 +172,7 @@ impl<'a> Plan<'a> {
         self.given = self.given + after.partitions - before.partitions;
     }
 
-    /// Returns false if a limit is reached.
+    /// Adds a partition to the share of a member. Returns false if a limit prevents that.
     fn give(&mut self, member: usize, slot: Slot) -> bool {
         let fits =
             self.given < GROUP_PARTITIONS_MAX && self.shares[member].len() < MEMBER_PARTITIONS_MAX;
@@ -182,6 +188,8 @@ impl<'a> Plan<'a> {
         *least.expect("each topic of a plan has a subscriber")
     }
 
+    /// Gives each member those partitions of its previous target that exist and that it still
+    /// wants.
     fn keep_previous(&mut self, request: &TargetRequest) {
         let mut kept = BTreeSet::new();
         for (member, subscriber) in request.members.iter().enumerate() {
@@ -197,6 +205,7 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Gives each remaining partition to the least loaded subscriber of its topic.
     fn give_out_rest(&mut self) {
         let kept: BTreeSet<Slot> = self.shares.iter().flatten().copied().collect();
         // Topics with few subscribers come first, because they leave the least choice.
@@ -214,7 +223,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Considers each partition once, always one of the most loaded member. Returns whether any
+    /// One pass that moves partitions to subscribers that have at least two fewer than the owner.
+    /// It considers each partition once, starting with the most loaded member. Returns whether any
     /// has moved.
     fn balance(&mut self) -> bool {
         let mut unconsidered = self.shares.clone();

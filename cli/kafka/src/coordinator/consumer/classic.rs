@@ -3,6 +3,9 @@
 //!
 //! Their generation is their epoch. A JoinGroup does what a heartbeat of the new protocol does, and
 //! a Heartbeat only tells them when to send one. None of them leads, and no request waits.
+//!
+//! When only classic members are left, the group returns to the classic protocol. All members must
+//! first join again to reach one epoch, the common epoch, which becomes its generation.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +67,8 @@ fn preferred_protocol(member: &Member) -> String {
 }
 
 impl ConsumerGroup {
-    /// `id` is the id in the request, or a new one if that is empty.
+    /// Handles JoinGroup, and returns its response at once. `id` is the id in the request, or a new
+    /// one if that is empty.
     pub(in crate::coordinator) fn join_classic(
         &mut self,
         id: &str,
@@ -102,7 +106,8 @@ impl ConsumerGroup {
 
         self.admit(id, member, previous_id);
         self.note_change(id, context);
-        // In the common epoch, a loss could not be fenced.
+        // A member that has the common epoch keeps its partitions: without a new epoch, its late
+        // commits for a lost partition could not be refused.
         if self.common_epoch != Some(self.members[id].epoch) {
             self.move_classic(id, &owned, generation, context);
         }
@@ -145,7 +150,8 @@ impl ConsumerGroup {
         self.reconcile(id, epoch, context);
     }
 
-    /// The classic members need a common protocol, to form a classic group again.
+    /// Checks that a joining member offers a protocol (an assignor) that all other classic members
+    /// have. They need one to form a classic group again.
     fn check_protocols(&self, new: &Profile, previous_id: Option<&str>) -> Result<(), GroupError> {
         let is_common = |name: &str| {
             self.members.iter().all(|(id, other)| {
@@ -163,7 +169,8 @@ impl ConsumerGroup {
         member.ok_or_else(|| self.error_for_unknown_member(instance_id))
     }
 
-    /// While the group returns to the classic protocol, it waits only for the common epoch.
+    /// Renews the session of a classic member. Stops its rebalance timeout once it has the common
+    /// epoch, because the group then waits for nothing else from it.
     fn hear_classic(&mut self, id: &str, now_ms: u64) {
         if self.common_epoch == Some(self.members[id].epoch) {
             self.member_mut(id).blocking_since_ms = None;
@@ -207,6 +214,8 @@ impl ConsumerGroup {
         })
     }
 
+    /// Handles Heartbeat. `RebalanceInProgress` tells the member to join again, so that it gives up
+    /// or takes partitions, or reaches the common epoch.
     pub(in crate::coordinator) fn heartbeat_classic(
         &mut self,
         sender: MemberRef<'_>,

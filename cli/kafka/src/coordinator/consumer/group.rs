@@ -1,5 +1,9 @@
 //! The state of one group with the new consumer protocol (KIP-848): its members, epochs and timers,
 //! and the moves of partitions between members.
+//!
+//! A member holds a partition from its grant until it confirms the release. Its target is the set
+//! of partitions that the assignor wants it to hold. A static member has an instance id, which a
+//! restarted process uses to take its place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,10 +18,13 @@ use crate::coordinator::messages::{GroupError, MemberRef};
 /// to the first byte of the epoch, so that byte must be 0, and epochs must stay below 2^24. The
 /// margin is for one request, which can take an epoch for each member.
 pub(super) const EPOCH_MAX: i32 = (1 << 24) - 2_000;
-/// A group begins below this epoch. Above it, each conversion uses up only a few epochs.
+/// A new group picks its first epoch below this, which leaves room up to `EPOCH_MAX`.
 const FIRST_EPOCH_MAX: i32 = 1 << 23;
+/// The least number of epochs to pick from, for a classic group whose generation is near or above
+/// `FIRST_EPOCH_MAX`. It is small, so that each conversion uses up only a few epochs.
 const FIRST_EPOCHS_MIN: i32 = 1 << 12;
-/// A `Rival` that has not repeated its join for this long has given up.
+/// A newcomer that wants the instance id of a member (a `Rival`) has given up if it has not
+/// repeated its join for this long.
 const RIVAL_MS: u64 = 10_000;
 /// The length of a quarantine: after a group has forgotten its members, it grants no partition for
 /// two heartbeat intervals, in which the reachable ones learn that they have to stop reading.
@@ -59,7 +66,9 @@ pub(in crate::coordinator) struct ConsumerGroup {
     pub(super) common_epoch: Option<i32>,
 
     // The following fields are not stored in the group's snapshot.
+    /// The lookup of the ids and sizes of its topics.
     pub(super) lookup: Work,
+    /// The run of its assignor.
     pub(super) targeting: Work,
     /// No target is computed before this.
     pub(super) next_target_ms: u64,
@@ -67,8 +76,10 @@ pub(in crate::coordinator) struct ConsumerGroup {
     pub(in crate::coordinator) unassigned: usize,
     /// Its snapshot has changed, and the coordinator has not noted that yet.
     pub(in crate::coordinator) has_changed: bool,
-    /// What [`ConsumerGroup::advance`] has found. Heartbeats seldom change these.
+    /// Its memory, as [`ConsumerGroup::advance`] last counted it. This saves a count for each
+    /// heartbeat.
     pub(in crate::coordinator) counted_bytes: usize,
+    /// No timer is due before this.
     due_ms: u64,
 }
 
@@ -162,6 +173,7 @@ impl ConsumerGroup {
         if bytes > context.bytes_max { Err(GroupError::NoMemory) } else { Ok(()) }
     }
 
+    /// The id of the member that has this instance id.
     pub(super) fn holder_of(&self, instance_id: Option<&str>) -> Option<&String> {
         let instance_id = instance_id?;
         let mut members = self.members.iter();
@@ -176,8 +188,10 @@ impl ConsumerGroup {
         }
     }
 
-    /// The member that a newcomer replaces. It must wait until it is known whether the holder of
-    /// its instance id still runs, except that classic static members never say goodbye.
+    /// The id of the member that a newcomer replaces because it has the same instance id, if any.
+    /// While that member may still run, the newcomer is told to retry, and is refused once the
+    /// member sends a heartbeat. A classic member is replaced at once, because it never reports
+    /// that it stops.
     pub(super) fn predecessor(
         &mut self,
         newcomer: &str,
@@ -317,7 +331,8 @@ impl ConsumerGroup {
         !granted.is_empty()
     }
 
-    /// CONSUMERS-1.
+    /// The partitions of a member's target that it can get now: nobody holds them (CONSUMERS-1),
+    /// and memory allows it. None during a quarantine.
     pub(super) fn grantable(&self, id: &str, context: &Context<'_>) -> Vec<Partition> {
         if self.quarantine_end_ms.is_some_and(|end_ms| context.now_ms < end_ms) {
             return Vec::new();
@@ -330,7 +345,8 @@ impl ConsumerGroup {
         free
     }
 
-    /// Renews the session of a member, and runs its rebalance timeout while it is blocking.
+    /// Renews the session of a member, and runs its rebalance timeout while it holds a partition
+    /// that it has to give up. A rival for its instance id has now lost.
     pub(super) fn hear(&mut self, id: &str, now_ms: u64) {
         let member = self.member_mut(id);
         member.seen_ms = member.seen_ms.max(now_ms);
@@ -368,6 +384,8 @@ impl ConsumerGroup {
         }
     }
 
+    /// Whether this is a classic member that was adopted from an earlier coordinator, which may
+    /// have expelled it.
     pub(in crate::coordinator) fn may_be_expelled(&self, id: &str) -> bool {
         let adopted = Protocol::Classic { may_be_expelled: true };
         self.members.get(id).is_some_and(|member| member.protocol == adopted)

@@ -130,6 +130,7 @@ impl ConsumerGroup {
         Ok(())
     }
 
+    /// Applies a known member's changes of its subscription, assignor and rebalance timeout.
     fn update(
         &mut self,
         id: &str,
@@ -165,6 +166,8 @@ impl ConsumerGroup {
         Ok(())
     }
 
+    /// Removes a member that leaves. A static member that will return is only suspended, and keeps
+    /// its partitions for its successor.
     fn depart(&mut self, id: &str, request: &Heartbeat, context: &Context<'_>) -> Heard {
         if request.epoch == SUSPEND_EPOCH && self.members[id].instance_id.is_some() {
             self.release(id, |_, holding| holding.is_revoking());
@@ -185,7 +188,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Applies the list of a request, if it has one. Returns whether that has freed partitions.
+    /// Applies the partitions that a request lists as its own: a listed offer is accepted, and a
+    /// revoked partition that is not listed is released. Returns whether any was released.
     fn acknowledge(&mut self, id: &str, request: &Heartbeat, context: &Context<'_>) -> bool {
         let Some(listed) = &request.listed else { return false };
         let is_listed = |one: &Partition| {
@@ -215,6 +219,7 @@ impl ConsumerGroup {
         self.release(id, |partition, _| released.contains(partition))
     }
 
+    /// Builds the response. It has the assignment, unless the member is known to have that already.
     fn heard(&self, id: &str, request: &Heartbeat) -> Heard {
         let member = &self.members[id];
         let knows_assignment = request.epoch == member.epoch

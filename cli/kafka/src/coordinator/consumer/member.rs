@@ -77,6 +77,7 @@ pub(super) struct Member {
     pub(super) assignor: Option<Assignor>,
     pub(super) subscription: Arc<Subscription>,
     pub(super) epoch: i32,
+    /// The epoch that it got at its last join. Requests with earlier ones are refused.
     pub(super) join_epoch: i32,
     pub(super) held: BTreeMap<Partition, Holding>,
     pub(super) target: BTreeSet<Partition>,
@@ -86,7 +87,8 @@ pub(super) struct Member {
     pub(super) change: u64,
     /// When its session last began anew.
     pub(super) seen_ms: u64,
-    /// Since when the move of a partition has waited for it.
+    /// Since when it has held a partition that it has to give up. Its rebalance timeout runs from
+    /// then.
     pub(super) blocking_since_ms: Option<u64>,
     /// When an offer was revoked, unless the member has listed its partitions since.
     pub(super) withdrawn_ms: Option<u64>,

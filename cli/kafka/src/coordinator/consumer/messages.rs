@@ -12,7 +12,8 @@ pub const JOIN_EPOCH: i32 = 0;
 pub const SUSPEND_EPOCH: i32 = -2;
 /// The interval between the heartbeats of a member that waits for partitions.
 pub const WAITING_INTERVAL_MS: i32 = 300;
-/// With as many partitions, the heartbeat of a member stays within the limit for a request.
+/// The limits for the topics and the partitions of a member. They keep its heartbeat within the
+/// limit for a request.
 pub const MEMBER_TOPICS_MAX: usize = 10_000;
 pub const MEMBER_PARTITIONS_MAX: usize = 10_000;
 pub const GROUP_PARTITIONS_MAX: usize = 100_000;
@@ -27,7 +28,7 @@ pub struct TopicShape {
     pub partitions: i32,
 }
 
-/// Groups know a partition by name, as commits and classic members do.
+/// A partition, with the name of its topic and not the id, as commits and classic members have it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Partition {
     pub topic: TopicName,
@@ -106,7 +107,8 @@ pub struct ConsumerDescription {
 pub struct Subscription {
     pub names: BTreeSet<TopicName>,
     pub pattern: Option<String>,
-    /// It is stored, because a new coordinator does not know the member's permissions yet.
+    /// The topics that match `pattern`, and that the member may read. They are stored with the
+    /// group, because a new coordinator does not know the member's permissions yet.
     pub matches: BTreeSet<TopicName>,
 }
 

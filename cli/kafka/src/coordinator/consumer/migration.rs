@@ -86,8 +86,9 @@ impl ConsumerGroup {
         is_free
     }
 
-    /// The classic group that continues this one, once all members have the common epoch. With
-    /// different generations, cooperative assignors would overlook the partitions of some members.
+    /// The classic group that continues this one. `None` until only classic members are left, and
+    /// all have confirmed `common_epoch`, which becomes the generation. With different generations,
+    /// cooperative assignors would overlook the partitions of some members.
     pub(in crate::coordinator) fn to_classic(
         &self,
         name: &str,

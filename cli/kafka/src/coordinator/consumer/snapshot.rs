@@ -1,5 +1,5 @@
-//! A consumer group as bytes, from which the next coordinator continues it, also in the middle of a
-//! move. engine/FORMAT.md has the layout.
+//! Encodes and decodes the snapshot of a group of the new protocol. The next coordinator continues
+//! the group from it, even while partitions move between members. engine/FORMAT.md has the layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::PARTITIONS_MAX;
 use crate::coordinator::fields::{Reader, Writer};
 
 const VERSION: u64 = 2;
-/// Their positions are their numbers.
+/// The protocol of a member is stored as its index in this list.
 const PROTOCOLS: [Protocol; 4] = [
     Protocol::Consumer,
     Protocol::Suspended,
