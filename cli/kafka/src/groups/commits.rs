@@ -7,7 +7,8 @@
 //! Invariants
 //!  COMMITS-1. A group has one commit in flight, or only those of transactions. A read of its
 //!      offsets waits for them.
-//!      A commit without a generation is in flight only from the end of an adoption on.
+//!      A commit without a generation first waits until a new coordinator has stopped adopting the
+//!      members of its predecessor, because only then is a group known to be empty.
 //!  COMMITS-5. In log 1, offsets are stored only under the leader that has checked their member,
 //!      because the next one may have given its partitions away.
 //!  COMMITS-3. An offset that is negative or beyond the end does not move the position, so a native
@@ -39,7 +40,7 @@ const METADATA_BYTES_MAX: usize = 4096;
 const TOPICS_AT_ONCE: usize = 32;
 /// An unchanged position is written again after this time, which keeps its consumer active.
 const REWRITE_MS: u64 = 24 * 3600 * 1000;
-/// An evictable position is written again sooner, because the oldest ones are evicted.
+/// A position that `eviction` may delete is written again sooner, because the oldest ones go first.
 const REWRITE_EVICTABLE_MS: u64 = 60_000;
 
 /// A position to store.
@@ -96,8 +97,9 @@ fn position_for<'a>(
     Ok(NewPosition { partition, next, metadata, is_stored })
 }
 
-/// The committed offsets, with their streams, after which only the markers of erasures follow. Such
-/// an offset is stored as the end of its stream, so that the group has no lag.
+/// The committed offsets, with their streams, after which only the markers of erasures follow:
+/// commands that take an offset, but that no application sees. Such an offset is stored as the end
+/// of its stream, so that the group has no lag.
 async fn offsets_before_markers<'a>(
     client: &Client,
     topic: &OffsetCommitRequestTopic,
@@ -211,8 +213,8 @@ impl Groups {
         checked.into_iter().map(|checked| code_of_result(checked.and(stored))).collect()
     }
 
-    /// Runs in a task of its own, so that the end of its connection cannot let the next commit
-    /// overtake it (COMMITS-1).
+    /// Serves OffsetCommit. Runs in a task of its own, so that the end of its connection cannot let
+    /// the next commit overtake it (COMMITS-1).
     pub(crate) async fn commit(
         self: Arc<Self>,
         client: Client,

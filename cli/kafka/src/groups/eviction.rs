@@ -148,7 +148,8 @@ impl Groups {
     }
 }
 
-/// Native clients take no locks. If one has moved the position, the append is refused.
+/// Adds the removal of a consumer to `part`, on the condition that it still has the position
+/// `seen`. Native clients take no locks, so one may have moved it. The append is refused then.
 fn removing_unless_moved<'a>(part: StreamAppend<'a>, seen: &'a ConsumerInfo) -> StreamAppend<'a> {
     match seen.next {
         // `committing_from` refuses a move from 0 to 0.

@@ -25,8 +25,8 @@ use crate::wire::messages::{
 const RETRY_OFFSET_FETCH: ErrorCode = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
 /// From this version of OffsetFetch on, a request has a list of groups.
 const GROUP_LIST_VERSION: i16 = 8;
-/// All offsets of a group include this many streams that were not created as topics. A worker can
-/// have a million.
+/// A response with all offsets of a group covers at most this many streams that were not created as
+/// topics. A worker can have offsets in a million.
 const UNLISTED_MAX: usize = 32_768;
 
 impl Groups {
@@ -103,6 +103,7 @@ impl Groups {
     }
 }
 
+/// Whether the group has an offset for this stream in a transaction that is still open.
 fn is_pending(info: &StreamInfo, group: &str) -> bool {
     info.pending_consumers.iter().any(|consumer| consumer == group)
 }
@@ -134,7 +135,7 @@ async fn all_offsets(
     Ok(topics.map(|(name, partitions)| OffsetFetchResponseTopic { name, partitions }).collect())
 }
 
-/// A partition that does not exist has no offset.
+/// The response for one partition. One that does not exist gets no offset, and no error.
 fn offset_of(
     (partition_index, found): (i32, Result<Partition, ErrorCode>),
 ) -> OffsetFetchResponsePartition {

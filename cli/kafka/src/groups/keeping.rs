@@ -7,6 +7,9 @@
 //! The *stamp* is a note with an epoch and the lineages. It says that the coordinator of that epoch
 //! has kept the snapshots up to date. One that cannot write deletes it, which a full disk allows.
 //!
+//! A note is a named text in the log. The lineage of a log identifies its history, and changes at a
+//! restore or a rollback. A term is an epoch in which this node leads log 1.
+//!
 //! Invariants
 //!  KEEPING-1. Snapshots are restored only if no other leader, no restore and no rollback came
 //!      after their stamp. Test: `groups_from_before_another_leader_are_not_restored`.
@@ -43,7 +46,8 @@ const STOP_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Writes fail for a shorter time at each change of the leader.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 
-/// Which changes of the coordinator need no more waiting for the log.
+/// Up to which of the coordinator's numbered changes responses may be sent: those changes are
+/// stored, or the log has no stamp of this epoch (KEEPING-2).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Kept {
     /// The number of the last such change, for all groups but the postponed ones.
@@ -119,7 +123,8 @@ impl Groups {
         if is_same_term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
     }
 
-    /// Waits for the stamp of the current term, which may have only just begun.
+    /// Waits for a short time until the current term has loaded its groups and written its stamp.
+    /// If this node stopped before that, the next coordinator would restore no group.
     pub(crate) async fn prepare_stop(&self) {
         if self.serves_clients() {
             // After the time limit, the groups rebalance.
@@ -140,7 +145,7 @@ struct Keeper<'a> {
     may_have_stamp: bool,
     /// Whether the log has the note [`IN_USE`].
     has_in_use: bool,
-    /// The changes that the slots have got.
+    /// The changes that were passed to `Slots`, and that the next write stores.
     taken: Kept,
     /// When each group that was written recently may be written again.
     pauses: BTreeMap<String, Instant>,
@@ -277,7 +282,8 @@ impl Keeper<'_> {
         Some(())
     }
 
-    /// The stamp comes last, so that it never covers an outdated slot.
+    /// Writes the changed slots, and then the stamp if the log lacks it. The stamp comes last, so
+    /// that it never covers an outdated slot.
     async fn write(&mut self, slots: &mut Slots) -> Result<(), String> {
         loop {
             let notes = slots.next_write();

@@ -160,7 +160,8 @@ impl Groups {
         DescribeGroupsResponse { throttle_time_ms: 0, groups }
     }
 
-    /// Clients ask every broker, and merge the lists. So only the coordinator lists anything.
+    /// Serves ListGroups. Clients ask every broker, and merge the lists. So only the coordinator
+    /// lists anything.
     pub(crate) async fn list(
         &self,
         client: &Client,

@@ -11,7 +11,8 @@ use cairnlog_server::frontend::{MergeStep, MergedVisitor, RecordView};
 
 use crate::broker::Client;
 
-/// A commit with a greater lag is not examined, so that a replay reads nothing twice.
+/// A commit further than this from the end is not examined. Otherwise the records of a consumer
+/// that is catching up would be read twice.
 pub(super) const LAG_MAX: u64 = 1000;
 
 /// Moves each offset past the markers that follow it.

@@ -56,9 +56,10 @@ use super::broker::{Broker, Client, random_number};
 use super::coordinator::{Coordinator, GroupError, GroupResponse, PATTERNS_MAX, Settings, Ticket};
 use super::wire::ErrorCode;
 
-/// Holds 20,000 groups whose only member has vanished, until their sessions end.
+/// The memory for all groups. It is enough for 20,000 groups whose only member has vanished, and
+/// which stay until its session ends.
 const MEMORY_BYTES_MAX: usize = 128 << 20;
-/// How long a new coordinator waits for the members of the previous one: two of their heartbeats.
+/// How long a new coordinator adopts unknown members of the previous one: two of their heartbeats.
 const ADOPTION_MS: u64 = 6000;
 /// How long the first member of a group waits for others that start at the same time.
 const INITIAL_DELAY_MS: u64 = 500;
@@ -76,7 +77,8 @@ pub(super) struct Groups {
     lookup_due: Notify,
     targets_due: Notify,
     matching_due: Notify,
-    /// The first connection of the last term that has inherited an open transaction.
+    /// `Term::first_connection` of the last term that began while a transaction was open. See
+    /// `inheritance`.
     inherited_at: watch::Sender<u64>,
     /// One permit for each commit that adds a group to a partition.
     newcomers: Semaphore,
@@ -84,16 +86,17 @@ pub(super) struct Groups {
     locks: Mutex<HashMap<Queue, Weak<RwLock<()>>>>,
 }
 
-/// Requests of the named group that keep their order.
+/// Names a lock with which requests run one after the other, in the order of their arrival.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Queue {
-    /// Those that store or read offsets.
+    /// The requests that store or read the offsets of this group.
     Offsets(String),
-    /// Those that need an empty group, before they enter the other queue.
+    /// The requests that need this group to be empty, while they wait for the end of adoption. They
+    /// enter `Offsets` afterwards.
     ForEmptyGroup(String),
-    /// Those of any group that evict other groups.
+    /// The commits of any group that evict other groups.
     Eviction,
-    /// Those that begin an epoch of this transactional id.
+    /// The requests that begin an epoch of this transactional id.
     TransactionalId(String),
 }
 
@@ -217,8 +220,9 @@ impl Groups {
         })
     }
 
-    /// Hashes of the lineages of log 1, of logs 1 and 2, and so on. A restore changes them, so that
-    /// members from before it, whose offsets have gone back, are not adopted. A new log adds one.
+    /// The prefixes for member ids, the current one last: hashes of the lineages (the ids of the
+    /// histories) of log 1, of logs 1 and 2, and so on. A restore changes them, so that members
+    /// from before it, whose offsets have gone back, are not adopted. A new log adds one.
     fn id_prefixes(&self) -> Vec<String> {
         let mut prefixes = Vec::new();
         let mut digest = 0_u32;
@@ -234,7 +238,8 @@ impl Groups {
         self.with_term(|term, now_ms| (term.id == term_id).then(|| work(term, now_ms))).flatten()
     }
 
-    /// Like [`Groups::with_term`], but under the lease (GROUPS-1).
+    /// Like [`Groups::with_term`], but first waits for the stored groups, and confirms that this
+    /// node still has the leader's lease on log 1 (GROUPS-1).
     async fn with_lease<T>(&self, work: impl FnOnce(&mut Term, u64) -> T) -> Result<T, ErrorCode> {
         self.wait_until_loaded().await;
         let epoch = self.broker.streams.confirmed_epoch().await;
@@ -284,7 +289,8 @@ impl Groups {
         }
     }
 
-    /// The epoch in which this node coordinates, and the place of the client's connection in it.
+    /// The epoch in which this node coordinates, and the numbers that tell whether the client's
+    /// connection is older than that.
     pub(super) fn term_of(&self, client: &Client) -> Result<(Epoch, ClientConnection), ErrorCode> {
         let term = self.with_term(|term, _| (term.epoch, term.first_connection));
         let (epoch, first_number) = term.ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -315,8 +321,9 @@ impl Groups {
         self.lock_of(Queue::Offsets(group.to_owned())).read_owned().await
     }
 
-    /// Like [`Groups::lock_group`], but first waits until it is known whether the group is empty,
-    /// while adopted members commit. Some clients would soon give up if they were told to retry.
+    /// Like [`Groups::lock_group`], but first waits for the end of adoption, when it is known
+    /// whether the group is empty. Adopted members can commit meanwhile. The request waits here
+    /// because some clients would soon give up if they were told to retry.
     async fn lock_group_after_adoption(&self, group: &str) -> OwnedRwLockWriteGuard<()> {
         let _place = self.wait_in(Queue::ForEmptyGroup(group.to_owned())).await;
         while self.with_term(|term, now_ms| term.coordinator.is_adopting(now_ms)) == Some(true) {

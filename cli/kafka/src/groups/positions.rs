@@ -1,4 +1,5 @@
-//! Finds and changes the positions of a group, which is a consumer of streams.
+//! Finds and changes the offsets of a group. The log stores each as the position of a consumer that
+//! has the name of the group, in the stream of the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::identity;
@@ -21,12 +22,14 @@ const MOVES_MAX: usize = 200;
 
 /// A partition, with the position of one group.
 pub(super) struct Partition {
-    /// It has no consumers.
+    /// The description of its stream, with the list of consumers emptied.
     pub(super) info: StreamInfo,
     pub(super) position: Option<ConsumerInfo>,
 }
 
 impl Partition {
+    /// An empty part of an append to this stream. It is refused if another stream has taken the
+    /// name.
     pub(super) fn part(&self) -> StreamAppend<'_> {
         StreamAppend::to(&self.info.name).identified(self.info.id)
     }
@@ -44,7 +47,8 @@ impl<'a> GroupStreams<'a> {
         Ok(GroupStreams { client, pages })
     }
 
-    /// The group is the only consumer in each description.
+    /// The descriptions of the next streams, each with the group as its only consumer. `None` after
+    /// the last page.
     pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<StreamInfo>>, Refusal> {
         let Some(mut page) = self.pages.next_page().await? else { return Ok(None) };
         page.retain(|info| self.client.may(Permission::Read, &info.name));
@@ -76,6 +80,8 @@ pub(super) async fn has_offsets(client: &Client, group: &str) -> Result<bool, Er
     Ok(false)
 }
 
+/// The error code for a response about offsets. The log refuses a consumer's metadata as an invalid
+/// setting.
 pub(super) fn code_for_group(refusal: &Refusal) -> ErrorCode {
     match refusal.code {
         ErrorCode::INVALID_CONFIG => ErrorCode::OFFSET_METADATA_TOO_LARGE,
@@ -141,12 +147,13 @@ pub(super) async fn groups_with_offsets(client: &Client) -> Result<BTreeSet<Stri
     Ok(groups)
 }
 
-/// The server logs deleted positions with this client.
+/// Appends changes of positions. The server logs deleted ones with the identity of this client.
 pub(super) async fn store(client: &Client, parts: &[StreamAppend<'_>]) -> Result<(), Refusal> {
     store_as(Some(client.requester()), client, parts).await
 }
 
-/// Without a requester, the change is the server's own, and is not logged.
+/// Like `store`, in the name of `requester`. Without one, the change is the server's own, and is
+/// not logged.
 pub(super) async fn store_as(
     requester: Option<Requester>,
     client: &Client,

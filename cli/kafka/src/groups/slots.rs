@@ -1,4 +1,5 @@
-//! Spreads the snapshots of groups over numbered notes, the *slots*. It does no I/O.
+//! Spreads the snapshots of groups over numbered notes, the *slots*. A note is a named text of at
+//! most 4 KiB in the log, so a snapshot is compressed and cut into pieces. This file does no I/O.
 //!
 //! A slot is emptied and used again, but never deleted: a log remembers only its latest deletions,
 //! and short-lived groups must not displace those of topics.
@@ -109,8 +110,8 @@ impl Slots {
         self.free.push(slot);
     }
 
-    /// Replaces the snapshot of a group, and returns the number of its slots. If there are too few,
-    /// it has no snapshot afterwards.
+    /// Replaces the snapshot of a group, and returns the number of its slots. If too few slots are
+    /// free, returns `None`, and the group has no snapshot afterwards.
     pub(super) fn put(&mut self, group: &str, snapshot: &[u8]) -> Option<usize> {
         for slot in self.by_group.remove(group).unwrap_or_default() {
             self.unwritten.remove(&slot.to_string());
@@ -161,7 +162,8 @@ impl Slots {
     }
 }
 
-/// `None` if a piece is missing. Without the last one, the compressed frame is incomplete.
+/// Joins and decompresses the pieces of a snapshot. `None` if one is missing. Without the last one,
+/// the compressed frame is incomplete.
 fn assemble(pieces: &[Piece], bytes_max: usize) -> Option<Vec<u8>> {
     let mut packed = Vec::new();
     for (index, piece) in pieces.iter().enumerate() {
