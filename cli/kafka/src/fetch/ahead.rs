@@ -124,7 +124,8 @@ impl Filler {
     }
 }
 
-/// All that decides the batches of a stream. A trim leaves no source for a removed offset.
+/// All that decides which batches a response has for a stream, so that equal terms allow a prepared
+/// response. The start of the stream is not needed: a request for a trimmed offset fails earlier.
 #[derive(Debug, PartialEq)]
 struct Terms {
     from: u64,

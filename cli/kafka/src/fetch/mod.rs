@@ -1,5 +1,9 @@
 //! Sends records to consumers: Fetch.
 //!
+//! A request waits until its partitions have enough records, and then reads them. The stable end of
+//! a partition is its first record in an open transaction, or else its end. A hole is a range of
+//! offsets whose records were removed.
+//!
 //! Invariants
 //!  KAFKAFETCH-1. A response skips no kept record of a partition, from exactly the requested
 //!      offset on, and has at least one record if any partition has one. Test:
@@ -48,7 +52,8 @@ use super::wire::messages::{
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Clients of earlier versions cannot read zstd.
 const ZSTD_VERSION_MIN: i16 = 10;
-/// kafka-go's Reader, which has earlier versions, passes markers to the application as records.
+/// From this version on, a consumer gets markers: control records that move it past offsets without
+/// data. kafka-go's Reader, which has earlier versions, would pass them to the application.
 const MARKER_VERSION_MIN: i16 = 11;
 const TOPIC_ID_VERSION_MIN: i16 = 13;
 
@@ -224,7 +229,8 @@ async fn wait_for_records(
     }
 }
 
-/// The codec of a topic. Fails if its partition 0 does not confirm the id in the request.
+/// The compression codec of a topic. `first` describes its partition 0, which has the codec and the
+/// topic's id. Fails if the request has an id that this does not confirm.
 fn check_topic(
     topic: &FetchTopic,
     first: &Result<Description, ErrorCode>,

@@ -25,7 +25,8 @@ use crate::refusal::Refusal;
 use crate::wire::ErrorCode;
 use crate::wire::batch::{BatchWriter, Codec, FetchedRecord, compress_batches};
 
-/// A consumer that is further behind has a backlog, unless its last response had all records.
+/// A consumer that is further behind than this reserves memory as a reader with a backlog, unless
+/// its last response had all records.
 const LIVE_BYTES_MAX: usize = 256 << 10;
 /// The most that the encoding adds to the key, value and headers of a record that begins a batch.
 const RECORD_OVERHEAD_BYTES: usize = 96;
@@ -60,7 +61,8 @@ pub(super) struct Source<'a> {
     pub(super) from: u64,
     pub(super) bytes_max: usize,
     pub(super) codec: Option<Codec>,
-    /// Whether the client keeps markers from its application.
+    /// Whether the client hides markers (control records) from its application. If so, a marker can
+    /// move it past offsets without data: see `spans`.
     pub(super) hides_markers: bool,
 }
 
@@ -118,6 +120,8 @@ pub(super) fn records_from(info: &StreamInfo, from: u64) -> u64 {
     (info.sequences.end - from).min(info.kept_records())
 }
 
+/// Reads the records of `sources` for one response, in the three rounds above, and updates
+/// `misses`.
 pub(super) async fn fill(
     client: &Client,
     consumer: Consumer,
@@ -176,7 +180,8 @@ struct Response {
     codec_bytes: usize,
     memory: MemoryBudget,
     reservation: Reservation,
-    /// The memory for the first record, if it was not free. The response is still empty then.
+    /// The memory that the first record needs, if the reservation could not grow to that. The
+    /// response is still empty then, and `read` waits for the memory and starts again.
     lacking_bytes: Option<usize>,
 }
 
@@ -251,6 +256,7 @@ impl PartitionResponse {
 }
 
 impl Response {
+    /// An empty response, with its size limit and the memory that it is expected to need.
     async fn reserve(
         client: &Client,
         consumer: Consumer,
@@ -395,7 +401,8 @@ impl MergedVisitor for Response {
         MergeStep::Continue
     }
 
-    /// A consumer in a hole that reaches the stable end would never arrive there.
+    /// Moves the consumer to the end if all records from its offset on were removed. It would
+    /// otherwise never arrive there.
     fn reach_end(&mut self, read: usize) {
         let partition = &mut self.partitions[self.round.indices[read]];
         if !partition.has_record && partition.next < partition.end {
@@ -409,6 +416,8 @@ impl MergedVisitor for Response {
         true
     }
 
+    /// Ends a partition after a long stored batch, if another one of that length would not fit.
+    /// That one would be read only in part, and again for the next response.
     fn end_batch(&mut self, read: usize) -> MergeStep {
         let partition = &mut self.partitions[self.round.indices[read]];
         let bytes = partition.batches.len();

@@ -32,7 +32,7 @@ const IDLE_REQUESTS_MAX: u64 = 8;
 /// The memory for a partition with a name of the usual length, and for its watch.
 const SLOT_BYTES: usize = 1024;
 
-/// A partition, without its consumers and notes.
+/// The description of a partition, without its consumers and notes, which a Fetch does not need.
 pub(super) struct Description {
     pub(super) info: StreamInfo,
     /// Only partition 0 has the id and the codec of its topic.
@@ -260,7 +260,8 @@ impl Subscription {
     }
 }
 
-/// A permission holds for a prefix, and so for all partitions of a topic.
+/// Whether the client may read all partitions of a topic. Partition 0 decides that, because a
+/// permission holds for a prefix, and its name begins the names of the others.
 pub(super) fn may_read_all(client: &Client, topic: &str) -> bool {
     stream_of(topic, 0).is_ok_and(|first| client.may(Permission::Read, &first))
 }

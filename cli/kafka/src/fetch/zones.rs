@@ -1,4 +1,4 @@
-//! Keeps a consumer with `client.rack` in its zone.
+//! Directs a consumer with `client.rack` to a replica in its own zone, which is Kafka's rack.
 //!
 //! A node outside the consumer's zone names a replica in that zone instead of sending records. The
 //! consumer stays there until it gets an error, or is sent back to the leader. Followers name a

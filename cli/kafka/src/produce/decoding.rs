@@ -30,13 +30,15 @@ pub(super) type Transaction = (InTransaction, Epoch);
 pub(super) struct Decoded {
     pub(super) stream: String,
     pub(super) records: Records,
-    /// `None` if the producer is not idempotent.
+    /// The producer's id, epoch and sequence numbers, by which a retry is recognized. `None` if the
+    /// producer is not idempotent.
     pub(super) numbers: Option<ProducerBatch>,
     pub(super) transaction: Option<Box<Transaction>>,
     pub(super) facts: BatchFacts,
     pub(super) checksum: Checksum,
     body_bytes: usize,
-    /// An upper bound.
+    /// An upper bound for the envelopes of the records: their keys, timestamps and headers in the
+    /// log.
     envelope_bytes: usize,
 }
 
@@ -145,13 +147,15 @@ impl Decoded {
         own_bytes + self.envelope_bytes + self.records.count() as usize * RECORD_BYTES
     }
 
-    /// Whether the records of both can be in one part of an append, if they have the same stream.
+    /// Whether this batch can share one part of an append with an `earlier` one for the same
+    /// stream: both are idempotent or neither is, and their transaction is the same.
     pub(super) fn can_follow(&self, earlier: &Decoded) -> bool {
         self.numbers.is_some() == earlier.numbers.is_some()
             && self.transaction == earlier.transaction
     }
 
-    /// The part of an append with these batches, which can follow each other.
+    /// Builds the part of an append, its records for one stream, from batches that `can_follow`
+    /// each other.
     pub(super) fn part_with<'a>(
         batches: impl Iterator<Item = &'a Decoded> + Clone,
     ) -> StreamAppend<'a> {

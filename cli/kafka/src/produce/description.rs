@@ -4,6 +4,10 @@
 //! response needs the partition's first offset. A lookup for each batch would be slow, so a
 //! description is used for about a second.
 //!
+//! The guards are a topic's limits for the size and the timestamps of a batch. The skew of a batch
+//! is how far its timestamps are ahead of this node's clock. A search by time must allow for it, so
+//! it is first recorded in a note of the stream (see `skew`).
+//!
 //! Bounds: [`DESCRIPTIONS_MAX`], within the memory for requests.
 
 use std::collections::{BTreeSet, HashMap};
@@ -30,7 +34,8 @@ use crate::topics::part_for;
 /// A description is renewed after this time, because the log's retention removes records without a
 /// trim, and other nodes change guards.
 const DESCRIPTION_AGE_MAX: Duration = Duration::from_secs(1);
-/// A follower that lags waits this long for its replica, and only then asks the leader.
+/// A lookup that takes this long is slow. A follower that lags waits this long for its replica, and
+/// only then asks the leader.
 const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 /// How long a response waits for a new description.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -114,8 +119,9 @@ impl Descriptions {
         streams.iter().zip(known).map(with_found).collect()
     }
 
-    /// New descriptions for those that may be stale, by their streams. After an error, the old one
-    /// has to do: that must not fail a batch that is stored.
+    /// Looks up again those streams whose first offset or timestamp mode may have changed, and
+    /// returns the new descriptions by name. A failed lookup is left out, so that the caller keeps
+    /// the old description: it must not fail a batch that is stored.
     pub(super) async fn renew(
         &self,
         broker: &Broker,
@@ -271,6 +277,8 @@ impl Description {
         Ok(())
     }
 
+    /// The facts of a batch as this partition stores it: without the producer's timestamps, if it
+    /// uses the times of arrival.
     fn as_stored(&self, mut batch: BatchFacts) -> BatchFacts {
         if self.info.options.timestamps == TimestampMode::Arrival {
             batch.timestamps = Timestamps::default();
@@ -309,7 +317,8 @@ impl Description {
         Ok(noted)
     }
 
-    /// `time_ms` is the stream time of the first record that was stored together with the batch.
+    /// The result for a batch that was stored at `offset`. `time_ms` is the stream time of the
+    /// first record that was stored together with it.
     pub(super) fn stored(&self, offset: u64, time_ms: Option<u64>) -> Stored {
         let is_arrival = self.info.options.timestamps == TimestampMode::Arrival;
         Stored {
@@ -320,7 +329,8 @@ impl Description {
     }
 }
 
-/// When a renewal may follow the lookup that has just ended.
+/// The earliest time for a renewal, after a lookup that began at `started` and has just ended: at
+/// once, or after `RENEWAL_PAUSE` if it was slow.
 fn end_of_pause(started: Instant) -> Instant {
     if started.elapsed() < SLOW_LOOKUP { started } else { Instant::now() + RENEWAL_PAUSE }
 }

@@ -3,6 +3,9 @@
 //! A connection has one task, the `writer`. It stores the batches of each partition in the order of
 //! their arrival, and all that wait together, as a rule in one append.
 //!
+//! The batches of a request are decoded here, and passed to the writer in one message, a delivery.
+//! A request takes several deliveries if it has to wait, as for memory.
+//!
 //! Invariants
 //!  PRODUCE-1. After an error that the client retries, the connection stores no later batch of that
 //!      partition, and is closed. Otherwise that batch would overtake the retry. Test:
@@ -230,7 +233,9 @@ impl Submission<'_> {
         parsed
     }
 
-    /// Connections that waited for memory while they held some could block each other.
+    /// Awaits `work`. If that has to wait, first hands the batches so far to the writer, which
+    /// frees their memory. Connections that waited for memory while they held some could block each
+    /// other.
     async fn deliver_before_waiting<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         if let Some(result) = unconstrained(&mut work).now_or_never() {

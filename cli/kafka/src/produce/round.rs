@@ -37,7 +37,7 @@ const JOINT_BYTES_MAX: usize = 768 << 10;
 const PARTS_MAX: usize = 1024;
 const APPENDS_AT_ONCE_MAX: usize = 64;
 
-/// A batch that the guards of its partition have accepted.
+/// A batch that has passed its partition's limits for size and timestamps, and waits to be stored.
 pub(super) struct Accepted {
     pub(super) batch: Decoded,
     pub(super) description: Arc<Description>,
@@ -204,7 +204,7 @@ fn join<'a>(chosen: &[Chosen<'a>], logs: &LogList) -> Vec<Append<'a>> {
     appends
 }
 
-/// Stores these batches atomically.
+/// Stores these batches atomically, and returns the fate of each.
 async fn append(broker: &Broker, batches: &[Chosen<'_>]) -> Result<Vec<Fate>, ClientError> {
     let mut parts = Vec::with_capacity(parts_of(batches).count());
     for part in parts_of(batches) {
@@ -226,7 +226,7 @@ async fn append(broker: &Broker, batches: &[Chosen<'_>]) -> Result<Vec<Fate>, Cl
 /// The fate of a batch whose append has failed.
 fn fate_of(broker: &Broker, chosen: &Chosen<'_>, error: ClientError) -> Fate {
     let is_own_fault = match &error {
-        // These end without a change of the batch.
+        // These conditions can pass, and the same batch would then be accepted.
         ClientError::Stream(
             StreamError::TooManyBatchProducers(_) | StreamError::LevelMax { .. },
         ) => false,

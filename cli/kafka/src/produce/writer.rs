@@ -202,7 +202,8 @@ impl Writer {
         self.retries.close(stream, refusal);
     }
 
-    /// Without memory for the awaited retries, the client has to send them on a new connection.
+    /// Reserves the memory for `retries`. If there is none, closes the connection, so that the
+    /// client sends its retries on a new one.
     fn account_for_retries(&mut self) {
         let bytes = self.retries.memory_bytes();
         self.retries_memory.shrink_to(bytes);
