@@ -96,7 +96,9 @@ impl Operator {
         log_retention(&self.broker, log)
     }
 
-    /// `certificate` is that of a command. Only a node may speak for another client.
+    /// Handles a request in the native protocol, and returns the response as JSON. `certificate` is
+    /// set if the sender is a command and not a node. An address or a certificate in the body is
+    /// then ignored, because only a node may speak for another client.
     async fn respond(
         self: Arc<Self>,
         body: String,
@@ -113,6 +115,7 @@ impl Operator {
         result.unwrap_or_else(|error| encode::<()>(Err(error)))
     }
 
+    /// Forwards a call to the leader of log 1 if it needs that, and otherwise handles it here.
     async fn route(&self, mut call: Call, sender: IpAddr) -> Result<String, OperatorError> {
         let peer = *call.peer.get_or_insert(sender);
         if call.for_leader && self.broker.streams.led_epoch().is_none() {
@@ -197,6 +200,7 @@ impl Operator {
     }
 }
 
+/// Whether this is the response of a node that is too old to know `PreviewTopic`.
 fn lacks_previews(response: &str) -> bool {
     PreviewTopic::decode(response).is_err_and(|error| error.is_unknown_request::<PreviewTopic>())
 }

@@ -122,8 +122,8 @@ pub(super) async fn preview_stream(
     Ok(builder.preview)
 }
 
-/// For a stream that begins to keep the last value of each key for ever. The log refuses that if it
-/// has retention.
+/// Fails if the stream's log has retention. The log then refuses a change after which the stream
+/// would have to keep the last value of each key for ever.
 fn check_keeps_last_values(client: &Client, info: &StreamInfo) -> Result<(), OperatorError> {
     if !log_retention(&client.broker, info.log).has_limit() {
         return Ok(());
@@ -225,7 +225,8 @@ impl<'a> PreviewBuilder<'a> {
         }
     }
 
-    /// A record that cannot be read must not prevent the change, so the count then stops early.
+    /// Counts the records of a stream that are not `kept`. The count stops early at the deadline,
+    /// or at a record that cannot be read, which must not prevent the change.
     async fn count(&mut self, info: &StreamInfo, kept: Kept) -> Removal {
         let mut count = Count::new(Stored::from(info), kept);
         while let Some(window) = count.poll_window() {
@@ -241,7 +242,7 @@ impl<'a> PreviewBuilder<'a> {
         count.removal()
     }
 
-    /// `None` after the deadline.
+    /// The length of each record in a range of offsets. `None` after the deadline.
     async fn read_lengths(
         &self,
         info: &StreamInfo,

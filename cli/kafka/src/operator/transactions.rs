@@ -137,7 +137,8 @@ async fn oldest_at_leader(
     Ok(find(client, TransactionQuery::OpenIn(streams), 1).await?.pop())
 }
 
-/// The oldest transaction with open records in a topic. Only such a topic needs the leader.
+/// The oldest transaction with open records in a topic. Asks the leader of log 1, but only if the
+/// topic has such records.
 pub(super) async fn oldest_in(
     client: &Client,
     topic: &Partitions,

@@ -27,6 +27,7 @@ const PAGE_STREAMS: usize = 1000;
 /// Streams, each with the new offset of a group, or with `None` to delete the offset.
 type Moves = Vec<(StreamInfo, Option<u64>)>;
 
+/// Moves the group's offsets in the selected streams, or only reports the moves in a dry run.
 pub(in crate::operator) async fn seek(
     groups: &Groups,
     client: &Client,
@@ -34,7 +35,7 @@ pub(in crate::operator) async fn seek(
 ) -> Result<GroupChange, OperatorError> {
     let group = request.group.as_str();
     client.check_group(group)?;
-    // A member that joins later reads its offsets after the change.
+    // The lock makes a member that joins meanwhile read its offsets only after the change.
     let _guard = if request.is_dry_run { None } else { groups.hold_offsets(group).await };
     let refusal = refusal_by_members(groups, client, group, None).await?;
     if !request.is_dry_run
@@ -141,9 +142,10 @@ async fn refusal_by_members(
 struct Selection<'a> {
     client: &'a Client,
     group: &'a str,
-    /// Finds the streams of the group, if the request names none.
+    /// Finds the streams in which the group has offsets, if the request names none.
     search: Option<GroupStreams<'a>>,
-    /// The streams that remain after the search.
+    /// The streams that are still to be returned once `search` has ended: those that the request
+    /// names, or all partitions of the topics that the search has found.
     names: BTreeSet<String>,
 }
 

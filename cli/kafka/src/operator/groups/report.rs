@@ -23,7 +23,7 @@ use crate::wire::{ErrorCode, decode_assignment};
 
 /// A list adds up the lag of this many groups. Each offset of a further group counts as omitted.
 const COUNTED_GROUPS_MAX: usize = 100_000;
-/// The claims of workers take a request for each stream, so this many streams with lag are asked.
+/// At most this many streams with lag are asked for their claims, because each takes a request.
 const CLAIM_REQUESTS_MAX: usize = 200;
 /// The offset with which kafkajs asks to continue at the end.
 const LATEST: i64 = -1;
@@ -187,7 +187,7 @@ pub(super) async fn look_up(
     Ok(existing)
 }
 
-/// The claims that workers hold.
+/// Collects the claims of workers: the ranges of records that they have taken from a work queue.
 #[derive(Default)]
 struct Claims {
     found: Vec<Claim>,
@@ -214,6 +214,7 @@ fn describe_all(coordinator: &Coordinator) -> Vec<(String, GroupDescription)> {
     names.filter_map(|name| coordinator.describe(&name).map(|group| (name, group))).collect()
 }
 
+/// The state to show for a group in which no Kafka client is known.
 fn state_without_clients(claims: usize, knows_members: bool) -> String {
     let state = match claims {
         0 if knows_members => "Empty",
@@ -248,7 +249,8 @@ pub(super) fn members_of(client: &Client, group: &GroupDescription) -> Vec<Group
     members
 }
 
-/// A group that is stuck at its first record has only such streams.
+/// The streams that are assigned to the members, but in which the group has never committed. A
+/// group that is stuck at its first record has only such streams.
 async fn assigned_without_offset(
     client: &Client,
     group: &str,
@@ -281,6 +283,7 @@ fn add_offsets(report: &mut GroupReport, streams: &[StreamInfo]) {
     report.omitted += keep_greatest(&mut report.offsets, |offset| offset.lag);
 }
 
+/// The records that a group with this position has not processed. All, if it has none.
 fn lag_of(info: &StreamInfo, position: Option<&ConsumerInfo>) -> u64 {
     let next = match position.map(|position| Committed::of(position).offset) {
         Some(LATEST) => info.sequences.end,

@@ -61,6 +61,8 @@ pub(in crate::operator) async fn list(
     Ok(summaries.into_values().collect())
 }
 
+/// The summaries of topics whose partition 0 was deleted. The list of topics lacks them, so they
+/// are found by the names of their other streams.
 async fn without_partition_0(
     client: &Client,
     prefix: &str,
@@ -209,7 +211,8 @@ pub(super) async fn description_of(
     })
 }
 
-/// A sentence if every compacted partition has a longer lag than the topic reports.
+/// A warning if every compacted partition keeps its records for longer than the
+/// `min.compaction.lag.ms` that the topic reports.
 fn remark_on_lag(topic: &Partitions, reported: &str) -> Option<String> {
     let lags = topic.existing().filter_map(|info| Some(info.options.keys?.lag_seconds));
     let is_raised = seconds_in(reported)? < lags.min()?;
@@ -269,6 +272,9 @@ pub(super) struct Created {
     pub(super) warnings: Vec<String>,
 }
 
+/// Creates a topic. `found` is what already has its name. A plain stream becomes a topic with one
+/// partition, unless the request asks for more or has settings. A half-deleted topic, which lacks
+/// some of its streams, gets those again without records.
 pub(super) async fn create(
     client: &Client,
     name: &str,
@@ -312,7 +318,7 @@ pub(super) async fn create(
     Ok(Created { partitions: count, warnings: vec![text] })
 }
 
-/// Returns the warnings.
+/// Applies the `given` settings, of which `None` restores the default. Returns the warnings.
 async fn configure(
     client: &Client,
     topic: &Partitions,
@@ -376,6 +382,7 @@ pub(in crate::operator) async fn preview_trim(
     Ok(TrimPreview { first_kept, warnings })
 }
 
+/// Whether a planned trim deletes records of an open transaction, which aborts it.
 fn removes_open_records(planned: &[(&StreamInfo, u64)]) -> bool {
     planned.iter().any(|(info, first)| info.stable_sequence.is_some_and(|open| open < *first))
 }
@@ -417,7 +424,8 @@ async fn plan_trim<'a>(
     Ok(planned)
 }
 
-/// Fails if the first record that stays has no timestamp of its producer, and is dated ahead.
+/// The first offset that stays in a trim of the records before `time_ms`. Fails if the age of the
+/// record there is in doubt: it has only its time of arrival, from a clock that was ahead.
 async fn trim_point_at(client: &Client, info: &StreamInfo, time_ms: u64) -> Result<u64, Refusal> {
     let found = search::first_at(client, info, time_ms).await?;
     if let Some(found) = found
@@ -437,6 +445,7 @@ async fn trim_point_at(client: &Client, info: &StreamInfo, time_ms: u64) -> Resu
     Ok(client.streams().trim_point_before(info, first_young).await?)
 }
 
+/// Deletes the records before a point in the `chosen` partitions, or in all if that is empty.
 /// Returns the warnings.
 async fn trim(
     client: &Client,

@@ -59,7 +59,7 @@ pub struct PreviewTrim {
 pub struct TrimPreview {
     /// The first offset that stays, by the stream of each partition that loses records.
     pub first_kept: BTreeMap<String, u64>,
-    /// Its costs besides these records.
+    /// A sentence for each further consequence, such as an aborted transaction.
     pub warnings: Vec<String>,
 }
 
@@ -113,7 +113,7 @@ pub struct TopicSummary {
     pub name: String,
     /// The number of its log.
     pub log: u32,
-    /// Including the missing ones.
+    /// The number of partitions, including the missing ones.
     pub partitions: i32,
     /// The partitions whose streams were deleted.
     pub missing_partitions: Vec<i32>,
@@ -122,7 +122,7 @@ pub struct TopicSummary {
     /// Whether `records` is an upper bound, because it may include the markers of transactions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_count_markers: bool,
-    /// Their size.
+    /// The size of the records.
     pub bytes: u64,
     /// The shortest age limit.
     pub retain_seconds: Option<u64>,
@@ -133,13 +133,14 @@ pub struct TopicSummary {
 /// A topic with its partitions and settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TopicDescription {
-    /// What a list has.
+    /// The fields that a list of topics shows too.
     #[serde(flatten)]
     pub summary: TopicSummary,
     /// The partitions that exist.
     pub streams: Vec<PartitionDescription>,
-    /// More than `partitions` if partition 0 is missing or was not created as a topic, and other
-    /// streams have the names of later partitions.
+    /// The number of partitions that the names of the streams suggest. It exceeds `partitions` if
+    /// partition 0 is missing or was not created as a topic, and other streams have the names of
+    /// later partitions.
     pub partitions_by_name: i32,
     /// The settings that were given or have an effect, as DescribeConfigs reports them.
     pub settings: BTreeMap<String, String>,
