@@ -29,10 +29,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// At most this many different warnings are logged in one interval.
 const WARNINGS_MAX: usize = 32;
 
-/// The share of the memory for requests that frames may hold. A frame needs more memory before it
-/// can release its own, so frames that held all of it would wait for each other.
+/// The share of the memory for requests that frames, their undecoded bytes, may hold. A frame needs
+/// more memory to be decoded before it can release its own, so frames that held all of it would
+/// wait for each other.
 const FRAMES_BYTES_MAX: usize = 48 << 20;
-/// The share of the decoded forms of frames, which have arrived completely.
+/// The share of that memory for requests that have arrived completely, and are decoded.
 const DECODED_BYTES_MAX: usize = 24 << 20;
 /// How many batches may be decompressed at a time, for the same reason.
 const UNPACKING_MAX: usize = 2;
@@ -45,10 +46,11 @@ const LISTING_BYTES_MAX: usize = 6 << 20;
 /// The share of the memory for responses that connections may keep between two Fetch requests.
 pub(super) const SUBSCRIPTIONS_BYTES_MAX: usize = 32 << 20;
 
-/// With its prefix, an id is the name of a stream.
+/// The limit for a transactional id. With a prefix, the id must fit into the name of a stream.
 const TRANSACTIONAL_ID_BYTES_MAX: usize = 1000;
 
-/// The memory of a request, in the budget of all front ends and in this one's shares of it.
+/// The memory of a request, for its frame and for its decoded form. Each is reserved twice: in the
+/// budget of all front ends, and (`_share`) in the part of it that this front end may use.
 #[derive(Default)]
 pub(super) struct FrameMemory {
     pub(super) frame: Reservation,
@@ -87,6 +89,7 @@ pub struct BrokerConfig {
     pub warn: Box<dyn Fn(String) + Send + Sync>,
 }
 
+/// This node as a Kafka broker: the state that all connections share.
 pub(super) struct Broker {
     pub(super) config: BrokerConfig,
     pub(super) streams: NodeStreams,
@@ -95,22 +98,28 @@ pub(super) struct Broker {
     pub(super) stopping: watch::Sender<bool>,
     /// One permit for each batch that is being decompressed.
     pub(super) unpacking: Semaphore,
+    /// The share of memory for frames. The next two are those for decoded requests, and for the
+    /// partitions that connections cache between two Fetch requests.
     pub(super) frames: MemoryBudget,
     pub(super) decoded: MemoryBudget,
     pub(super) subscriptions: MemoryBudget,
     /// One permit for each response about all topics or groups, while it is built.
     pub(super) listings: Semaphore,
-    /// The same for large responses about named ones. Listings can wait for the leader of any log.
+    /// The same for large responses about named topics or groups. They have their own permits,
+    /// because a listing can wait for the leader of any log.
     pub(super) descriptions: Semaphore,
-    /// How often this node has changed the guards of a topic.
+    /// How often this node has changed the limits with which a topic refuses batches (`guards`).
+    /// Each change outdates the cache `partitions`.
     pub(super) guard_changes: AtomicU64,
     /// The number of the next connection.
     pub(super) next_connection: AtomicU64,
-    /// The partitions to which producers write.
+    /// A cache of the descriptions of the partitions to which producers write.
     pub(super) partitions: Descriptions,
+    /// A cache of the names of topics, by their ids.
     pub(super) known_ids: KnownIds,
     /// Held during a search for the names of topic ids.
     pub(super) id_search: AsyncMutex<()>,
+    /// When each recent warning was logged.
     warned: Mutex<HashMap<String, Instant>>,
     /// A lock for each topic that a request is changing.
     topic_locks: Mutex<HashMap<String, Weak<AsyncMutex<()>>>>,
@@ -191,7 +200,7 @@ impl Broker {
         error.into()
     }
 
-    /// Checks that a stream can take part in a transaction.
+    /// Checks that a stream is in log 1, because only those can take part in a transaction.
     pub(super) fn check_first_log(&self, info: &StreamInfo) -> Result<(), Refusal> {
         if info.log <= 1 {
             return Ok(());
@@ -236,7 +245,8 @@ impl Client {
         &self.broker.streams
     }
 
-    /// For changes of the topic that has this stream. The server logs them with this client.
+    /// A handle for changing the topic that has this stream. The server logs each change through it
+    /// with the identity of this client.
     pub(super) fn streams_for_change(&self, stream: &str) -> NodeStreams {
         let topic = topic_of_stream(partition_of_stream(stream).0);
         self.streams().with_requester(Some(self.requester().with_topic(topic.as_deref())))
@@ -250,10 +260,12 @@ impl Client {
         Requester::new(self.frontend, self.peer, permissions, &self.client_id)
     }
 
+    /// The brokers and leaders, with the addresses for this client's listener.
     pub(super) fn view(&self) -> View {
         self.broker.cluster.view(self.listener, &self.own_address)
     }
 
+    /// Like `view`, but waits for a while if log 1 has no leader.
     pub(super) async fn view_with_leader(&self) -> View {
         self.broker.cluster.view_with_leader(self.listener, &self.own_address).await
     }
@@ -326,7 +338,8 @@ impl Client {
         Ok(())
     }
 
-    /// Why the client may not use something that this flag of `cairnlog token` grants.
+    /// The message for a client that may not use `what`. `flag` is the flag of `cairnlog token`
+    /// that grants it.
     fn lack_of(&self, what: &str, flag: &str) -> String {
         match &self.permissions {
             Ok(granted) if granted.is_revoked() => {

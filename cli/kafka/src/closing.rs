@@ -4,8 +4,9 @@
 //! - If the last coordinator of its group has left the metadata, `send_offsets_to_transaction` of
 //!   librdkafka waits without a time limit (its issue 5511). It looks for the new coordinator only
 //!   when a connection begins or ends, and at most once a second.
-//! - A connection from before the term cannot end a transaction (ENDING-3). Most clients then
-//!   connect again and retry. kafkajs fails for good, unless its connection is closed first.
+//! - A connection that was opened before this node became the leader cannot end a transaction
+//!   (ENDING-3). Most clients then connect again and retry. kafkajs fails for good, unless its
+//!   connection is closed first.
 //! - franz-go takes that refusal as a reason to search for the coordinator, and gives up if two
 //!   brokers in a row fail. If it gets no response, it only connects again.
 
@@ -32,12 +33,14 @@ const FRANZ_GO: &str = "kgo";
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     stage: Stage,
-    /// Whether it may be a transactional producer of kafkajs. `None` before the first request.
+    /// Whether the client may be a transactional producer of kafkajs, which uses only old versions
+    /// of requests. `None` before the first request.
     is_old_producer: Option<bool>,
     is_franz_go: bool,
 }
 
 impl Usage {
+    /// Updates the guesses about the client with its next request.
     pub(super) fn note(&mut self, header: &RequestHeader, request: &Request) {
         self.stage = self.stage.after(header.version, request);
         let has_other_use = match request {
@@ -113,7 +116,8 @@ impl Stage {
     }
 }
 
-/// Bindings send their own names, such as `confluent-kafka-python` or `node-rdkafka`.
+/// Whether a client with this name is built on librdkafka. Its bindings send their own names, such
+/// as `confluent-kafka-python` or `node-rdkafka`.
 fn is_librdkafka(software_name: &str) -> bool {
     software_name.contains("rdkafka") || software_name.starts_with("confluent-kafka")
 }

@@ -48,12 +48,14 @@ pub(super) struct Cluster {
     peers: Mutex<BTreeMap<u64, Peer>>,
     /// The epoch of each log with a leader, at the last [`Cluster::check_peers`].
     checked_epochs: AsyncMutex<BTreeMap<u32, u64>>,
-    /// Counts the views, so that each guesses another leader.
+    /// Counts the views, so that the other brokers take turns as `View::guessed_leader`.
     views: AtomicUsize,
-    /// Since when each [`Cluster::refresh`] has found no log with a leader.
+    /// Since when no log has had a leader, as [`Cluster::refresh`] has observed. `None` while one
+    /// has.
     leaderless_since: watch::Sender<Option<Instant>>,
 }
 
+/// What the last status of another node has said.
 #[derive(Debug)]
 struct Peer {
     addresses: Vec<Address>,
@@ -199,7 +201,7 @@ impl Cluster {
             }
         }
         let mut replicas = BTreeMap::new();
-        // The status is too dear for each Fetch of a consumer that stays here.
+        // Most Fetch requests return here, which saves the cost of building the status.
         if candidates.is_empty() {
             return replicas;
         }
@@ -260,8 +262,8 @@ impl Cluster {
         }
     }
 
-    /// The peer that says that it leads log 1. A follower that is not ready, as with a full disk,
-    /// can still reach it, and pass requests on.
+    /// The peer that is up and says that it leads log 1. This node distrusts its own knowledge of
+    /// the leader while it is not ready, as with a full disk, but can still forward requests there.
     fn reached_leader(&self) -> Option<i32> {
         let peers = self.peers.lock();
         peers.iter().find(|(_, peer)| peer.is_up && peer.leads).map(|(id, _)| broker_id(*id))
@@ -310,7 +312,7 @@ impl View {
         replicas.into_iter().collect()
     }
 
-    /// Clients compare this id across brokers and restarts.
+    /// The id of log 1, which is the same on all brokers and after restarts. Clients check that.
     pub(super) fn cluster_id(&self) -> Option<String> {
         self.status.log_id.map(|id| format!("{id:032x}"))
     }
@@ -337,7 +339,8 @@ fn trusted_leader(log: &Status) -> Option<u64> {
     log.leader.filter(|_| log.role == Role::Leader || log.is_ready)
 }
 
-/// `serve` refuses `--kafka` with greater ids.
+/// The id of a node in Kafka's protocol, which has only 31 bits. `serve` refuses `--kafka` on a
+/// node with a greater id.
 fn broker_id(node: u64) -> i32 {
     i32::try_from(node).unwrap_or(i32::MAX)
 }

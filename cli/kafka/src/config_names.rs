@@ -24,7 +24,7 @@ pub(super) const CLIENT_TIME: &str = "CreateTime";
 pub(super) const ARRIVAL_TIME: &str = "LogAppendTime";
 const NO_LIMIT: &str = "9223372036854775807";
 
-/// The settings with which a topic refuses batches.
+/// The settings with which a topic refuses a batch for its size or its timestamps.
 pub(super) const GUARDS: [&str; 3] = [MESSAGE_BYTES_MAX, AFTER_MS_MAX, BEFORE_MS_MAX];
 /// The settings that have an effect on every topic.
 pub(super) const EFFECTIVE: [&str; 5] =
@@ -44,8 +44,8 @@ pub(super) enum ValueType {
     List = 7,
 }
 
-/// The values of the settings that were not given. Those without an effect are listed because some
-/// clients refuse to change a setting that the topic does not report.
+/// The name, default and type of each setting that a topic always reports. Those without an effect
+/// are listed because some clients refuse to change a setting that the topic does not report.
 pub(super) const DEFAULTS: [(&str, &str, ValueType); 23] = [
     (CLEANUP_POLICY, "delete", ValueType::List),
     (TIMESTAMP_TYPE, CLIENT_TIME, ValueType::String),

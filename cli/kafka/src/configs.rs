@@ -2,7 +2,7 @@
 //!
 //! Every valid setting of Kafka is accepted and reported, because frameworks send many, and stop at
 //! a refusal. Those with an effect are read from the stream, which other front ends can change too.
-//! The others are kept in the note [`NOTE`] of partition 0.
+//! The others are kept in the note [`NOTE`], a named text in the options of partition 0.
 //!
 //! Invariants, tested by `a_change_shortens_no_retention_by_the_way` in tests/kafka
 //!  CONFIGS-1. A topic reports no longer retention than any of its partitions has.
@@ -186,7 +186,7 @@ impl Configs {
         Ok(u64::try_from(number).ok().map(|limit| limit.max(1)))
     }
 
-    /// Kafka writes "no limit" as -1.
+    /// Gives the setting `name` this limit. Kafka writes "no limit" as -1.
     pub(super) fn set_limit(&mut self, name: &str, limit: Option<u64>) {
         let text = limit.map_or_else(|| "-1".to_owned(), |limit| signed(limit).to_string());
         self.0.insert(name.to_owned(), text);
@@ -205,11 +205,13 @@ impl Configs {
 /// How a client has specified the new settings.
 #[derive(Clone, Copy)]
 pub(super) enum Edit<'a> {
-    /// All of them, so it may have left one out by mistake.
+    /// The request has all settings, and the others are reset. The client may have left one out by
+    /// mistake.
     Replacing,
-    /// Those that it wants to change.
+    /// The request changes only the settings with these names.
     Incremental(&'a [String]),
-    /// These apply to every partition, even if they are reported already.
+    /// Like `Incremental`, but each partition gets these settings even if the topic already reports
+    /// the same values. Partitions can differ, because other front ends change single streams.
     Forced(&'a [String]),
 }
 
@@ -273,6 +275,8 @@ impl ConfigsChange<'_> {
         is_named && self.after.0.contains_key(name)
     }
 
+    /// Whether the partitions get a new value for this retention limit: it is forced or differs, or
+    /// the cleanup policy turns retention on or off.
     fn changes_limit(&self, name: &str) -> bool {
         self.before.given_limit(name) != self.after.given_limit(name)
             || self.before.keeps_everything() != self.after.keeps_everything()

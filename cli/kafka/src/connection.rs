@@ -37,7 +37,7 @@ use super::wire::ResponseFrame;
 const FRAME_BYTES_MAX: usize = 17 << 20;
 /// Up to Kafka's own limit, a longer frame is read and discarded, so that it can get a response.
 const DISCARDED_FRAME_BYTES_MAX: usize = 100 << 20;
-/// This much of a Produce names its first partition.
+/// How much of an oversized frame is kept: enough for a Produce to name its first partition.
 const FRAME_START_BYTES: usize = 4096;
 /// The limit for a client that has no access, or not yet.
 const LOGIN_FRAME_BYTES_MAX: usize = 64 << 10;
@@ -47,6 +47,7 @@ const FIRST_RESERVATION_BYTES: usize = 64 << 10;
 /// buffer is copied when it grows.
 const USUAL_FRAME_BYTES_MAX: usize = 2 << 20;
 const REQUESTS_AHEAD_MAX: usize = 64;
+/// The window of a connection: how many bytes its requests without a response may have together.
 const WINDOW_BYTES: u32 = 8 << 20;
 /// Decoded, a request takes about this multiple of its frame, up to [`DECODED_BYTES_MAX`].
 const DECODED_FACTOR: usize = 8;
@@ -57,7 +58,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for the requests that have arrived when no more are read. An append takes at most 12 s.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time for a response on a node that is cut off.
+/// How long a response may still take once this node is stranded: it has known no leader for longer
+/// than an election takes.
 const STRANDED_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a closing connection discards input. Unread input would make the kernel discard the
 /// last responses.
@@ -172,7 +174,7 @@ fn disconnect(client: &Client, reason: impl Display) -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
-/// KAFKACONN-2.
+/// Fails if the client's token is revoked, which closes the connection (KAFKACONN-2).
 fn check_token(client: &Client) -> io::Result<()> {
     if client.is_revoked() { Err(disconnect(client, REVOKED)) } else { Ok(()) }
 }
@@ -290,8 +292,8 @@ async fn read_start(input: &mut (impl AsyncRead + Unpin), length: usize) -> io::
     Ok(start.into())
 }
 
-/// A node that is cut off lets no request wait for a leader. The client then asks for the brokers
-/// again, and is sent to another one.
+/// Waits for the reply, but closes the connection if this node is cut off from all leaders. The
+/// client then asks for the brokers again, and is sent to another one.
 async fn close_if_stranded(broker: &Broker, reply: PendingReply) -> Reply {
     let stranded = async {
         broker.cluster.stranded().await;

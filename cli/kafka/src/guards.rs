@@ -39,7 +39,8 @@ pub(super) struct Timestamps {
     has_negative: bool,
     before_ms: u64,
     after_ms: u64,
-    /// Like `after_ms`, without the timestamps that are too far ahead for a search.
+    /// Like `after_ms`, but ignores timestamps more than `SKEW_MS_MAX` ahead. A search by time has
+    /// to allow for this much: see `skew`.
     pub(super) skew_ms: u64,
 }
 
@@ -147,7 +148,8 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// Also refuses a timestamp before 1970, which a record cannot store.
+    /// Refuses a batch that exceeds a limit, or has a timestamp before 1970, which a record cannot
+    /// store.
     pub(super) fn check(&self, batch: &BatchFacts) -> Result<(), Refusal> {
         let Limits { bytes, before_ms, after_ms } = *self;
         if batch.bytes > bytes {

@@ -5,6 +5,9 @@
 //! A topic has one stream for each of its *partitions*. The table lists the modules from the top
 //! layer down. They reach the node only through `cairnlog_server::frontend` and its data.
 //!
+//! A note is a named text in the options of a stream, which the log does not interpret. The
+//! settings of topics and the members of groups are stored in notes.
+//!
 //! | module | purpose |
 //! | --- | --- |
 //! | `listener` | accepts and limits connections, with or without TLS |

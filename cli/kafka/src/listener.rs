@@ -78,7 +78,7 @@ impl Listener {
         let bound = socket.local_addr()?;
         let default = match peer_host {
             Some(host) if bound.ip().is_unspecified() => Some(format!("{host}:{}", bound.port())),
-            // The host of `--peer` may not lead to an address that was chosen explicitly.
+            // The socket is bound to one address, which the host of `--peer` may not reach.
             Some(_) => {
                 let (host, _) = listen.rsplit_once(':').unwrap_or_default();
                 Some(format!("{host}:{}", bound.port()))
@@ -137,7 +137,7 @@ impl Running {
         running
     }
 
-    /// Handles the requests of the web UI.
+    /// The handler of operators' requests, for the web UI.
     pub fn operator(&self) -> Arc<Operator> {
         Arc::clone(&self.operator)
     }
@@ -260,8 +260,8 @@ async fn watch_peers(broker: &Broker, groups: &Groups) {
     }
 }
 
-/// Warns once of compacted topics that lack the option `keys`. Those that are created later get a
-/// warning of their own.
+/// Warns once of topics with the policy `compact` that remove no records, because they lack the
+/// stream option `keys`. Those that are created later get a warning of their own.
 async fn warn_of_uncleaned_topics(broker: &Broker) {
     let started_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     let names: Vec<String> = loop {

@@ -49,7 +49,8 @@ impl Login {
         };
     }
 
-    /// A refused client keeps its connection, and its certificate may get an entry meanwhile.
+    /// Checks the certificate of a client without access again. A refused client keeps its
+    /// connection, and its certificate may have been granted access since.
     pub(super) fn retry_certificate(&self, client: &mut Client) {
         if self.certificate.is_some() && client.permissions.is_err() {
             self.begin(client);
@@ -61,7 +62,7 @@ impl Login {
         self.certificate.clone()
     }
 
-    /// Called when a login with SASL begins.
+    /// Drops the certificate and its permissions, when a login with SASL begins.
     fn forget_certificate(&mut self, client: &mut Client) {
         if self.certificate.take().is_some() {
             client.permissions = Err(TOKEN_MISSING.to_owned());
@@ -96,8 +97,8 @@ impl Login {
         SaslAuthenticateResponse { error_code, error_message, ..Default::default() }
     }
 
-    /// `credentials` are the identity to act as, the user name and the password, separated by NUL.
-    /// Only the password counts.
+    /// Gives `client` the permissions of the token in `credentials`. These are the identity to act
+    /// as, the user name and the password, separated by NUL. Only the password counts.
     fn check(&mut self, client: &mut Client, credentials: &[u8]) -> Result<(), Refusal> {
         self.forget_certificate(client);
         if std::mem::replace(&mut self.step, Step::Handshake) == Step::Handshake {

@@ -259,7 +259,8 @@ fn code_for_metadata(refusal: &Refusal) -> ErrorCode {
     if is_unconfirmed(refusal) { ErrorCode::LEADER_NOT_AVAILABLE } else { refusal.code }
 }
 
-/// Takes the log of each partition besides the first one from `logs`.
+/// The entry of a topic in the response. Takes the log of each partition besides the first one from
+/// `logs`, which continues with those of the next topics.
 async fn describe_topic(
     client: &Client,
     view: &View,

@@ -1,4 +1,5 @@
-//! The positions in a partition: ListOffsets finds them, and DeleteRecords moves the first one.
+//! Serves ListOffsets, which finds the offset for a time or for either end of a partition, and
+//! DeleteRecords, which trims the start of a partition.
 
 use std::collections::HashSet;
 

@@ -38,7 +38,8 @@ pub(super) struct Partitions {
     /// The first partition that exists. It has its notes only if it is partition 0.
     pub(super) first: StreamInfo,
     others: Vec<StreamInfo>,
-    /// Keeps the list complete until it is used (TOPICS-2).
+    /// Keeps other requests to this node from adding partitions while a change uses this list
+    /// (TOPICS-2).
     _lock: Option<OwnedMutexGuard<()>>,
 }
 
@@ -145,6 +146,7 @@ impl Partitions {
             && limit(log_retention(broker, self.first.log)).is_some()
     }
 
+    /// Whether the setting was given for this topic, and is not just a default.
     fn has_own(&self, setting: &str) -> bool {
         Configs::of(&self.first).0.contains_key(setting)
     }
@@ -209,6 +211,8 @@ impl Partitions {
         self.add(broker, missing, count).await
     }
 
+    /// Creates the partitions with the indices `added`, with the settings of `first`, and stores
+    /// the new total `count`, in one append.
     async fn add(&self, broker: &Broker, added: BTreeSet<i32>, count: i32) -> Result<(), Refusal> {
         let first = &self.first;
         // The new partitions would inherit the mark of a restore, and nothing would remove it.
@@ -300,8 +304,10 @@ impl Partitions {
         Ok(())
     }
 
-    /// The settings for the note of partition 0. A topic reports `compact` if one of its streams
-    /// has got the option, and the change of another setting must not pass that on (CONFIGS-2).
+    /// The settings to store with partition 0: the new ones, without those that the topic only
+    /// reports. It reports `compact` if any of its streams has the option `keys`, and a change of
+    /// another setting must not pass that on to all (CONFIGS-2). Nor must it store the server's
+    /// default for `AFTER_MS_MAX`.
     fn configs_to_note(&self, change: &ConfigsChange<'_>) -> Configs {
         let mut noted = change.after.clone();
         if !change.changes(CLEANUP_POLICY) {
@@ -314,7 +320,8 @@ impl Partitions {
         noted
     }
 
-    /// A part for each partition (KAFKAKEYS-1). Those without the option `keys` get `new_keys`.
+    /// The parts of the one append that changes the settings of all partitions (KAFKAKEYS-1).
+    /// `noted` is stored with partition 0. Partitions without the option `keys` get `new_keys`.
     fn changed_parts(
         &self,
         change: &ConfigsChange<'_>,

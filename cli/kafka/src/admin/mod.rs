@@ -32,7 +32,7 @@ const DEFAULT_COUNT: i32 = -1;
 struct Contradictions(BTreeSet<String>);
 
 impl Contradictions {
-    /// Equal entries may be repeated.
+    /// Finds the names that have unequal entries. Equal entries may be repeated.
     fn among<T: PartialEq>(entries: &[T], name_of: impl Fn(&T) -> &str) -> Contradictions {
         let mut first_entries = BTreeMap::new();
         let mut names = BTreeSet::new();
@@ -81,7 +81,8 @@ pub(super) async fn create_topics(
     CreateTopicsResponse { throttle_time_ms: 0, topics }
 }
 
-/// Any replication factor is accepted, because frameworks ask for 3 even on a single node.
+/// Creates one topic, and describes it for the response. Any positive replication factor is
+/// accepted and ignored, because frameworks ask for 3 even on a single node.
 async fn create_topic(
     client: &Client,
     topic: &CreatableTopic,
@@ -131,7 +132,8 @@ async fn create_topic(
     })
 }
 
-/// Refuses a null, for which a default would apply that the client may not expect.
+/// The value of a setting. Refuses a null, for which a default would apply that the client may not
+/// expect.
 fn given_value(name: &str, value: Option<String>) -> Result<String, Refusal> {
     value.ok_or_else(|| {
         let text = format!("the value of {name:.64} is null: give one, or leave the setting out");
@@ -139,7 +141,8 @@ fn given_value(name: &str, value: Option<String>) -> Result<String, Refusal> {
     })
 }
 
-/// Administrative clients expect a timeout where producers expect a change of the leader.
+/// The error code for an administrative response. Administrative clients expect a timeout where
+/// producers expect a change of the leader.
 fn code_for_admin(refusal: &Refusal) -> ErrorCode {
     match refusal.code {
         ErrorCode::NOT_LEADER_OR_FOLLOWER => ErrorCode::REQUEST_TIMED_OUT,
@@ -154,8 +157,8 @@ fn outcome(result: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
     )
 }
 
-/// Old versions of the request have a list of names. Later ones give a name or an id for each
-/// topic.
+/// Serves DeleteTopics. Old versions of the request have a list of names. Later ones give a name or
+/// an id for each topic.
 pub(super) async fn delete_topics(
     client: &Client,
     request: DeleteTopicsRequest,
@@ -191,7 +194,8 @@ pub(super) async fn delete_topics(
     DeleteTopicsResponse { throttle_time_ms: 0, responses }
 }
 
-/// With an id, this spares a topic that has taken the name meanwhile.
+/// Deletes the topic `name`. Unless `id` is `NO_ID`, the topic must have that id, which spares one
+/// that has taken the name meanwhile.
 async fn delete_topic(client: &Client, name: &str, id: TopicId) -> Result<(), Refusal> {
     let partitions = Partitions::find(client, name).await?;
     if id != NO_ID && id != id_of(&partitions.first) {
