@@ -86,7 +86,8 @@ pub struct FrameDecoder {
     /// How much of `head` has arrived.
     head_bytes: usize,
     payload: Vec<u8>,
-    /// The sum of [`Progress::NeedsMemory`] for this frame.
+    /// The capacity for `payload` that the caller has been told of: the sum of
+    /// [`Progress::NeedsMemory`] for this frame.
     announced_bytes: usize,
 }
 
