@@ -1,10 +1,13 @@
 //! `read`: print records, also while another process writes to the log.
 //!
-//! This file reads streams, and logs on servers. `directory` reads a log in a directory, `printer`
-//! selects the records to print, and `format` formats them. `holes` warns of missing keys, and
-//! `salvage` of the damage that hides records of a stream. `merged` reads several streams, and
-//! `last` finds their newest records, both through `source`. `period` checks the times, and
-//! `uncommitted` what a directory has committed.
+//! This file reads one stream, or a whole log on servers. `directory` reads a whole log in a
+//! directory. `merged` reads several streams, and `last` finds their newest records, both through
+//! `source`. `printer` selects the records to print, with `period` for the times, and `format`
+//! formats them.
+//!
+//! Three modules report what a result may lack: `holes` the records that an abort or compaction by
+//! key has removed, `salvage` those that damage hides, and `uncommitted` those that a directory
+//! does not show to be committed.
 //!
 //! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
@@ -60,6 +63,7 @@ pub(crate) fn run(args: &ReadArgs, completeness: &Completeness) -> Result<(), Fa
     result
 }
 
+/// `--topic` and `--prefix`: prints the streams in one sequence, and reports what they may lack.
 fn print_several(
     args: &ReadArgs,
     selection: Selection<'_>,
@@ -98,7 +102,8 @@ fn print_several(
         }
         (None, _) => {}
     }
-    // If any stream lacks last values in a directory, the one with the newest holes does.
+    // A node that catches up may lack the records that replace those removed by key. It is enough
+    // to check the stream whose records were removed most recently.
     let with_holes = result.iter().flatten().filter(|info| info.removed_records > 0);
     let name = with_holes.max_by_key(|info| info.revision).map_or("", |info| &info.name);
     salvage::report_hidden_records(args, &location, name, printer, printer.completeness)?;
@@ -152,6 +157,7 @@ fn check_order(from: Lsn, to: Lsn) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Tells the user if the stream is only one of several partitions of a topic.
 fn report_single_partition(streams: &Streams<'_>, name: &str) {
     if let Some(Partition { topic, index }) =
         Partition::among_several(name, |first| streams.glance_at(first))
@@ -163,6 +169,8 @@ fn report_single_partition(streams: &Streams<'_>, name: &str) {
     }
 }
 
+/// Prints the selected records of one stream. Then reports whether compaction by key has removed
+/// records whose replacements may be beyond the end of the read.
 fn print_stream(
     args: &ReadArgs,
     streams: &Streams<'_>,
@@ -186,6 +194,8 @@ fn print_stream(
     }
     // With `--count 0`, the printer is done from the start, so the range is empty.
     let mut end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
+    // Only for `--last` without `--follow`: the description of a stream with compaction by key from
+    // before the read, and the offset at which an open transaction ends the read.
     let mut searched = None;
     let mut open_offset = None;
     if let Some(count) = args.last {
@@ -248,7 +258,7 @@ async fn print_log_from_servers(
     let mut options = ReadOptions::default().with_follow(printer.follows()).with_skip_removed(true);
     options.from = args.from;
     options.to = args.to;
-    // The server would count commands, which the raw format skips.
+    // The server's count includes command records (fences and trims), which the raw format skips.
     options.count = args.count.filter(|count| args.format == RecordFormat::Json || *count == 0);
     options.min_lsn = args.min_lsn;
     options.log_id = args.log_id;

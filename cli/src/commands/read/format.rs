@@ -23,8 +23,8 @@ pub(in crate::commands) struct OutputRecord<'a> {
     pub(super) stream: Option<&'a str>,
     /// The index of that stream in its topic, if a topic is read.
     pub(super) partition: Option<i32>,
-    /// Whether the record is known to be no operation, whatever its body looks like. Servers do not
-    /// report that.
+    /// Whether the record is known to be user data, even if its body looks like an operation on
+    /// streams, such as a creation. Servers do not report that.
     pub(super) is_plain: bool,
     pub(in crate::commands) lsn: Lsn,
     pub(super) epoch: Epoch,
@@ -96,7 +96,8 @@ impl RecordWriter {
         RecordWriter { output, format, is_terminal }
     }
 
-    /// Whether [`RecordWriter::write`] skips the record. A command has no body to print.
+    /// Whether [`RecordWriter::write`] skips the record. The raw format skips commands: records
+    /// that fence or trim their stream, and have no body to print.
     pub(super) fn skips(&self, record: &OutputRecord<'_>) -> bool {
         self.format == RecordFormat::Raw && record.envelope.command().is_some()
     }

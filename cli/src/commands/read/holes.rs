@@ -38,8 +38,8 @@ impl ReceivedOffsets {
         self.span.as_ref().map_or(self.from, |span| span.end)
     }
 
-    /// Reports whether records before the offset `end` were removed. Calls `describe` only
-    /// if the offsets do not tell.
+    /// Reports if records before the offset `end` were, or may have been, removed. Calls `describe`
+    /// only if the missing offsets are before the first received record or after the last.
     pub(super) fn report_holes(
         &self,
         end: u64,
@@ -65,6 +65,7 @@ impl ReceivedOffsets {
         }
     }
 
+    /// Whether fewer records were received than this range has offsets.
     fn lacks_some_of(&self, offsets: Range<u64>) -> bool {
         self.records < offsets.end.saturating_sub(offsets.start)
     }
@@ -76,7 +77,8 @@ pub(super) fn report_possible_holes(completeness: &Completeness) {
     ));
 }
 
-/// Whether records within the offsets of `before` may have been replaced by later ones since.
+/// Whether compaction by key has meanwhile passed the end that the stream had in `before`. It may
+/// then have removed records before that end in favor of later ones with the same keys.
 pub(super) fn may_be_superseded(before: &StreamInfo, now: &StreamInfo) -> bool {
     now.id == before.id && now.name == before.name && now.cleaned_sequence > before.sequences.end
 }

@@ -1,7 +1,8 @@
 //! `--last`: finds where the newest records of some streams begin.
 //!
-//! Holes, commands and `--key` make that offset unknown, so each stream is searched backward, in
-//! windows that double. The cost follows the distance of the wanted records from the end.
+//! That offset cannot be computed, because records may have been removed, or may not be printed
+//! (commands, other keys than `--key`). So each stream is searched backward, in windows of offsets
+//! that double. The cost follows the distance of the wanted records from the end.
 //!
 //! Bounds: memory holds the place of each wanted record, but no record.
 
@@ -16,7 +17,8 @@ use super::printer::Printer;
 use super::source::{Source, Step};
 use crate::exit::Failure;
 
-/// The first window has this many offsets more than the wanted records, for markers and holes.
+/// The first window has this many offsets more than the wanted records, to allow for the markers of
+/// transactions and for removed records.
 const WINDOW_SLACK: u64 = 8;
 
 /// Where a record is. Places sort in the order in which their records are printed.
@@ -29,8 +31,8 @@ struct Place {
     offset: u64,
 }
 
-/// Returns an offset for each range of a stream. The ranges have `count` records from these offsets
-/// on that the printer selects, or all such records if there are fewer.
+/// Returns the offset at which to start in each range, so that the printer selects the newest
+/// `count` records of all ranges together, or all records if there are fewer.
 pub(super) fn first_offsets(
     source: &Source<'_>,
     ranges: &[(&str, Range<u64>)],
@@ -94,7 +96,8 @@ impl Search<'_> {
         !unread.offsets.is_empty() && !is_too_old
     }
 
-    /// Reads the last offsets that are unread.
+    /// Reads the newest window of unread offsets, and doubles the window. After an error, discards
+    /// what it has read, and narrows the range or the window for another attempt.
     fn read_window(&mut self, unread: &mut Unread<'_>) -> Result<(), Failure> {
         let Range { start: first, end } = unread.offsets;
         let start = end.saturating_sub(unread.window).max(first);

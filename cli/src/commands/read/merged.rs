@@ -1,7 +1,8 @@
 //! `--topic` and `--prefix`: prints the records of several streams in the order of their appends.
 //!
-//! Each round describes the streams, and prints them up to these ends. `--follow` repeats that
-//! after each commit.
+//! The read has rounds. A round fetches the description (`StreamInfo`) of each stream, and prints
+//! the streams up to the ends in these descriptions. `--follow` starts another round after each
+//! commit. A step is one read of a limited number of records from one stream.
 //!
 //! Invariants
 //!  MERGED-1. The records of one log are printed in the order of their LSNs, also across rounds,
@@ -81,14 +82,15 @@ struct Cursor {
     is_drained: bool,
 }
 
-/// Returns the last descriptions of the streams.
+/// Prints the selected streams, round by round. Returns their last descriptions.
 pub(super) fn print(
     args: &ReadArgs,
     source: &mut Source<'_>,
     selection: Selection<'_>,
     printer: &mut Printer<'_>,
 ) -> Result<Vec<StreamInfo>, Failure> {
-    // The last round must be described after the time of `--until`.
+    // Evaluated before the streams are described, so that the last round has all records up to
+    // `--until`.
     let mut follows = printer.follows();
     let mut infos = selection.describe(source)?;
     selection.check(&infos, printer)?;
@@ -144,8 +146,8 @@ fn last_lsn_by_log(infos: &[StreamInfo]) -> BTreeMap<u32, Lsn> {
     last_lsns
 }
 
-/// Whether the read may have ended before the records that replace removed ones. The descriptions
-/// are from before and after the last round.
+/// Whether compaction by key may have removed records whose replacements are beyond the end of the
+/// read. `earlier` and `infos` describe the streams before and after the last round.
 fn may_lack_keys(args: &ReadArgs, earlier: &[StreamInfo], infos: &[StreamInfo]) -> bool {
     let mut with_holes = infos.iter().filter(|info| info.removed_records > 0);
     if args.until.is_some() {
@@ -164,6 +166,7 @@ impl Selection<'_> {
         }
     }
 
+    /// Fetches the descriptions of the selected streams. For a topic, partition 0 is first.
     fn describe(self, source: &Source<'_>) -> Result<Vec<StreamInfo>, Failure> {
         let mut infos = Vec::new();
         match self {
@@ -196,7 +199,8 @@ impl Selection<'_> {
         Ok(infos)
     }
 
-    /// Reports what the streams lack.
+    /// Reports a topic that lacks partitions or is being restored. Fails if no stream has the
+    /// prefix, unless the read waits for new ones.
     fn check(self, infos: &[StreamInfo], printer: &Printer<'_>) -> Result<(), Failure> {
         match self {
             Selection::Topic(topic) => {
@@ -223,10 +227,12 @@ impl Selection<'_> {
     }
 }
 
+/// The offset at which a read ends. With `is_stable`, that is before the first open transaction.
 fn end_of(info: &StreamInfo, is_stable: bool) -> u64 {
     if is_stable { info.stable_end() } else { info.sequences.end }
 }
 
+/// `--last`: moves the cursors to the newest `count` records of all streams together.
 fn start_at_last(
     source: &Source<'_>,
     infos: &[StreamInfo],
@@ -289,6 +295,7 @@ fn history_has_changed(stream: &str) -> Failure {
     ))
 }
 
+/// Merges the records of all cursors by time and LSN, and prints them.
 fn print_round(
     source: &Source<'_>,
     selection: Selection<'_>,
@@ -331,7 +338,8 @@ impl Cursor {
     /// A cursor before the first wanted record of a stream.
     fn at(info: &StreamInfo, args: &ReadArgs) -> Cursor {
         let end = end_of(info, args.stable);
-        // Compaction by key may remove a record for one that follows the described end.
+        // Compaction by key may replace a record with one beyond the described end. So such a
+        // stream is read up to whatever end it has then.
         let has_fixed_end = info.options.keys.is_none();
         let step = Step {
             from: None,
@@ -353,7 +361,8 @@ impl Cursor {
         }
     }
 
-    /// Fails if this round would continue behind another record than the last round has read.
+    /// Reads the last record of the previous round again. Fails if another record now has its
+    /// offset, as after a restore or a rollback.
     fn check_history(&self, source: &Source<'_>) -> Result<(), Failure> {
         let Some(last) = self.last_read.filter(|_| !self.is_drained) else { return Ok(()) };
         let mut found = last;
@@ -385,6 +394,7 @@ impl Cursor {
         Ok(self.records.front())
     }
 
+    /// Reads one step into `records`, and advances the position.
     fn fill(&mut self, source: &Source<'_>, bytes_max: usize) -> Result<(), Failure> {
         let mut bytes = 0;
         let mut is_full = false;
@@ -404,7 +414,8 @@ impl Cursor {
             self.step.from = Some(offset + 1);
             self.last_read = Some(Identity { offset, lsn, time_ms });
         }
-        // The server would send more records than the next step keeps.
+        // The byte limit has ended this step. Ask for fewer records, so that the server does not
+        // send many that the next step discards.
         if bytes >= bytes_max {
             self.step.records_max = 2 * self.records.len() as u64;
         }

@@ -33,7 +33,8 @@ pub(super) struct Period {
 /// The evidence that the date of a record may not be the time of its arrival.
 #[derive(Default)]
 struct WrongDates {
-    /// False if the server finds no record ahead of its own clock, which may differ from ours.
+    /// Whether to doubt dates that are ahead of this machine's clock. False if the server finds no
+    /// record ahead of its own clock, which may differ from ours.
     may_be_ahead: bool,
     /// For each log, the periods in which records were seen that were dated ahead of the clock.
     noted: Vec<NotedDates>,
@@ -70,7 +71,8 @@ impl Period {
         (self.since_ms..self.until_ms).contains(&time_ms)
     }
 
-    /// Takes each record in turn. Fails if the period begins or ends at one that is dated ahead.
+    /// Call this for each record in order. Fails if the period begins or ends at one that is dated
+    /// ahead. Tells the user once if a record's own timestamp would select it differently.
     pub(super) fn check(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
         self.check_date(record)?;
         if self.may_mention_timestamps
@@ -101,7 +103,7 @@ impl Period {
             return Ok(());
         }
         let bound_ms = if begins { self.since_ms } else { self.until_ms };
-        // A period that begins in the future asks for the records with such dates.
+        // If `--since` is in the future, the user wants the records that are dated ahead.
         if !self.wrong_dates.doubts(bound_ms, record.time_ms) || is_dated_ahead(self.since_ms) {
             return Ok(());
         }

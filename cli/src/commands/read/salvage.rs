@@ -14,7 +14,8 @@ use crate::commands::streams::ReadEvent;
 use crate::completeness::Completeness;
 use crate::exit::Failure;
 
-/// After an ordinary read: reports whether records that were asked for may be hidden or missing.
+/// After a read in a directory without `--salvage`: reports if wanted records may be hidden by
+/// damage at the end of the log, or missing because the node has not caught up.
 pub(super) fn report_hidden_records(
     args: &ReadArgs,
     location: &Location,
@@ -43,8 +44,9 @@ pub(super) fn report_hidden_records(
     Ok(())
 }
 
-/// Whether the stream has holes from beyond the end of the log. A node that catches up across
-/// compacted segments has the table of a later checkpoint.
+/// Whether compaction by key has removed records of the stream whose replacements this node has not
+/// received yet. A node that catches up can get segments that were compacted as of an LSN (the
+/// horizon) beyond the end of its own log.
 fn lacks_last_values(directory: &Path, name: &str) -> Result<bool, StreamError> {
     let reader = LogReader::open(directory)?;
     let horizon_lsn = reader.horizon_lsn()?;

@@ -1,4 +1,5 @@
-//! Describes and reads many streams in short steps, with one connection or one open directory.
+//! Describes and reads many streams through one connection or one open directory. Each read, a
+//! step, covers a limited range of one stream, so that the caller can alternate between streams.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -31,8 +32,10 @@ pub(super) struct Step {
     pub(super) end: Option<u64>,
     /// Servers send no more records than this.
     pub(super) records_max: u64,
+    /// Whether to stop before the first record of an open Kafka transaction.
     pub(super) is_stable: bool,
-    /// A server must have this LSN. A follower may lack records that a description includes.
+    /// The server must have this LSN before it responds. Otherwise a follower could lack records
+    /// that the stream's description includes.
     pub(super) needed_lsn: Option<Lsn>,
 }
 

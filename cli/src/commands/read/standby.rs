@@ -1,4 +1,5 @@
-//! Takes the descriptions of streams from a standby while no leader responds.
+//! Fetches the descriptions of streams from the leader or, while no leader responds, from a
+//! standby: a node that copies the log but does not vote.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -47,7 +48,8 @@ impl Describer {
         }
     }
 
-    /// Never returns unless a standby has lost its leader.
+    /// Polls until a standby that has lost its leader lists the streams. Without such a standby it
+    /// never returns, so callers race it against the request to the leader.
     async fn list_at_standby(
         &self,
         client: &Client,

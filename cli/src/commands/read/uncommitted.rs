@@ -1,5 +1,5 @@
-//! The records at the end of a cluster node's directory that it does not show to be committed. The
-//! next leader may replace them, so a read stops before them, and reports that.
+//! Reports the records that a read in the directory of a cluster's node leaves out: those at the
+//! end that the directory does not show to be committed. The next leader may replace them.
 //!
 //! In the directory of a program or of a single server, each durable record is committed.
 
@@ -135,7 +135,8 @@ impl Uncommitted {
     }
 }
 
-/// Waits until the directory shows its present records to be committed. Returns the other ones.
+/// Gives a running node a short time to mark its present records as committed. Returns the LSNs of
+/// those that are still not marked.
 fn await_commit(directory: &Path) -> Result<LsnRange, Failure> {
     let failed = |error| Failure::open(directory, &error);
     let end_lsn = open::damaged_log_reader(directory)?.range().end;
