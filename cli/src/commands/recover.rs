@@ -1,9 +1,13 @@
 //! `recover`: makes one stopped node the first node of a new cluster, from its directory or from
 //! the backup.
 //!
+//! The recovered logs start a new lineage: a history with a new id, whose nodes exchange no records
+//! with those of the old one. The old lineage is marked as given up. The new one backs up to its
+//! own folder, `recovered/N` below `backup_to`.
+//!
 //! `survey` collects the facts, with `peers` and `writers`. `plan` decides without I/O, and
-//! `report` prints. `replace` restores logs. This file promotes them, and gives the new lineage its
-//! backup folder and the key in `etcd`.
+//! `report` prints. `replace` restores logs. This file promotes them (makes this node their only
+//! voter), and gives the new lineage its backup folder and the key in `etcd`.
 //!
 //! Invariants
 //!  RECOVER-1. No run relies on what an earlier one has decided. Each asks the peers, and derives
@@ -81,6 +85,8 @@ pub(crate) fn run(args: &RecoverArgs, completeness: &Completeness) -> Result<(),
     Ok(())
 }
 
+/// Restores the logs that the plan takes from the backup, promotes all logs, and gives the new
+/// lineage a backup folder and the key in etcd.
 fn carry_out(
     plan: &Plan,
     survey: Survey,
@@ -120,7 +126,8 @@ fn carry_out(
     Ok(())
 }
 
-/// Keeps a second run out. The directory cannot be locked, because it may be missing or move.
+/// Locks the configuration file, to keep a second run out. The directory cannot be locked, because
+/// it may be missing or move.
 fn lock(config: &Path) -> Result<File, Failure> {
     let file = File::open(config).context(config.display())?;
     match file.try_lock() {
@@ -130,7 +137,8 @@ fn lock(config: &Path) -> Result<File, Failure> {
     }
 }
 
-/// Starts a new lineage in every log. A second promotion of a log loses nothing.
+/// Starts a new lineage in every log, and returns where each begins. A second promotion of a log
+/// loses nothing.
 fn promote_all(
     directory: &Path,
     node: NodeId,
@@ -139,7 +147,7 @@ fn promote_all(
     let mut beginnings = BTreeMap::new();
     for (log, path) in directories(directory) {
         let left = go_on_alone(&path, Some(node), false).context(path.display())?;
-        // RECOVER-3. The directory need not have a record of those lineages.
+        // RECOVER-3. Also give up the lineages in the backup, which the directory may not know.
         let mut older = Vec::from_iter(stored.extent_of(log).map(|extent| extent.lineage_id));
         older.extend(stored.folders.iter().flat_map(|(folders, _)| folders.lineages_of(log)));
         give_up_lineages(&path, &older).context(path.display())?;
@@ -161,7 +169,8 @@ fn report_lost_logs(plan: &Plan, directory: &Path, completeness: &Completeness) 
     }
 }
 
-/// Returns the URL of the new folder.
+/// Adds a backup folder for the new lineage, and returns its URL. `undone_ms` is the period whose
+/// records `--to-time` has discarded.
 fn add_backup_folder(
     mut folders: Folders,
     directory: &Path,

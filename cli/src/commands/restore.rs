@@ -197,7 +197,7 @@ pub(super) fn report_early_end(
     let text = format!(
         "log {log}: the backup is complete only up to {time}, so later records may be missing"
     );
-    // The end of the backup is wherever its last complete copy ends.
+    // Without a target, the user has asked only for what the backup has, so nothing is missing.
     if target == Target::End {
         print_message(text);
     } else {

@@ -8,7 +8,8 @@ use crate::exit::Failure;
 const BY_HAND: &str = "into the empty directory of this node, with its --node-id, and then run \
                        this command with --from-directory";
 
-/// `recover` neither salvages nor chooses a folder, so the advice for that leads to `restore`.
+/// Turns the error of a restore into a failure with advice. `recover` cannot salvage, or choose an
+/// older folder of the backup, so the advice for those cases names `restore`.
 pub(super) fn recovery_failure(url: &BackupUrl, error: RestoreError) -> Failure {
     let url_text = url.to_string();
     match (&error, older_folder(&url_text)) {

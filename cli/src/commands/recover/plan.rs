@@ -1,4 +1,8 @@
-//! Decides whether a recovery may run, and from which source each log continues. No I/O.
+//! Decides whether a recovery may run, and from which source each log continues: this node's
+//! directory, or the backup. No I/O.
+//!
+//! A lineage is one history of a log. A recovery, restore, rollback or forced promotion starts a
+//! new one, and gives up the old one.
 //!
 //! Invariants
 //!  RECOVERPLAN-1. No plan exists while a responding node has, or may have, a log or a vote.
@@ -19,6 +23,7 @@ const CHOOSE: &str = "To continue with the backup, move the directory of this lo
 pub(super) const BACKUP_IS_WRITTEN: &str = "a server still writes the backup, so a cluster that \
     does not answer here has a leader. Stop its nodes, or repair the network and start this node";
 
+/// What `survey` has found, and the operator's flags.
 #[derive(Debug)]
 pub(super) struct Facts {
     pub(super) node_id: u64,
@@ -26,8 +31,9 @@ pub(super) struct Facts {
     pub(super) peers: Vec<Peer>,
     pub(super) logs: BTreeMap<u32, LogFacts>,
     pub(super) to_time_ms: Option<u64>,
+    /// `--from-directory`.
     pub(super) is_directory_chosen: bool,
-    /// Whether a server has saved a manifest while the command watched.
+    /// Whether a server wrote to the backup while the command watched it.
     pub(super) is_backup_written: bool,
     /// Whether the key in etcd belongs to another lineage than that of the directory.
     pub(super) is_etcd_key_taken: bool,
@@ -41,7 +47,7 @@ pub(super) struct Peer {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PeerState {
-    /// It may be lost, or only cut off.
+    /// It does not respond. It may be lost, or only cut off.
     Silent,
     /// It may run, but gives no status, for this reason.
     Unreadable(String),
@@ -63,18 +69,22 @@ pub(super) struct LogFacts {
     pub(super) backup: Option<InBackup>,
 }
 
+/// One log as this node's directory has it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InDirectory {
     pub(super) first_lsn: u64,
     pub(super) commit_lsn: u64,
     pub(super) end_lsn: u64,
+    /// The time of the last record, if it can be read.
     pub(super) last_ms: Option<u64>,
-    /// `None` if the backup lacks this log.
+    /// How the backup relates to this log. `None` if the backup lacks it.
     pub(super) relation: Option<Relation>,
+    /// Whether this node knows that an operator has continued the log without its lineage.
     pub(super) is_given_up: bool,
     /// Whether this node is the only voter, as after a recovery.
     pub(super) is_alone: bool,
-    /// Whether a server could back this lineage up, or has no backup to continue.
+    /// Whether no new folder is needed in the backup: a server can back this lineage up as it is,
+    /// or there is no backup to continue.
     pub(super) has_backup_folder: bool,
 }
 
@@ -85,6 +95,7 @@ pub(super) struct InBackup {
     pub(super) end_lsn: u64,
     /// Whether a prune or a gap may have cost it older records.
     pub(super) is_cut: bool,
+    /// The time up to which the backup has all records.
     pub(super) complete_ms: u64,
 }
 
@@ -136,12 +147,14 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
     Ok(plan)
 }
 
+/// Chooses where one log continues from, or explains why the operator must choose (RECOVERPLAN-2).
 fn choose_source(log: LogFacts, facts: &Facts) -> Result<Source, String> {
     let Some(own) = log.directory else {
         return Ok(if log.backup.is_some() { Source::Backup } else { Source::Nothing });
     };
     if let Some(time_ms) = facts.to_time_ms {
         let end_lsn = log.backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
+        // An earlier run may already have restored the directory to that time.
         let is_restored = own.is_alone
             && own.end_lsn == end_lsn
             && own.last_ms.is_none_or(|last_ms| last_ms < time_ms)
@@ -190,7 +203,8 @@ fn choose_source(log: LogFacts, facts: &Facts) -> Result<Source, String> {
     }
 }
 
-/// RECOVERPLAN-1. `peers` may be newer than those of `facts`.
+/// The reason to refuse the recovery, if a node that responds has or may have a log or a vote
+/// (RECOVERPLAN-1). `peers` may be newer than those of `facts`.
 pub(super) fn refusal_by_peers(peers: &[Peer], facts: &Facts) -> Option<String> {
     let mut running = Vec::new();
     let mut unreadable = None;

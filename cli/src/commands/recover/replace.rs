@@ -3,8 +3,8 @@
 //! An empty directory is restored into directly. Otherwise the restore goes to `DIR.recovering`,
 //! and each log then moves into place with one rename, log 1 last.
 //!
-//! Crash: a log may be missing, or be outside at `parked_logs_path`. The next run restores the
-//! first, and moves the second back.
+//! Crash: a log may be missing, and the next run restores it. The additional logs may be beside the
+//! directory, at `parked_logs_path`, and the next run moves them back.
 
 use std::fs;
 use std::io;
@@ -67,7 +67,8 @@ pub(super) struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Returns the new paths of the replaced directories. `check_peers` runs after the restore.
+    /// Restores the logs, and puts them in place. Returns the paths to which the old directories
+    /// were moved. `check_peers` runs after the restore.
     pub(super) fn run(
         &self,
         check_peers: &dyn Fn() -> Result<(), Failure>,
@@ -88,7 +89,7 @@ impl Job<'_> {
 
         self.check_movable()?;
         let scratch = scratch_of(directory);
-        // A finished restore does not tell to which point it went.
+        // Only an unfinished restore is continued. A finished one may have had another target.
         if !has_unfinished_restore(&scratch) {
             remove_scratch(directory)?;
         }
@@ -179,7 +180,7 @@ impl Job<'_> {
     fn move_into_place(&self, scratch: &Path) -> io::Result<Vec<PathBuf>> {
         let mut replaced = Vec::new();
         let mut logs: Vec<u32> = directories(scratch).into_iter().map(|(log, _)| log).collect();
-        // A log that was added after the requested time has no successor.
+        // `scratch` lacks a log that was added after the requested time. It must still move away.
         logs.extend(self.restored_logs());
         logs.sort_unstable();
         logs.dedup();

@@ -194,7 +194,8 @@ fn open_logs(directory: &Path) -> Result<BTreeMap<u32, Survivor>, Failure> {
 }
 
 impl Stored {
-    /// After a failure, `self` has what could be read.
+    /// Reads the folders at `url`, and which records the backup has. After a failure, `self` has
+    /// what could be read.
     fn read(
         &mut self,
         url: &BackupUrl,
@@ -254,7 +255,8 @@ impl FoundLog<'_> {
             survivor.is_only_member(serve.node_id) && (is_single || survivor.has_saved_lineage());
         let mut end_lsn = range.end;
         if args.confirm && !is_alone {
-            // Only an open for writing tells whether a promotion has to undo a catch-up.
+            // A promotion may shorten the log: it undoes an unfinished catch-up through compacted
+            // segments. Only a dry run, which opens the log for writing, tells the end.
             end_lsn = go_on_alone(path, Some(serve.node_id), true).context(path.display())?.end_lsn;
         }
         let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(range.start);

@@ -22,6 +22,7 @@ impl Writers {
         Writers((0..=folders.count()).map(|number| folders.last_write(number)).collect())
     }
 
+    /// Whether any folder was written since `self` was taken.
     pub(super) fn have_written(&self, folders: &Folders) -> bool {
         let now = Writers::find(folders);
         self.0.iter().zip(now.0).any(|(before, now)| now.is_some() && now != *before)

@@ -120,7 +120,8 @@ async fn deleted_among<'a>(
     Ok(deleted)
 }
 
-/// Continues the search in the servers' own log, unless the backup is that of another cluster.
+/// Continues the search in the servers' own log, unless the backup is that of another cluster. Adds
+/// to `losses` what the backup lacks of the deleted streams in `known`.
 fn follow_log(
     runtime: &Runtime,
     cluster: &Cluster,

@@ -1,4 +1,5 @@
-//! Checks before a copy that the servers have space for it.
+//! Checks that the servers have space for the streams that a restore is about to copy to them. The
+//! records wait in the spool, a set of local temporary files.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +18,8 @@ use crate::output::print_message;
 /// Smaller copies fit into the space that a log has prepared.
 const UNCHECKED_BYTES_MAX: u64 = 64 << 10;
 
-/// The nodes for [`check_space`]. Warns of those that do not respond: a cluster that has lost a
-/// node must still be able to restore.
+/// Fetches the statuses of all nodes for [`check_space`], or none if the copy is small. Only warns
+/// of nodes that do not respond: a cluster that has lost a node must still be able to restore.
 pub(super) fn ask_nodes(cluster: &Cluster, spool: &Spool) -> Result<Vec<Reached>, Failure> {
     if spool.record_bytes() <= UNCHECKED_BYTES_MAX {
         return Ok(Vec::new());
@@ -30,7 +31,8 @@ pub(super) fn ask_nodes(cluster: &Cluster, spool: &Spool) -> Result<Vec<Reached>
     Ok(nodes)
 }
 
-/// Fails unless the records fit on the disk of every voter. Returns the watch for the copy.
+/// Fails unless the records fit on the disk of every voter. Returns the `SpaceWatch` that keeps
+/// checking during the copy.
 pub(super) async fn check_space<'a>(
     client: &'a Client,
     nodes: Vec<Reached>,

@@ -1,8 +1,9 @@
 //! `restore --topic` and `--stream`: the steps from the backup to the servers.
 //!
-//! A `search` replays the table of streams, and `generations` chooses among the streams that have
-//! had the name. Their records are read into a `spool`, and copied from there: by `exact` with
-//! their offsets, and by `streams` without. So the servers change only when all `losses` are known.
+//! `search` replays the table of streams up to the target, the point in the backup to restore.
+//! `generations` chooses among the streams that have had the name. Their records are read into
+//! temporary files, the `spool`, and copied from there: by `exact` with their offsets, and by
+//! `streams` without. So the servers change only when all that the copy lacks (`losses`) is known.
 //! `space` decides whether the voters can hold the copy, and `space_watch` asks them during it.
 //!
 //! Tests: cli/tests/backup/single_streams.rs and cli/tests/kafka/restoring.rs.
@@ -52,6 +53,7 @@ pub(super) fn run(
     Ok(())
 }
 
+/// Runs the steps that the module comment lists.
 fn copy_from_backup(
     wanted: &Wanted,
     scratch: &Scratch,

@@ -31,7 +31,7 @@ use crate::commands::{connecting, facts};
 use crate::exit::Failure;
 use crate::output::print_message;
 
-/// The maximum number of commits in one append.
+/// The maximum number of consumers whose offsets one append commits.
 const COMMITS_MAX: usize = 32;
 /// The maximum number of attempts to replace a topic that clients keep creating.
 const REPLACEMENTS_MAX: usize = 20;
@@ -99,10 +99,12 @@ struct Destination<'a> {
 }
 
 impl Destination<'_> {
+    /// The number of streams in each bundle.
     fn bundle_length(&self, streams: &[Selected]) -> usize {
         if self.args.topic.is_some() { streams.len() } else { 1 }
     }
 
+    /// Creates all bundles, fills them, and then completes them.
     async fn copy(
         &self,
         nodes: Vec<Reached>,
@@ -144,7 +146,8 @@ impl Destination<'_> {
         self.complete(streams, bundle_length).await
     }
 
-    /// Deletes the unfinished streams if they take space that other streams need.
+    /// After a failed copy: deletes the unfinished streams if they take space that other streams
+    /// need. Returns `failure` with a note on what remains.
     async fn give_up(
         &self,
         streams: &[Selected],
@@ -162,7 +165,8 @@ impl Destination<'_> {
         failure.with_note("the unfinished copy was deleted")
     }
 
-    /// The unfinished streams, if an earlier run has filled all streams, and completed some.
+    /// If an interrupted run has copied all records and completed some streams, returns the others.
+    /// `None` if the copy must start from the beginning.
     async fn left_to_complete<'s>(
         &self,
         streams: &'s [Selected],
@@ -203,7 +207,8 @@ impl Destination<'_> {
         Ok(())
     }
 
-    /// Refuses before anything is changed.
+    /// Fails if a destination has records that must stay, or would be replaced without `--confirm`.
+    /// Changes nothing.
     async fn check(&self, streams: &[Selected], bundle_length: usize) -> Result<(), Failure> {
         let mut empty = None;
         for bundle in streams.chunks(bundle_length) {
@@ -266,6 +271,7 @@ impl Destination<'_> {
         Err(Failure::no(format!("clients keep creating {:?}: stop them", bundle[0].new_name)))
     }
 
+    /// Deletes the streams that are in the place of a bundle.
     async fn clear(&self, bundle: &[Selected]) -> Result<(), Failure> {
         let existing = self.replaceable(bundle).await?;
         let mut parts = Vec::new();
@@ -298,18 +304,21 @@ fn is_untouched_copy(info: &StreamInfo) -> bool {
     content_type.split(FILLED).next() == Some(unfinished_type(info.sequences.end).as_str())
 }
 
-/// The size limit applies from the start, so that it counts every record.
+/// The settings of an unfinished stream that ends at `next_sequence`. The size limit applies from
+/// the start, so that it counts every record.
 fn unfinished_settings(original: &StreamInfo, next_sequence: u64) -> StreamSettings {
     StreamSettings::default()
         .content_type(unfinished_type(next_sequence))
         .retain_bytes(original.settings.retain_bytes)
 }
 
+/// The append that creates the unfinished stream, at the first offset of the original.
 fn creation_of(stream: &Selected) -> StreamAppend<'_> {
     let info = &stream.info;
     let mut settings = unfinished_settings(info, info.sequences.start);
     if info.options.keys.is_some() {
-        // The retention decides whether a log accepts the option. `Filling` first clears both.
+        // Whether a log accepts compaction by key depends on the retention, so the creation tries
+        // both. `Filling` clears them before it copies records.
         settings.retain_seconds = info.settings.retain_seconds;
     }
     // Another mode would refuse records that are older than the mode, or drop their timestamps.
@@ -325,7 +334,8 @@ fn part_for(stream: &Selected) -> StreamAppend<'_> {
     StreamAppend::to(&stream.new_name).of_type(RESTORING_TYPE)
 }
 
-/// Records that a client appends after the last restored one do no harm, so they are accepted.
+/// The append that gives an unfinished stream the settings and options of the original. It does not
+/// check the end: records that a client has appended after the restored ones do no harm.
 fn completion_of(stream: &Selected) -> StreamAppend<'_> {
     let part = part_for(stream)
         .setting(settings_for_copy(&stream.info))
@@ -337,8 +347,8 @@ fn completion_of(stream: &Selected) -> StreamAppend<'_> {
 struct Filling<'a> {
     client: &'a Client,
     stream: &'a Selected,
-    /// The most recently active ones come first. The first [`COMMITS_MAX`] move along with the
-    /// records, so that their workers get none that they have processed.
+    /// The most recently active ones come first. Each append also commits the offsets of the first
+    /// [`COMMITS_MAX`], so that their workers never get a record that they have processed.
     consumers: Vec<&'a ConsumerInfo>,
     next_sequence: u64,
     /// Whether a record without a timestamp gets its old stream time as one. That is the timestamp
@@ -370,6 +380,7 @@ impl<'a> Filling<'a> {
             return Err(format!("cannot read {name:?} from offset {offset} on in --dir").into());
         }
 
+        // Commit the consumers that the appends have not moved, or that have metadata.
         let moved = if info.sequences.is_empty() { 0 } else { COMMITS_MAX };
         let mut remaining = Vec::new();
         for (index, consumer) in self.consumers.iter().enumerate().rev() {
@@ -414,8 +425,9 @@ impl<'a> Filling<'a> {
         self.advance_to(next, part).await
     }
 
-    /// A stream cannot end with a hole. So a command without an effect takes the last offset, and
-    /// new records do not get the offsets of lost or aborted ones.
+    /// Fills the last offset if the copy lacks the newest record. A stream cannot end with a hole,
+    /// so a trim without an effect goes there. New records then do not get the offsets of lost or
+    /// aborted ones.
     async fn append_marker(&mut self) -> Result<(), ClientError> {
         let end = self.stream.info.sequences.end;
         let part = part_for(self.stream).leaving_hole(end - 1 - self.next_sequence);

@@ -1,5 +1,6 @@
 //! Chooses among the generations of a name: the topics or streams that have had it, one after the
-//! other.
+//! other. A target is the point that `--to-time` or `--to-lsn` names; without one, the restore goes
+//! to the end of the backup (`Target::End`).
 //!
 //! Invariants, with their tests in cli/tests/backup/single_streams.rs
 //!  GENERATIONS-1. Without a target, a generation is chosen only if no other one had records.
@@ -28,6 +29,7 @@ pub(super) struct Choice {
 
 /// One generation of the wanted topic or stream.
 struct Candidate<'a> {
+    /// The stream itself, or partition 0 of the topic.
     first: &'a Found,
     /// The partitions that the backup knows, with `first`.
     streams: Vec<&'a Found>,
@@ -46,6 +48,7 @@ impl<'a> Candidate<'a> {
         !self.is_unfinished() && self.streams.iter().any(|found| had_records(found))
     }
 
+    /// Whether it is a copy that a restore has not completed.
     fn is_unfinished(&self) -> bool {
         self.first.generation.info.settings.has_type(RESTORING_TYPE)
     }
@@ -70,7 +73,8 @@ pub(super) fn is_copy(generation: &Generation) -> bool {
     generation.first_content_type.as_ref().is_some_and(|text| text.starts_with(RESTORING_TYPE))
 }
 
-/// The flag that selects `first` and the partitions of its log (GENERATIONS-2).
+/// The `--to-time` or `--to-lsn` that restores `first` as it was at its end (GENERATIONS-2).
+/// `streams` are its partitions in the same log.
 pub(super) fn flag_for<'a>(
     first: &Generation,
     mut streams: impl Iterator<Item = &'a Generation>,
@@ -115,7 +119,8 @@ fn contemporaries<'a>(first: &Found, name: &str, search: &'a Search<'_>) -> Vec<
     search.generations(name).iter().filter(overlaps).collect()
 }
 
-/// A partition that was deleted on its own comes back as it was before that.
+/// The generation of the partition `name` that belongs to the topic of `first`: the newest one.
+/// Without a target, the newest that had records is preferred.
 fn partition_of<'a>(first: &Found, name: &str, search: &'a Search<'_>) -> Option<&'a Found> {
     let contemporaries = contemporaries(first, name, search);
     let newest = contemporaries.last().copied();
@@ -125,7 +130,8 @@ fn partition_of<'a>(first: &Found, name: &str, search: &'a Search<'_>) -> Option
     contemporaries.into_iter().rfind(|found| had_records(found)).or(newest)
 }
 
-/// Whether the choice depends on deletions before the target.
+/// Whether the wanted stream or one of its partitions does not exist at the target. The search must
+/// then cover the whole backup to find its deletion.
 pub(super) fn needs_deletions(search: &Search<'_>, wanted: &Wanted) -> bool {
     match search.find(&wanted.name) {
         Some(first) => {
@@ -135,12 +141,13 @@ pub(super) fn needs_deletions(search: &Search<'_>, wanted: &Wanted) -> bool {
     }
 }
 
-/// Whether `--stream` is the folder of existing streams.
+/// Whether streams exist below `NAME/`, so that `--stream NAME` may be meant as a prefix.
 fn is_folder(search: &Search<'_>, wanted: &Wanted) -> bool {
     wanted.topic.is_none() && search.list(&wanted.folder()).next().is_some()
 }
 
-/// The result has no streams if the backup does not know the name.
+/// Chooses the streams to copy: one generation of the name, or else all streams with it as their
+/// prefix. The result has no streams if the backup does not know the name.
 pub(super) fn choose(
     search: &Search<'_>,
     wanted: &Wanted,
@@ -169,6 +176,8 @@ pub(super) fn choose(
     Ok(Choice { streams, flag: Some(chosen.flag()) })
 }
 
+/// The generation that exists at the target. Fails if it was deleted before. `None` if the name is
+/// a prefix, or unknown.
 fn choose_at_target<'c, 'a>(
     candidates: &'c [Candidate<'a>],
     search: &Search<'_>,
@@ -188,7 +197,8 @@ fn choose_at_target<'c, 'a>(
     Err(Failure::no(format!("{} was deleted {DELETED_ADVICE}", wanted.subject())))
 }
 
-/// GENERATIONS-1.
+/// The only generation that had records, or else an empty one. Fails, with a list, if the choice is
+/// ambiguous (GENERATIONS-1). `None` if the name is a prefix, or unknown.
 fn choose_without_target<'c, 'a>(
     candidates: &'c [Candidate<'a>],
     search: &Search<'_>,

@@ -1,4 +1,7 @@
-//! Collects what a copy lacks or may lack, before the servers are changed.
+//! Collects what a restored copy of streams lacks or may lack, before the servers are changed.
+//!
+//! A generation is one of the streams that have had a name, one after the other. Records are unseen
+//! if the replay of the backup could not apply them, for example because of a gap.
 //!
 //! Invariant LOSSES-1. Damage that may hide records of the wanted streams, or a later generation,
 //! needs `--salvage`, and is no success even then. Other damage only causes a warning.
@@ -26,6 +29,7 @@ const GENERATION_LSNS_MIN: u64 = 3;
 pub(super) struct Losses {
     /// What prevents the copy, unless the user gives `--salvage`.
     damaged: Vec<String>,
+    /// What the copy lacks or may lack against the user's will. The result counts as incomplete.
     missing: Vec<String>,
     /// What somebody has asked to remove, or to leave out.
     removed: Vec<String>,
@@ -121,7 +125,8 @@ impl Losses {
         }
         let logs = search.logs_with(&wanted.name);
         for log in &logs {
-            // The backup of a log that the name has left may end early.
+            // A name moves only to logs with higher numbers, so the end of a lower one is
+            // irrelevant.
             if log.backup.log >= first.log {
                 self.add_doubts_of_log(log, search.target);
             }
@@ -150,8 +155,8 @@ impl Losses {
         }
     }
 
-    /// A prefix selects only the streams that exist. One of them may be the successor of the stream
-    /// that the user wants back.
+    /// Reports the deleted streams with the prefix, because a prefix selects only those that exist.
+    /// One of those may have taken the name of the stream that the user wants back.
     fn add_prefix_deletions(&mut self, search: &Search<'_>, choice: &Choice) {
         let names = choice.streams.iter().map(|found| found.generation.info.name.as_str());
         let copied: BTreeSet<&str> = names.collect();
@@ -175,6 +180,7 @@ impl Losses {
         self.removed.extend(newest_left_out);
     }
 
+    /// Adds the reasons why the backup of a log may lack its newest records.
     fn add_doubts_of_log(&mut self, log: &SearchedLog<'_>, target: Target) {
         let backup = log.backup;
         let number = backup.log;
@@ -200,6 +206,8 @@ impl Losses {
         }
     }
 
+    /// Adds that unseen records may have changed `subject`. That needs `--salvage` if they are lost
+    /// or corrupt, or if the user has named a target.
     fn add_unseen(&mut self, subject: &str, unseen: &Unseen, target: Target) {
         let Unseen { lsns, cause, since_ms } = unseen;
         let text = format!(
@@ -224,6 +232,7 @@ impl Losses {
 /// Whether damaged records of a log may include a generation that would rule out `chosen`.
 fn may_hide_generation(log: u32, lsns: &LsnRange, chosen: &Found, generations: &[Found]) -> bool {
     let mut of_log = generations.iter().filter(|found| found.log == log);
+    // The generation that had the name during all of these LSNs.
     let owner = of_log.find(|found| {
         let generation = &found.generation;
         generation.info.id < lsns.start

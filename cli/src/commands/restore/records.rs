@@ -97,8 +97,8 @@ pub(super) fn change_to(options: &StreamOptions) -> OptionsChange {
     change
 }
 
-/// Clears the option `keys`, which an empty copy gets to find out whether the servers accept it.
-/// The lag and the time of tombstones must not begin before the copy is complete.
+/// Turns compaction by key (the option `keys`) off again. An empty copy gets it only to find out
+/// whether the servers accept it: its timers must not start before the copy is complete.
 pub(super) fn without_keys(part: StreamAppend<'_>) -> StreamAppend<'_> {
     part.configuring(OptionsChange::default().keys(None))
 }

@@ -85,7 +85,8 @@ pub(super) fn copy(
     Ok(())
 }
 
-/// Reads a stream into the spool, except its `open` records. Returns those that are marked as lost.
+/// Reads a stream into the spool, except the offsets in `open`, which belong to open transactions.
+/// Returns the records that are marked as lost.
 fn read(
     reader: &StreamReader,
     stream: &Selected,

@@ -31,7 +31,7 @@ const UNFINISHED_LOGS: [&str; 2] = ["restoring", "restored"];
 pub(super) struct Scratch {
     pub(super) directory: PathBuf,
     pub(super) has_log: bool,
-    /// The name of the first run's file, without its prefix.
+    /// The target that the first run has noted, as `point_of` writes it.
     point: Option<String>,
 }
 
@@ -120,6 +120,7 @@ pub(super) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
+/// Whether an entry of the directory is harmless, or was left by an interrupted restore.
 fn is_leftover(name: &str) -> bool {
     leaves_directory_empty(name)
         || name.starts_with(SPOOL_PREFIX)

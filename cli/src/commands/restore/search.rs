@@ -111,7 +111,7 @@ impl<'a> Search<'a> {
         self.generations(name).last().map(|found| &found.generation.info)
     }
 
-    /// The stream that has any name at the target.
+    /// The stream that has this name at the target. Unlike `generations`, it works for any name.
     pub(super) fn find(&self, name: &str) -> Option<Found> {
         self.logs.iter().rev().find_map(|SearchedLog { backup, replayed }| {
             Some(Found { log: backup.log, generation: replayed.history.find(name)? })
@@ -152,8 +152,8 @@ impl<'a> Search<'a> {
         self.logs.iter().filter(is_possible).collect()
     }
 
-    /// The logs that the backup lacks, and that may have a stream of this name, or else with this
-    /// prefix.
+    /// The logs that the backup lacks, and that may have a stream of this name or, with
+    /// `may_be_prefix`, streams with this prefix.
     pub(super) fn absent_logs(&self, name: &str, may_be_prefix: bool) -> Vec<u32> {
         let lists = self.logs.iter().filter_map(|log| log.replayed.history.log_list());
         let newest = lists.max_by_key(|list| list.version);

@@ -60,7 +60,7 @@ impl Wanted {
         }
     }
 
-    /// The stream itself, unless its name is that of a later partition.
+    /// `NAME` if the user has named a later partition, `NAME~N`. Otherwise the wanted name.
     pub(super) fn first_partition(&self) -> &str {
         partition_of_stream(&self.name).0
     }
@@ -70,7 +70,7 @@ impl Wanted {
         format!("{}/", self.name.trim_end_matches('/'))
     }
 
-    /// `info` is a stream whose name begins with the wanted one.
+    /// Selects a stream whose name begins with the wanted one, and derives the name of its copy.
     pub(super) fn select(&self, index: usize, info: StreamInfo) -> Selected {
         let new_name = format!("{}{}", self.new_name, &info.name[self.name.len()..]);
         Selected { index, info, new_name, lacks_newest: false }

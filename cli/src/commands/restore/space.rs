@@ -4,7 +4,8 @@
 //! copy must never make that fail, because the log would soon refuse the records of all streams.
 //! So the *margin* of a replica is the next file that it is going to create.
 //!
-//! Dead records do not count as free: a node frees them only when it is about to refuse appends.
+//! Dead records (deleted, expired or trimmed, but still on disk) do not count as free: a node frees
+//! them only when it is about to refuse appends.
 
 #[cfg(test)]
 mod tests;
@@ -50,8 +51,10 @@ struct ReplicaSpace {
     log_bytes: u64,
     /// The length of a full segment.
     segment_bytes: u64,
+    /// Whether it compresses (packs) its older segments.
     packs: bool,
     has_segments_to_pack: bool,
+    /// How much it has yet to receive from the leader.
     behind_bytes: u64,
     dead_bytes: u64,
 }
@@ -122,7 +125,8 @@ impl VoterDisk {
         sum(self.replicas.iter().filter_map(|one| Some(one.bytes_for_copy(*sizes.get(&one.log)?))))
     }
 
-    /// The space that is needed for records which the status may not show yet, by log.
+    /// The space that recent and imminent appends need, with what each replica has yet to receive.
+    /// `pending_bytes` is by log.
     pub(super) fn bytes_for_pending(&self, pending_bytes: &BTreeMap<u32, u64>) -> u64 {
         sum(self.replicas.iter().filter_map(|replica| {
             let bytes = pending_bytes.get(&replica.log)?.saturating_add(replica.behind_bytes);
@@ -187,7 +191,7 @@ impl ReplicaSpace {
         u64::try_from(saved_bytes).expect("it is at most `old_bytes`")
     }
 
-    /// Assumes that the newest segment is used up.
+    /// How the log grows for these records, if its newest segment is used up.
     fn growth(&self, record_bytes: u64) -> Growth {
         let mut growth = Growth { file_bytes: 0, log_bytes: self.log_bytes };
         let mut left_bytes = record_bytes;
@@ -209,6 +213,8 @@ impl ReplicaSpace {
         log_bytes.saturating_add(FIRST_SEGMENT_BYTES).min(self.segment_bytes)
     }
 
+    /// The length of the next file that a log of this length creates: the segment after the
+    /// prepared one.
     fn margin(&self, log_bytes: u64) -> u64 {
         self.segment_after(log_bytes.saturating_add(self.segment_after(log_bytes)))
     }

@@ -36,8 +36,9 @@ pub(super) struct SpaceWatch<'a> {
     nodes: Vec<WatchedNode>,
     disks: Vec<VoterDisk>,
     asked_at: Instant,
-    /// Oldest first.
+    /// The appends that the statuses may not show yet, oldest first.
     pending: VecDeque<Sent>,
+    /// Whether `wait_for_space` has failed.
     has_stopped: bool,
 }
 
@@ -111,8 +112,8 @@ impl<'a> SpaceWatch<'a> {
         }
     }
 
-    /// Finds out whether a copy that has failed leaves a disk without its margin. May ask the
-    /// servers.
+    /// After a failed copy: whether the watch has stopped it, or a disk lacks space for the next
+    /// segment file. May ask the servers.
     pub(super) async fn detect_lack_of_space(&mut self) -> bool {
         if self.has_stopped {
             return true;
@@ -122,7 +123,8 @@ impl<'a> SpaceWatch<'a> {
         self.disks.iter().any(|disk| disk.bytes_for_pending(&next_record) > disk.usable_bytes)
     }
 
-    /// The disk that lacks most for the pending records and these further ones, with what it lacks.
+    /// The disk that is shortest of space for the pending records and `bytes` more in `log`, with
+    /// the missing bytes. `None` if they fit everywhere.
     fn shortest_disk(&self, log: u32, bytes: u64) -> Option<(&VoterDisk, u64)> {
         let mut pending_bytes = BTreeMap::from([(log, bytes)]);
         for sent in &self.pending {

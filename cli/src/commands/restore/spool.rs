@@ -102,7 +102,8 @@ pub(super) struct SpoolReader<'a> {
 }
 
 impl Spool {
-    /// Also removes the spools of commands that were killed.
+    /// Creates an empty spool in the scratch directory. Also removes the spools of commands that
+    /// were killed.
     pub(super) fn new(
         scratch: &Scratch,
         selected: &[Selected],
@@ -165,6 +166,8 @@ impl Spool {
         Ok(())
     }
 
+    /// Compresses the buffer of each stream into a chunk, and appends that to the stream's last
+    /// file.
     fn write_buffers(&mut self) -> Result<(), Failure> {
         let folder = self.folder.path().to_owned();
         let mut chunks = Vec::new();
@@ -225,7 +228,8 @@ impl Spool {
         .into())
     }
 
-    /// 0 if the servers do not respond, which the copy reports.
+    /// Asks the servers how much free space they need on the spool's disk. 0 if they use another
+    /// disk, or do not respond, which the copy reports.
     fn ask_reserved_bytes(&self) -> u64 {
         let Ok((nodes, _)) = query_all_members(&self.cluster) else { return 0 };
         let disks = disks_of(nodes.iter().map(|node| &node.status));
@@ -371,6 +375,7 @@ fn file_path(folder: &Path, index: usize, number: u64) -> PathBuf {
     folder.join(format!("{index}-{number}"))
 }
 
+/// Removes the spools that no running command has locked.
 fn remove_abandoned(directory: &Path) -> io::Result<()> {
     for name in names_in(directory)?.iter().filter(|name| name.starts_with(SPOOL_PREFIX)) {
         let folder = directory.join(name);

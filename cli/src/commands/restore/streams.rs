@@ -155,7 +155,8 @@ impl NewStream<'_> {
         watch: &mut SpaceWatch<'_>,
         info: &StreamInfo,
     ) -> Result<(), Failure> {
-        // The servers refuse this option before any record is copied.
+        // Turn compaction by key on and off again, so that a refusal comes before any record is
+        // copied.
         if let Some(keys) = info.options.keys {
             let change = OptionsChange::default().keys(keys);
             self.send(StreamAppend::to(self.name).configuring(change)).await?;
