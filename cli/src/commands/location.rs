@@ -42,7 +42,8 @@ pub(super) fn of_all_logs(location: &Location) -> Result<Vec<LogLocation>, Failu
     Ok(logs)
 }
 
-/// One log in the status of a node. That describes all logs, or only the one that was asked for.
+/// Picks the status of one log from that of a node. A node that was asked about only one log
+/// returns only that status, which is then the result.
 pub(super) fn status_of_log(node: &Status, log: u32) -> &Status {
     let own = replicas_of(node).into_iter().find(|replica| replica.log == log);
     own.map_or(node, |replica| replica.status)

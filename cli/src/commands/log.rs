@@ -1,6 +1,7 @@
 //! `log`: add logs to a cluster, change their retention limits, and list them.
 //!
-//! The output calls the prefix of a log its folder.
+//! An added log stores the new streams whose names have its prefix. The output calls that prefix a
+//! folder.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -64,7 +65,8 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
     }
 }
 
-/// The effects of new limits on the records that the log has now. The plan is of use without them.
+/// Describes which of the log's present records the new limits would remove, as pairs of a subject
+/// and a text. If the count fails, a pair says so: the preview is still useful.
 fn count_losses(cluster: &Cluster, limits: &LogLimits) -> Vec<(String, String)> {
     // 0 removes a limit.
     let seconds = limits.retain_seconds.filter(|seconds| *seconds > 0);
@@ -78,6 +80,8 @@ fn count_losses(cluster: &Cluster, limits: &LogLimits) -> Vec<(String, String)> 
     })
 }
 
+/// Counts the records that are older than `seconds`, and those of streams that keep the last record
+/// of each key, which any limit removes sooner or later.
 async fn try_count_losses(
     cluster: &Cluster,
     log: u32,
@@ -137,8 +141,8 @@ fn request<T>(
     })
 }
 
-/// Prints what a change would do, and how to confirm it. `confirm_suffix` is the argument, if any,
-/// that the user must pass to `--confirm`.
+/// Prints what an unconfirmed change would do, and how to confirm it. A finished change is printed
+/// only as JSON. `confirm_suffix` is the argument, if any, that the user must pass to `--confirm`.
 fn print_change(
     change: &LogChange,
     effect_text: &str,

@@ -39,6 +39,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
     }
 }
 
+/// Asks the leader to add or remove a voter. Repeats an addition while the new node catches up.
 fn change_membership(args: &MemberArgs, node: NodeId) -> Result<(), Failure> {
     let Servers { cluster, format } = &args.servers;
     let change = MembershipChange { node, counts: args.change == MemberChange::Add };
@@ -81,8 +82,8 @@ fn change_membership(args: &MemberArgs, node: NodeId) -> Result<(), Failure> {
     }
 }
 
-/// Exit code 1 means that the change was rejected. A failed retry does not show that, because a
-/// leader has accepted the earlier request.
+/// The failure to report for one attempt. Exit code 1 means that the change was rejected, so a
+/// failed retry must not have it: a leader has accepted the earlier request.
 fn attempt_failure(failure: Failure, is_retry: bool) -> Failure {
     if !is_retry {
         return failure;
@@ -91,9 +92,9 @@ fn attempt_failure(failure: Failure, is_retry: bool) -> Failure {
     format!("the change may still take effect, but a retry failed: {reason}").into()
 }
 
-/// Whether the request only ran out of time. If it fails sooner, a newer change may have
-/// superseded it, and a retry would cancel that change. A leader waits less long for its other
-/// logs, and then responds with `Busy`.
+/// Whether the request only ran out of time, so that a retry is safe. If it fails before
+/// `LEADER_WAIT`, a newer change may have superseded it, and a retry would cancel that change. The
+/// exception is `Busy`: the leader's shorter wait for its other logs has run out.
 fn is_unfinished(error: &ClientError, waited: Duration) -> bool {
     error.outcome() == Outcome::Unknown
         && (waited >= LEADER_WAIT || error.kind() == ErrorKind::Busy)

@@ -63,7 +63,8 @@ fn check_end_is_readable(directory: &Path, verdict: &Verdict) -> Result<(), Fail
 }
 
 /// Opens the streams in a directory for writing. Compaction is paused meanwhile, because the
-/// command does not know the undo window of the program that owns the log.
+/// command does not know the undo window: how long the program that owns the log keeps deleted
+/// records.
 pub(super) fn stream_log(directory: &Path, mut config: Config) -> Result<StreamLog, Failure> {
     config.compact = Some(false);
     switch_to_owner_of(directory);
@@ -129,8 +130,8 @@ pub(super) fn has_other_voters(directory: &Path) -> Result<bool, Failure> {
     Ok(members::count_others(directory)? > 0)
 }
 
-/// For a look at the streams of a directory that a command can do without: `None` if they are
-/// damaged or missing. A failed read is an error, because the answer may exist.
+/// Turns the error of an optional lookup into `None`, for example if the streams are damaged or
+/// missing. An I/O error still fails the command, because the data may be intact.
 pub(super) fn unless_damaged<T>(
     directory: &Path,
     result: Result<T, StreamError>,

@@ -1,4 +1,7 @@
-//! Finds the topic that a stream is a partition of, and does the lookups for [`NamedStream`].
+//! Relates the names of streams to the partitions of Kafka topics.
+//!
+//! Each partition is a stream. Partition 0 is the topic's stream `NAME`, which also has the number
+//! of partitions, and partition `N` is `NAME~N`. A user may write `NAME~0` for partition 0.
 
 use cairnlog_kafka::{NamedStream, Topic, partition_of_stream, topic_of_stream};
 use cairnlog_replication::{Client, ClientError, StreamInfo};
@@ -12,7 +15,7 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    /// `None` if the stream is no partition, or the only one. `look_up` describes a stream.
+    /// The partition that `stream` is, if its topic has several. `look_up` describes a stream.
     pub(super) fn among_several(
         stream: &str,
         look_up: impl FnOnce(&str) -> Option<StreamInfo>,
@@ -36,7 +39,8 @@ pub(super) async fn describe_on_servers(
     }
 }
 
-/// The stream that the user has named. Only a name that ends with `~0` costs lookups.
+/// The stream that the user means by `name`. `NAME~0` is partition 0 of a topic, unless a stream
+/// has that very name. Other names need no lookup.
 pub(super) fn resolve(
     name: &str,
     look_up: impl Fn(&str) -> Result<Option<StreamInfo>, Failure>,

@@ -28,7 +28,8 @@ pub(super) const NOTHING_CHANGED: &str =
 /// The number of streams that [`Losses`] names.
 const NAMED_STREAMS_MAX: usize = 10;
 
-/// Does the reads for the count of one change.
+/// Counts the records that one change removes, by reading those that stay. All its counts share one
+/// deadline.
 pub(super) struct Counter<'a> {
     streams: &'a Streams<'a>,
     deadline: Instant,
@@ -44,7 +45,8 @@ impl<'a> Counter<'a> {
         self.count(info, Kept { first_offset, bytes_max: None })
     }
 
-    /// The records that are beyond the lowered limits of `new` at this moment.
+    /// The records that `new` would delete now. Only limits that are lower than the present ones
+    /// count.
     pub(super) fn beyond(&self, info: &StreamInfo, new: Retention) -> Result<Removal, Failure> {
         let lowered = Stored::from(info).lowered_limits(new);
         let mut first_offset = info.sequences.start;
@@ -57,9 +59,9 @@ impl<'a> Counter<'a> {
         Ok(self.count(info, Kept { first_offset, bytes_max: lowered.bytes }))
     }
 
-    /// For the records beyond a new retention: says if those past an age limit have to wait.
+    /// Tells the user if expiry is paused, so that an age limit does not delete these records yet.
     pub(super) fn note_pause(&self, removal: Removal) {
-        // If the look fails, the count stands, which is the worse case.
+        // If the check fails, say nothing: the user then expects the deletion, the worse case.
         let is_paused = || match self.streams {
             Streams::Directory(path) => open::stream_reader(path).is_ok_and(|log| !log.expires()),
             Streams::Servers { runtime, client } => {
@@ -71,7 +73,8 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// A record that cannot be read must not prevent the change, so the count then stops early.
+    /// Counts the records that are not `kept`. A record that cannot be read must not prevent the
+    /// change, so the count then stops early.
     fn count(&self, info: &StreamInfo, kept: Kept) -> Removal {
         let mut count = Count::new(Stored::from(info), kept);
         while let Some(window) = count.poll_window() {
@@ -88,7 +91,7 @@ impl<'a> Counter<'a> {
         count.removal()
     }
 
-    /// `None` after the deadline.
+    /// The length of each record at these offsets. `None` after the deadline.
     fn read_lengths(&self, name: &str, window: Range<u64>) -> Result<Option<Vec<usize>>, Failure> {
         let has_time = || Instant::now() < self.deadline;
         let range = ReadRange {
@@ -108,7 +111,8 @@ impl<'a> Counter<'a> {
     }
 }
 
-/// Retention goes by the time of the append, not by the timestamp that a client has set.
+/// The offset of the first record that was appended at or after `time_ms`, or the stream's end.
+/// Retention goes by that time, not by the timestamp that a client has set.
 pub(super) fn first_appended_since(
     streams: &Streams<'_>,
     info: &StreamInfo,

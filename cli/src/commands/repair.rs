@@ -37,7 +37,7 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
 
     let other_members = count_other_members(directory)?;
     let report = run_repair(args, directory, other_members)?;
-    // The plan could read the superblock, although the first attempt could not.
+    // The superblock was unreadable for the count of members, but readable for the plan.
     if other_members.is_none() && report.verdict.is_some() {
         let text = "the disk fails to read the log's metadata at times: check it, and try again";
         return Err(format!("{}: {text}", directory.display()).into());
@@ -95,8 +95,9 @@ fn count_other_members(directory: &Path) -> Result<Option<usize>, Failure> {
     }
 }
 
-/// Plans the repair. With `--confirm`, carries out that same plan, unless something speaks against
-/// it. `other_members` is `None` if the superblock was unreadable.
+/// Plans the repair. With `--confirm`, carries out that same plan, unless it lacks space, loses
+/// records that other replicas may have, or the members are unknown. `other_members` is `None` if
+/// the superblock was unreadable.
 fn run_repair(
     args: &RepairArgs,
     directory: &Path,

@@ -52,7 +52,7 @@ pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<()
         "end_lsn": lsn.get(),
         "removed_since": record_time(&reader, lsn).map(|time| time.to_string()),
     });
-    // The rollback deletes the checkpoints that this needs.
+    // Search now, because the rollback deletes the checkpoints that the search needs.
     let lacking = lacking_at(&reader, lsn);
     let removed = if args.dry_run {
         check_rollback_is_possible(directory, &reader, lsn, fork_bytes)?;
@@ -89,7 +89,7 @@ pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<()
     facts::print(&report, args.directory.format)
 }
 
-/// Says how a time was understood.
+/// Converts the flags to a target. Prints how a time was understood.
 fn target_of(flags: args::RollbackTarget) -> RollbackTarget {
     match flags {
         args::RollbackTarget { to_time: Some(time), .. } => {
@@ -110,7 +110,8 @@ fn record_time(reader: &LogReader, lsn: Lsn) -> Option<Moment> {
     Moment::of_record(record.time_ms)
 }
 
-/// The streams that had records at `lsn` which the log has dropped since.
+/// The streams that a rollback to `lsn` cannot bring back completely, because the log has since
+/// dropped records that they had then.
 fn lacking_at(reader: &LogReader, lsn: Lsn) -> Result<Vec<LackingStream>, StreamError> {
     let end_lsn = reader.range().end;
     if lsn >= end_lsn {
@@ -118,7 +119,8 @@ fn lacking_at(reader: &LogReader, lsn: Lsn) -> Result<Vec<LackingStream>, Stream
     }
     let mut lacking = LackingSearch::in_log(reader, lsn)?;
     if lacking.iter().any(|stream| !stream.has_keys) {
-        // The log's retention has taken these records, with or without a rollback.
+        // Leave out a stream that lacks records even without a rollback, because of the log's
+        // retention. One that keeps the last record of each key is always reported.
         let present = LackingSearch::in_log(reader, end_lsn)?;
         let ids: BTreeSet<Lsn> = present.iter().map(|stream| stream.id).collect();
         lacking.retain(|stream| stream.has_keys || !ids.contains(&stream.id));
@@ -156,7 +158,7 @@ fn check_rollback_is_possible(
 ) -> Result<(), Failure> {
     lineage::check_roll_back(directory, reader, lsn)
         .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
-    // On a full disk, the reserve becomes the fork.
+    // On a full disk, the fork uses the space that this file has reserved for it.
     let reserve_bytes = metadata(directory.join("fork.reserve")).map_or(0, |file| file.len());
     if free_bytes(directory).is_ok_and(|free| free.max(reserve_bytes) < fork_bytes) {
         return Err(no_space_failure(directory, fork_bytes));

@@ -1,7 +1,7 @@
 //! Finds the logs in a server's directory, for the commands that accept `--dir`.
 //!
 //! Log 1 is stored in the directory itself, and each additional log in `logs/N`, possibly on
-//! another disk.
+//! another disk. Every log stores a copy of the list of logs, which names all logs but log 1.
 //!
 //! Invariants
 //!  SERVERLOGS-1. A command with `--dir` covers all logs, or reports which ones it leaves out.
@@ -62,6 +62,7 @@ pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
     complete_in(directory).unwrap_or_else(|_| found_or_listed(directory, &LogList::default()))
 }
 
+/// The logs that exist in the directory, and those that `list` expects there.
 fn found_or_listed(directory: &Path, list: &LogList) -> Vec<ServerLog> {
     if is_listed(directory, list) {
         // An additional log has no others below it.
@@ -70,7 +71,8 @@ fn found_or_listed(directory: &Path, list: &LogList) -> Vec<ServerLog> {
     let found = directories(directory).into_iter();
     let mut ids: BTreeMap<u32, Option<u128>> = found.map(|(number, _)| (number, None)).collect();
     for entry in &list.logs {
-        // A log without a folder may not have been created yet.
+        // `folder`, the prefix of its streams, is set once all members have opened the log. Until
+        // then, its directory need not exist.
         if entry.folder.is_some() || ids.contains_key(&entry.number) {
             ids.insert(entry.number, Some(entry.log_id));
         }
@@ -96,7 +98,7 @@ pub(super) fn entry_of(directory: &Path) -> Result<Option<LogEntry>, Failure> {
     Ok(list.logs.iter().find(|entry| Some(entry.log_id) == log_id).cloned())
 }
 
-/// Every log has a copy of the list, which names all logs but log 1.
+/// Whether the log in this directory is in the list, and thus an additional log.
 fn is_listed(directory: &Path, list: &LogList) -> bool {
     list.logs.iter().any(|entry| Some(entry.log_id) == read_log_id(directory))
 }

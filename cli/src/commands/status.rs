@@ -1,9 +1,10 @@
 //! `status`: requests the state of servers. A server that does not respond does not hide the
 //! others.
 //!
-//! A terminal gets an overview, and a pipe the detailed tables. Both have every cluster member,
-//! even if the user specified only one server, and so has the verdict. Otherwise, the exit code,
-//! JSON and the fields of `--verbose` cover only the given servers.
+//! A terminal gets an overview, and a pipe the detailed tables. Both show every cluster member,
+//! even if the user specified only one server. The verdict, which rates the health of the cluster,
+//! also covers all members. Apart from the verdict, the exit code, JSON and the fields of
+//! `--verbose` cover only the given servers.
 
 pub(crate) mod can_stop;
 mod catch_up;
@@ -219,8 +220,9 @@ fn query_other_members(cluster: &Cluster, responses: &mut Vec<Response>) -> Resu
     Ok(())
 }
 
-/// Like [`query_other_members`], but does not wait for a member that the others have already lost.
-/// Nodes that cannot append may be the ones that are cut off, so their word does not count.
+/// Like [`query_other_members`], but skips members that the others report as disconnected, to avoid
+/// their timeouts. If the cluster seems down, all are asked: the nodes that have responded may be
+/// the ones that are cut off.
 fn query_connected_members(
     cluster: &Cluster,
     responses: &mut Vec<Response>,

@@ -233,7 +233,8 @@ fn execute(
     }
 }
 
-/// Warns if the consumer has no offset in the stream `name`, or in the whole log for `None`.
+/// The consumer's committed offset in the stream `name`, or in the whole log for `None`. Warns if
+/// it has none.
 fn offset_to_delete(
     streams: &Streams<'_>,
     name: Option<&str>,
@@ -357,6 +358,8 @@ pub(super) fn print_paused_expiry(directory: &Path, completeness: &Completeness)
     }
 }
 
+/// After a restore or a rollback: warns of streams that keep the last record of each key, but whose
+/// oldest records the log has dropped. Those may have been the last of their keys.
 pub(super) fn warn_of_lacking_keys(directory: &Path, completeness: &Completeness) {
     let names = StreamReader::open(directory).and_then(|reader| reader.streams_lacking_keys());
     let names = match open::unless_damaged(directory, names) {

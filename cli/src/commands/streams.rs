@@ -44,7 +44,8 @@ pub(super) enum Streams<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Read,
-    /// The command reads for a user, possibly without end, and so is not an operator's command.
+    /// The command reads records, possibly without end, so it connects as an ordinary client and
+    /// not as an operator.
     Consume,
     /// The command appends, and closes its connection gracefully at the end.
     Append,
@@ -62,7 +63,8 @@ pub(super) struct ReadRange {
     pub(super) since_ms: u64,
     /// Whether to wait for more records at the end of the stream.
     pub(super) follows: bool,
-    /// Whether the stable end counts as the end of the stream.
+    /// Whether to stop before the first record of an open Kafka transaction, or with `follows` to
+    /// wait there.
     pub(super) is_stable: bool,
     /// Whether a read of a directory leaves out the records that a failover can remove.
     pub(super) is_committed: bool,
@@ -112,7 +114,7 @@ impl Streams<'_> {
         self.look_up(stream).map_err(|failure| self.point_to_topic(stream, failure))
     }
 
-    /// The stream as a read with this choice of [`ReadRange::is_committed`] finds it.
+    /// Describes the stream as a read sees it. `is_committed` is as in [`ReadRange::is_committed`].
     pub(super) fn info_for_read(
         &self,
         stream: &str,
@@ -123,14 +125,16 @@ impl Streams<'_> {
         info.map_err(|error| self.point_to_topic(stream, error.into()))
     }
 
-    /// Like `info`, without the records that a degraded leader has not committed.
+    /// Like `info`, with only the records that readers can get. A leader without a quorum may have
+    /// acknowledged others (`degrade_after`), which are not committed yet.
     pub(super) fn readable_info(&self, stream: &str) -> Result<StreamInfo, Failure> {
         let Streams::Servers { runtime, client } = self else { return self.info(stream) };
         let info = runtime.block_on(client.readable_stream_info(stream));
         info.map_err(|error| self.point_to_topic(stream, error.into()))
     }
 
-    /// Replaces the advice to create the stream `name`, if that is the name of a topic.
+    /// If `failure` says that the stream `name` is unknown, but a topic has that name, returns a
+    /// failure that names the topic's stream instead.
     fn point_to_topic(&self, name: &str, failure: Failure) -> Failure {
         let Ok(stream) = topic_stream(name) else { return failure };
         let is_unknown = failure.message == Some(StreamError::Unknown(name.to_owned()).to_string());
@@ -257,6 +261,8 @@ pub(super) fn for_each_page(
     Ok(())
 }
 
+/// Passes the records of a stream in a directory to `handle`. Another process may append, trim or
+/// compact meanwhile.
 fn read_directory(
     directory: &Path,
     stream: &str,
@@ -286,8 +292,9 @@ fn read_directory(
         if refreshed_at.elapsed() >= REFRESH_INTERVAL {
             refresh(directory, range, &info, &mut reader, &mut records)?;
             refreshed_at = Instant::now();
-            // The records that supersede those of a new hole may be beyond the earlier end. The
-            // reader can also learn of a hole between two refreshes, from a checkpoint.
+            // Compaction by key may have replaced records with ones beyond the earlier end, so move
+            // the end. The reader can also learn of such a removal between two refreshes, from a
+            // checkpoint.
             if let Ok(current) = reader.info(stream)
                 && (current.options.keys.is_some() || current.revision != info.revision)
             {

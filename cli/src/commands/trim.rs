@@ -1,9 +1,9 @@
 //! `trim`: delete the oldest records of a directory.
 //!
 //! Refuses a log that another program owns, because only that program knows which records it needs.
-//! Such a log has a non-empty cell. Also refuses a log with only one checkpoint, because all
-//! records would be needed if that checkpoint were damaged. Keeps the records that a consumer of
-//! the whole log has not processed.
+//! Such a log has a non-empty cell: a small value that an application stores in the log's metadata.
+//! Also refuses a log with only one checkpoint, because all records would be needed if that
+//! checkpoint were damaged. Keeps the records that a consumer of the whole log has not processed.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -180,6 +180,8 @@ fn managed_by_application(directory: &Path) -> Failure {
     ))
 }
 
+/// Fails unless the log has at least two checkpoints, or needs none: it has neither checkpoints nor
+/// streams.
 fn check_checkpoints(
     directory: &Path,
     checkpoints: &[Lsn],

@@ -1,6 +1,8 @@
 //! `work`: runs the user's command on the records of streams, as one of several queue workers.
 //!
-//! A *run of the command* is one execution of it.
+//! A *run of the command* is one execution of it. A claim is a lease from the leader on some
+//! records of one stream. The worker commits them after a successful run; otherwise they are
+//! redelivered.
 //!
 //! This file connects to the servers and requests claims. The submodules do the rest:
 //! - `source` finds the streams to claim from.
@@ -114,8 +116,8 @@ async fn work(args: &WorkArgs) -> Result<(), Failure> {
 #[derive(Default)]
 struct Progress {
     leftovers: Leftovers,
-    /// For each stream, the end of the records that the command has left unread. Until all of them
-    /// are passed, or no records are available, each claim has one record.
+    /// For each stream, the end of the records that the command has left unread. Until the worker
+    /// has passed all these ends, or finds no records, it claims one record at a time.
     unread_ends: BTreeMap<String, u64>,
 }
 
@@ -191,7 +193,7 @@ async fn claim_and_process(
         Ok(None) if !args.once => {
             outage.end();
             progress.unread_ends.clear();
-            // An idle worker must also let its pipeline end.
+            // An idle worker also exits if its output is closed, so that a shell pipeline can end.
             surroundings::check_before_run(args)?;
         }
         Ok(None) => {
@@ -219,8 +221,8 @@ async fn claim_and_process(
     Ok(Next::Claim)
 }
 
-/// A signal is the ordinary end of a service. With `--once`, exit code 0 means that nothing is
-/// left.
+/// The result of a worker that a signal has stopped: success for a service, but a failure with
+/// `--once`, where exit code 0 means that no records are left.
 fn end_after_signal(args: &WorkArgs) -> Result<(), Failure> {
     if args.once {
         return Err(Failure::no("a signal has stopped the worker, so records may be left"));

@@ -120,6 +120,7 @@ impl Limits {
         cost.describe().map(|text| format!("the limit for the log {text}{pause}"))
     }
 
+    /// Estimates what these limits delete now from the log in `directory`, and from each stream.
     fn count(self, directory: &Path) -> Result<Cost, Failure> {
         let mut cost = Cost::default();
         let reader = match StreamReader::open(directory) {
@@ -138,7 +139,8 @@ impl Limits {
         cost.log = Removal::of_log(lsns.start.get()..lsns.end.get(), first_lsn.get());
         let count_page = |page: &[StreamInfo]| -> Result<(), Failure> {
             for info in page {
-                // A branch has records from before its creation.
+                // A stream that was created at or after `first_lsn` loses nothing, unless it is a
+                // branch, which shares older records with its source.
                 let is_young = info.branch.is_none() && info.id >= first_lsn;
                 let first = if cost.log.is_empty() || is_young {
                     0
@@ -169,6 +171,7 @@ impl Limits {
         monitor: NodeMonitor,
         events: EventSender,
     ) {
+        // Writes the file if the log is open. Returns false if it must be called again.
         let is_settled = move || match monitor.status() {
             Some(status) if status.log_id.is_none() => false,
             Some(_) => {
@@ -237,11 +240,12 @@ impl Cost {
         }
     }
 
+    /// Whether the limits delete, now or later, records that the settings of a stream would keep.
     fn overrules_streams(&self) -> bool {
         self.compacted.describe().is_some() || !self.overruled.total.is_empty()
     }
 
-    /// A predicate for the limit. `None` if it costs nothing.
+    /// The rest of a sentence that begins with "the limit". `None` if the limit costs nothing.
     fn describe(&self) -> Option<String> {
         let now = if self.streams.total.is_empty() && !self.log.is_empty() {
             self.log.describe("the log")

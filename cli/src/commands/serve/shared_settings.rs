@@ -1,5 +1,5 @@
-//! The shared settings of `serve` that its `ServerConfig` does not contain. The server compares
-//! them with those of the other nodes, together with its own.
+//! Reports the settings of `serve` that must be the same on all nodes, as far as `ServerConfig`
+//! does not contain them. The server adds the others, and compares all with those of its peers.
 //!
 //! The tests classify every setting of `serve`: it must be the same on all nodes, or may differ.
 
@@ -20,8 +20,9 @@ pub(super) fn share(args: &ServeArgs, monitor: NodeMonitor) {
     monitor.share_settings(settings_of(args));
 }
 
-/// The names and the spelling of the values must not change, because nodes of different versions
-/// compare them. The module of `SharedSettings` explains the suffix `@2`.
+/// The settings as names and values. Their spelling must not change, because nodes of different
+/// versions compare them. The suffix `@2` marks a setting whose default has changed, so that old
+/// and new nodes do not compare it.
 fn settings_of(args: &ServeArgs) -> Vec<(&'static str, String)> {
     let time =
         |seconds: Option<u64>| seconds.map_or("none".to_owned(), |seconds| seconds.to_string());

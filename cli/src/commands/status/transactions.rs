@@ -1,4 +1,5 @@
-//! The part of `status` about transactions: the oldest open one, and the holes of aborted ones.
+//! The part of `status` about Kafka transactions: the oldest open one, and the memory for the holes
+//! of aborted ones. A hole is a range of offsets whose records were removed.
 
 use cairnlog_client::StreamsStatus;
 use cairnlog_health::ClusterHealth;

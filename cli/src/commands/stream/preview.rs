@@ -121,6 +121,8 @@ pub(super) struct Before {
     counted: Result<Removal, Failure>,
 }
 
+/// Counts what `set`, `trim` or `delete` is about to remove, for `report`. `None` for other
+/// commands.
 pub(super) fn look_before(
     streams: &Streams<'_>,
     command: &StreamCommand,

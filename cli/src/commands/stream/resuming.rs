@@ -1,4 +1,5 @@
-//! `stream resume-expiry`: counts the records that are due in each paused log, and resumes expiry.
+//! `stream resume-expiry`: resumes expiry, which a restore or a rollback has paused. First counts
+//! the records that are due: past their time limit, and so deleted as soon as expiry resumes.
 //!
 //! Bounds: one search by time for each distinct limit, and one read for each stream whose limit
 //! falls between its records.
@@ -27,12 +28,13 @@ use crate::output::print_message;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     DryRun,
+    /// No flag: resume only if that deletes no record now.
     UnlessDue,
     Confirmed,
 }
 
-/// A restore pauses expiry in every log, so by default it is resumed in every log. A failure in one
-/// log does not stop the others.
+/// Counts, and resumes expiry as `mode` allows. A restore pauses expiry in every log, so this
+/// covers all logs unless `--log` is given. A failure in one log does not stop the others.
 pub(super) fn run(target: &Target, mode: Mode) -> Result<(), Failure> {
     let logs = if target.log.is_given() {
         vec![LogLocation { number: 1, location: target.location.clone() }]
@@ -81,6 +83,7 @@ pub(super) fn run(target: &Target, mode: Mode) -> Result<(), Failure> {
     conclude(failures, logs.len())
 }
 
+/// Turns the failures of single logs into the result of the command.
 fn conclude(failures: Vec<(u32, Failure)>, log_count: usize) -> Result<(), Failure> {
     let mut failed = Vec::new();
     for (log, failure) in failures {
@@ -265,7 +268,7 @@ impl<'a> PausedLog<'a> {
         self.now_ms.saturating_sub(seconds.saturating_mul(1000))
     }
 
-    /// The LSN after the records that are older than this.
+    /// The LSN after the records that are more than `seconds` old.
     fn end_of_older(&mut self, seconds: u64) -> Result<Lsn, Failure> {
         if let Some(lsn) = self.ends.get(&seconds) {
             return Ok(*lsn);
@@ -279,10 +282,12 @@ impl<'a> PausedLog<'a> {
         Ok(lsn)
     }
 
+    /// The records of the stream that are more than `seconds` old.
     fn older_than(&mut self, info: &StreamInfo, seconds: u64) -> Result<Removal, Failure> {
         let stored = Stored::from(info);
         let end = self.end_of_older(seconds)?;
-        // A branch has records from before its creation.
+        // The id of a stream is the LSN of its creation. Only a branch has older records, which it
+        // shares with its source.
         let is_own = info.branch.is_none();
         if stored.all().is_empty() || (is_own && info.id >= end) {
             return Ok(stored.before(0));

@@ -29,8 +29,9 @@ pub(super) fn dry_run(topic: &NamedTopic, change: &TopicChange) -> Result<(), Fa
     preview.removal.print_preview(&subject(&topic.name), topic.servers.format)
 }
 
-/// The preview of a change whose response does not show what it removes. Afterwards, the records
-/// cannot be counted. If the preview fails, the change reports the cause, or succeeds without it.
+/// Previews `topic set` or `topic trim` before it is sent: its response does not show what it
+/// removes, and afterwards the records cannot be counted. `None` for other changes. A failed
+/// preview is the inner error, and does not stop the change.
 pub(super) fn look_before(
     topic: &NamedTopic,
     change: &TopicChange,
@@ -61,7 +62,8 @@ pub(super) fn report(request: &ChangeTopic, before: Result<Preview, Failure>) {
     }
 }
 
-/// The outer error is that of reaching a server.
+/// Asks the server what the change would remove. The outer error means that no server was reached,
+/// and the inner one that the preview failed.
 fn try_preview(
     topic: &NamedTopic,
     change: &TopicChange,
@@ -74,7 +76,7 @@ fn try_preview(
     })
 }
 
-/// For a server of 0.1.5, which does not know [`PreviewTopic`].
+/// Computes the preview here, for a server of 0.1.5, which does not know [`PreviewTopic`].
 fn predict(cluster: &Cluster, request: &ChangeTopic) -> Result<Preview, Failure> {
     let before = ask(cluster, &DescribeTopic { topic: request.topic.clone() })?;
     let after = before.with_settings_of(&request.change)?;

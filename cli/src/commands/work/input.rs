@@ -78,7 +78,7 @@ impl Input {
         Ok(Input { source: Source::File(file), record_ends })
     }
 
-    /// Passes the other records on when the command has read the first. Returns only an error.
+    /// Writes the other records when the command has read the first. Completes only if that fails.
     pub(super) async fn feed(&mut self) -> io::Error {
         if let Source::Pipe(pipe) = &mut self.source
             && let Err(error) = pipe.write_rest().await
@@ -113,7 +113,8 @@ impl Input {
         if *last_end == bytes && !has_filled_buffer { count } else { 0 }
     }
 
-    /// 0 if that is unknown, as for a file that the command has opened again as `/dev/stdin`.
+    /// How much the command has read. 0 if that is unknown, as for a file that it has opened again
+    /// as `/dev/stdin`.
     fn bytes_read(&self) -> u64 {
         match &self.source {
             Source::Pipe(pipe) => {
@@ -134,7 +135,8 @@ impl AsFd for Input {
 }
 
 impl Pipe {
-    /// Fails unless all records of `file` fit into a pipe.
+    /// Creates a pipe that holds only the first record. Fails unless all records of `file` would
+    /// fit.
     fn with_first_record(file: &File, record_ends: &[u64]) -> io::Result<Pipe> {
         let length = |end: Option<&u64>| match usize::try_from(end.copied().unwrap_or(0)) {
             Ok(bytes) if bytes <= PIPE_BYTES_MAX => Ok(bytes),

@@ -130,7 +130,8 @@ impl Backlog {
             .then(|| Backlog { stream: info.name.clone(), end_offset })
     }
 
-    /// The first record that is still to do. An offset in a hole is no record, so this reads it.
+    /// The offset of the first record that the consumer has not committed, if any. An abort or
+    /// compaction by key may have removed the record at its position, so this may have to read.
     async fn first_offset(&self, client: &Client, consumer: &str) -> Result<Option<u64>, Failure> {
         let Some(info) = describe_on_servers(client, &self.stream).await? else { return Ok(None) };
         let from = info.next_of(consumer);
@@ -157,7 +158,8 @@ impl Backlog {
     }
 }
 
-/// Also reports the open transactions, whose records belong to no backlog.
+/// The backlogs of all streams of the worker. Also reports the open transactions, whose records
+/// belong to no backlog.
 async fn find_backlogs(
     client: &Client,
     source: &Source,

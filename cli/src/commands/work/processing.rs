@@ -91,7 +91,8 @@ impl Worker<'_> {
         while !rest.is_empty() {
             let of_run = records_for_next_run(rest, self.args.format);
             rest = &rest[of_run.len()..];
-            // A part includes the holes and markers that follow its records.
+            // A part is the share of the claim for one run. It includes the offsets up to the next
+            // record: those of removed records, and the markers of transactions.
             part.to = rest.first().map_or(claim.to, |next| next.sequence);
             if let Err(halt) = self.process_part(&part, of_run, &renewal).await {
                 drop(renewal);
@@ -254,7 +255,8 @@ impl Worker<'_> {
                 ));
                 Err(Halt::Abandoned)
             }
-            // A failover has lost earlier commits, which a degraded leader had acknowledged.
+            // A failover has lost earlier commits, which a leader had acknowledged without a
+            // quorum.
             Err(error)
                 if matches!(
                     error.kind(),

@@ -103,7 +103,7 @@ impl DeadLetter<'_> {
     fn letter(&self) -> StreamAppend<'_> {
         let record = &self.record.record;
         let append = StreamAppend::to(self.failed).creating(StreamSettings::default());
-        // Only a command has no copy, and a worker never gets one.
+        // Only a command record (a fence or a trim) has no copy, and a worker never gets one.
         NewRecord::copy_of(record.envelope(), record.bytes())
             .into_iter()
             .fold(append, StreamAppend::whole)
