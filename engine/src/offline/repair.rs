@@ -326,6 +326,8 @@ impl Mode<'_> {
     }
 }
 
+/// Plans the repair, checks that the disk has space for it, and carries it out if `mode` approves
+/// the plan.
 fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode<'_>) -> Result<RepairReport, RepairError> {
     let (_lock, patience) = match mode {
         Mode::CarryOutIf(_) => (Some(take_lock(disk)?), Patience::Full),
@@ -368,6 +370,7 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode<'_>) -> Result<RepairRep
     Ok(report)
 }
 
+/// The complete plan for this kind of directory. Only reads.
 fn make_plan(disk: &dyn Disk, kind: DirectoryKind) -> Result<Plan, RepairError> {
     let mut plan = Plan::make(disk)?;
     if kind != DirectoryKind::Original {

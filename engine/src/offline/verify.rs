@@ -134,7 +134,8 @@ pub fn verify_on(
     Ok(read_reliably(disk, Patience::Brief, &|| (), |disk| verify_once(disk, progress))?.value)
 }
 
-/// Takes every failed read for damage.
+/// One attempt at a verification. It reports every failed read as damage, so `verify_on` repeats it
+/// unless the disk has really lost those blocks.
 fn verify_once(
     disk: &dyn Disk,
     progress: &mut dyn FnMut(u64, u64),
@@ -178,7 +179,8 @@ fn verify_once(
     Ok(report)
 }
 
-/// The horizon that the superblock has now.
+/// Rereads the horizon from the superblock: the LSN before which compaction may have removed
+/// records. A writer may have raised it.
 fn read_horizon_lsn(disk: &dyn Disk) -> std::io::Result<Lsn> {
     let superblock = read_superblock(disk).map_err(std::io::Error::other)?;
     SuperblockStore::read_horizon_lsn(disk, &superblock)
@@ -287,7 +289,7 @@ fn verify_segment(
     window.scan_past_damage(&mut chain, expected.end_offset, on_batch, on_damage)?;
 
     if extent.horizon_lsn > report.horizon_lsn {
-        // A rollback could now revive streams whose records are gone.
+        // With too low a horizon, a rollback could revive streams whose records are gone.
         report.notes.push(format!(
             "segment {} was compacted by the checkpoint at LSN {}, but the log's horizon is LSN {}: \
              the files may come from different copies of the log",

@@ -46,13 +46,15 @@ pub(super) fn add_damaged(disk: &dyn Disk, entries: &[Entry], plan: &mut Plan) {
                     unusable.push(name.clone());
                 }
             }
-            // The next open finishes its installation.
+            // A checkpoint that came with a snapshot. It is usable if the superblock names it,
+            // because the next open then installs it.
             Name::Transfer(lsn) => can_restore_state |= lsn == plan.superblock.beginning.state_lsn,
             _ => {}
         }
     }
     plan.are_streams_lost = plan.has_streams() && !can_restore_state;
-    // Without the streams, the files stay, so that `verify` and the server can report them.
+    // If the streams are lost, the unusable files keep their names, so that `verify` and the server
+    // can report them.
     if !plan.are_streams_lost {
         plan.damaged_files.extend(unusable);
     }
@@ -96,7 +98,7 @@ fn first_mismatch(disk: &dyn Disk, plan: &Plan) -> io::Result<Option<Lsn>> {
     let mut audit = CheckpointAudit::begin(trusted)?;
     let mut mismatch_lsn = None;
     for_each_batch(&plan.segments, audit.end_lsn(), |header, batch| {
-        // Lost records had an effect on the checkpoints after them.
+        // Stop at missing records: later checkpoints include their effect, and a replay cannot.
         let lacks_records = header.is_lost_range() && header.end_lsn() > audit.end_lsn();
         if lacks_records || header.base_lsn > audit.end_lsn() {
             return Ok(false);

@@ -1,4 +1,7 @@
-//! Repairs a segment on a disk that has no space for a plain copy of it; see `space`.
+//! Repairs a segment on a disk that has no space for an uncompressed copy of it. `space` chooses
+//! the method: overwrite the damaged file in place, or replace it without keeping it.
+//!
+//! A lost range is the batch that a repair writes in place of records that it cannot recover.
 //!
 //! Invariant LOWSPACE-1. A repair in place changes no byte of an intact batch. It overwrites the
 //! evidence that records are lost only after the batch that marks them as lost is durable. So a
@@ -37,6 +40,8 @@ pub(super) fn rebuild_segment(
     }
 }
 
+/// Repairs a segment inside its own file: writes the blocks that parity rebuilds, and then lost
+/// ranges over the remaining damage.
 fn change_in_place(disk: &dyn Disk, plan: &Plan, segment: &Surveyed) -> io::Result<()> {
     let header = &segment.header;
     let file = disk.open(&file_name(header.segment), Access::Write)?;
@@ -54,8 +59,9 @@ fn change_in_place(disk: &dyn Disk, plan: &Plan, segment: &Surveyed) -> io::Resu
         // The old footer would describe other batches. An open writes a missing one.
         write_zeros(&*file, header.data_end()..header.segment_bytes)?;
     }
-    // Neither an erasure nor a second repair would find the remains of lost records behind a lost
-    // range, so they go first. They prove nothing that the batch after them does not prove.
+    // Zero the remains of the lost records first: once a lost range covers them, neither an erasure
+    // nor a second repair would find them. This destroys no evidence of the loss, because the batch
+    // after them shows it too.
     for loss in segment.lost() {
         write_zeros(&*file, loss.offset + u64::from(header.block_bytes)..loss.lost.end_offset)?;
     }
@@ -86,7 +92,7 @@ fn replace(disk: &dyn Disk, plan: &Plan, segment: &Surveyed, storage: Storage) -
     }
     remove_segment_tables(disk)?;
     rename_durably(disk, file)?;
-    // Until the rename, this file may have had the only copy of some blocks.
+    // The parity file goes last: until the rename, it may have had the only copy of some blocks.
     remove_if_exists(disk, &parity::file_name(header.segment))
 }
 

@@ -64,13 +64,15 @@ pub(super) fn derive(disk: &dyn Disk) -> Result<Superblock, RepairError> {
     Ok(Superblock { start_counter: 1, promised_epoch, first_lsn, first_segment, ..fresh })
 }
 
-/// The format level and the horizon of compaction that the files of a log need. Without the level,
-/// older versions would misread its batches. Without the horizon, a rollback could revive a stream
-/// whose records are gone.
+/// Derives two values of the superblock from the files: the format level, which says which features
+/// the log uses, and the horizon, the LSN before which compaction may have removed records. Without
+/// the level, older versions would misread the batches. Without the horizon, a rollback could
+/// revive a stream whose records are gone.
 pub(super) fn level_and_horizon(segments: &[Surveyed], entries: &[Entry]) -> (u8, Lsn) {
     let level = segments.iter().map(|segment| segment.level).fold(LEVEL_PLAIN, u8::max);
     let of_batches = segments.iter().map(|segment| segment.horizon_lsn);
-    // Only streams are compacted. In another log, a second copy was made to free a full disk.
+    // The second copy of a checkpoint marks the horizon, but only in a log with streams. Other logs
+    // are never compacted, and make such a copy to free a full disk.
     let of_copies = entries.iter().filter_map(|entry| match classify(&entry.name) {
         Name::Horizon(lsn) if has_streams(level) => Some(lsn),
         _ => None,

@@ -154,8 +154,9 @@ impl Plan {
         has_streams(self.level)
     }
 
-    /// Whether a transaction may have lost records that no lost range marks. The fence has no
-    /// effect on a log without transactional ids.
+    /// Whether the repair must ask the server to fence all transactional producers
+    /// (`directory::fence`). It must if the log may have lost its end, and with it a part of a
+    /// transaction. The fence has no effect on a log without transactional ids.
     pub(super) fn needs_fence(&self) -> bool {
         let may_lack_end = self.early_end.is_some()
             || self.clears_data_loss()
@@ -163,7 +164,8 @@ impl Plan {
         may_lack_end && self.has_streams()
     }
 
-    /// Replays a log with streams, to find the checkpoints that compaction would refuse.
+    /// In a log with streams, replays the records, and plans to set aside the checkpoints that
+    /// differ from the result. Compaction would refuse those.
     #[cfg(feature = "streams")]
     pub(super) fn discard_mismatching_checkpoints(
         &mut self,

@@ -244,7 +244,8 @@ pub(super) fn rename_durably(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<(
     disk.sync_directory()
 }
 
-/// Writes what is left of a segment, with a lost range in place of each damaged region.
+/// Writes the intact batches of a segment to `file`. Each damaged region becomes a lost range: a
+/// batch that marks its records as lost.
 fn write_regions(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io::Result<()> {
     let mut rewriter = Rewriter::new(Arc::clone(file), &segment.header, plan.superblock.cut);
     put_regions(plan, segment, &mut rewriter)?;
@@ -267,7 +268,9 @@ pub(super) fn put_regions(
             }
             Region::Lost(loss) => {
                 let chain = &rewriter.chain;
-                // The epoch is greater than that of any cut, so that no cut makes this batch void.
+                // Recovery ignores batches after a cut (the point of an unfinished truncation)
+                // unless their epoch is newer than the cut's. So choose an epoch above that of any
+                // cut.
                 let epoch = plan.superblock.promised_epoch.max(chain.epoch).next();
                 // The time lies between those of the neighbouring batches: the segment was started
                 // after all batches of earlier segments.

@@ -51,7 +51,9 @@ pub(super) enum RepairMode {
 }
 
 impl RepairMode {
-    /// Assumes enough space if the disk does not report it.
+    /// Keeps the originals if the disk has space for the new files, and can also copy or hard-link
+    /// the old ones. Otherwise tries a low-space repair. Assumes enough space if the disk does not
+    /// report it.
     pub(super) fn choose(disk: &dyn Disk, plan: &Plan, files: &Files) -> io::Result<RepairMode> {
         let Some(space) = disk.space() else { return Ok(RepairMode::KeepOriginals) };
         let usual_bytes = files.usual_bytes(plan);
@@ -109,7 +111,8 @@ impl Files {
         Ok(Files(files))
     }
 
-    /// The mode of a low-space repair for which the free space is too small by `missing_bytes`.
+    /// Selects dispensable files to delete until they free `missing_bytes`, which a low-space
+    /// repair lacks. `NoSpace` if all of them are not enough.
     fn mode_lacking(&self, mut missing_bytes: u64) -> RepairMode {
         let mut delete_first = Vec::new();
         for (name, file) in self.0.iter().filter(|(name, _)| is_dispensable(name)) {
@@ -139,9 +142,12 @@ impl Files {
         Some(&file.name)
     }
 
+    /// How a low-space repair writes this segment: in place if its plain file has the full length,
+    /// else packed where possible, else as a new plain file.
     pub(super) fn method_for(&self, plan: &Plan, segment: &Surveyed) -> Method {
         let is_sealed = segment.sealing == Sealing::Sealed;
-        // Only its footer tells where a sealed segment ends, if no other follows.
+        // A repair in place zeroes the footer, and only the footer tells where the last segment
+        // ends. So a sealed last segment gets a new file.
         let is_last = plan.segments.last().is_some_and(|last| last.header == segment.header);
         let has_whole_file = segment.source.is_some()
             && !segment.is_packed()
@@ -171,7 +177,8 @@ impl Files {
         self.with_superblock(bytes + interim_bytes, plan)
     }
 
-    /// The growth of all files, and the space that one of them takes twice until it is renamed.
+    /// The free space that a low-space repair needs: the growth of all files, plus the most that
+    /// one file takes twice, while its old and its new version both exist.
     fn low_space_bytes(&self, plan: &Plan) -> u64 {
         let mut growth_bytes = 0;
         let mut twice_bytes = 0;
@@ -233,7 +240,9 @@ impl Surveyed {
     }
 }
 
-/// After an interrupted repair, its unfinished file has the space of the reserve.
+/// Whether a repair may delete this file to get its space: the reserve, a spare segment file, or a
+/// temporary file. The last counts because an interrupted repair has put the space of the reserve
+/// into its unfinished file.
 fn is_dispensable(name: &str) -> bool {
     matches!(classify(name), Name::Reserve | Name::Spare(_) | Name::Temporary)
 }

@@ -74,6 +74,7 @@ impl StreamSalvage {
         Ok(read_reliably(disk, Patience::Brief, &|| (), open)?.value)
     }
 
+    /// The first pass: builds the table of streams, and looks up the stream `name` in it.
     fn of(disk: &dyn Disk, plan: &Plan, name: &str) -> Result<StreamSalvage, StreamError> {
         let mut table = newest_table(disk, plan)?;
         let mut pieces = Salvage::of(plan, table.end_lsn());
@@ -125,7 +126,8 @@ impl StreamSalvage {
         Ok(self.found.pop_front().or_else(|| self.unknown.take().map(SalvagedFromStream::Unknown)))
     }
 
-    /// Reports the records before `sequence` that were not found.
+    /// Advances to `sequence`. Reports the skipped records as lost, if unreadable records of the
+    /// log were passed on the way.
     fn skip_to(&mut self, sequence: u64) {
         let first_missing = self.stream.next_kept(self.next_sequence);
         if std::mem::take(&mut self.has_passed_loss) && first_missing < sequence {

@@ -69,8 +69,8 @@ pub(crate) struct Surveyed {
     pub(crate) uses_parity: bool,
     /// Whether header or footer in the file are damaged, or the log cannot continue in the file.
     pub(crate) has_damaged_ends: bool,
-    /// Whether the source has a valid header and, if the segment is sealed, a valid footer,
-    /// possibly rebuilt from parity.
+    /// Whether `source` has both ends of a segment: a valid header and, if the segment is sealed, a
+    /// valid footer, possibly rebuilt from parity.
     pub(crate) source_has_ends: bool,
     pub(crate) sealing: Sealing,
     pub(crate) regions: Vec<Region>,
@@ -78,7 +78,7 @@ pub(crate) struct Surveyed {
     pub(crate) end: Chain,
     /// The format level that the intact batches need.
     pub(crate) level: u8,
-    /// The greatest horizon of an intact compacted batch; 0 if there is none.
+    /// The LSN of the newest checkpoint by which an intact batch was compacted; 0 if there is none.
     pub(crate) horizon_lsn: Lsn,
 }
 
@@ -325,8 +325,8 @@ impl Survey<'_> {
         Ok(Some(Opened { source, header, trailer, uses_parity, has_damaged_ends, is_index_intact }))
     }
 
-    /// Whether sealing was never started: the last block is blank, or has the trailer of a segment
-    /// that used the file earlier.
+    /// Whether sealing was never started: the last block has only zeros, or the trailer of a
+    /// segment that used the file earlier.
     fn has_no_footer(&self, number: u64) -> io::Result<bool> {
         let block_bytes = self.superblock.block_bytes;
         let file = open_segment(self.disk, number, Access::Read)?;
@@ -343,7 +343,7 @@ impl Survey<'_> {
         Ok(Window::direct(Arc::clone(source)).next_intact(&chain)?.is_some())
     }
 
-    /// A chain that recognizes the batches of a segment whose header is lost.
+    /// A scan position (`Chain`) that recognizes the batches of a segment whose header is lost.
     fn chain_without_header(&self, number: u64, data_end: u64) -> Chain {
         let log_start = Chain::before_first_segment(self.superblock);
         Chain { segment: number, offset: 0, data_end, checksum: None, ..log_start }

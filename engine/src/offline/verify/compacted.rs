@@ -2,7 +2,9 @@
 //! every record that is alive in that checkpoint. Streams also need a checkpoint if the log has
 //! dropped its oldest segments.
 //!
-//! Only a checkpoint at or after the horizon can restore the streams.
+//! A record is alive in a checkpoint if its stream still has it there. The horizon is the LSN
+//! before which compaction may have removed records, so only a checkpoint at or after the horizon
+//! can restore the streams.
 
 use std::io::{self, BufReader};
 
@@ -31,7 +33,8 @@ impl StreamsCheck {
     ) -> io::Result<StreamsCheck> {
         let horizon_lsn = report.horizon_lsn;
         let start_lsn = horizon_lsn.max(superblock.first_lsn);
-        // The checkpoint of a snapshot gets its name at the end of the installation.
+        // While a snapshot is installed, its checkpoint does not have its final name yet, and must
+        // not be reported as missing.
         let has_trimmed_streams = superblock.first_lsn > Lsn::FIRST
             && !superblock.cut.installs_snapshot()
             && has_streams(SuperblockStore::read_requirements(disk)?.level);
@@ -41,7 +44,8 @@ impl StreamsCheck {
         let listed = checkpoint::list(disk, Kind::State)?;
         let mut lsns = listed.clone();
         lsns.retain(|lsn| *lsn >= start_lsn);
-        // The log must reach the checkpoint, but a writer may have taken newer ones meanwhile.
+        // Prefer checkpoints within the verified records. A writer may have taken later ones
+        // meanwhile.
         lsns.sort_by_key(|lsn| *lsn > report.end_lsn);
         let (usable, _) = checkpoint::newest(disk, Kind::State, &lsns, superblock.log_id, &|| ());
         if let Some(checkpoint) = usable {

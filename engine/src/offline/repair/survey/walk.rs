@@ -58,7 +58,7 @@ impl Walk {
         self.level
     }
 
-    /// The greatest horizon of the compacted batches found so far.
+    /// The LSN of the newest checkpoint by which one of the batches so far was compacted.
     pub(super) fn horizon_lsn(&self) -> Lsn {
         self.horizon_lsn
     }
@@ -191,8 +191,8 @@ impl Walk {
     }
 }
 
-/// The lowest format level of a log that contains this batch. The version of a batch states only
-/// levels above that of streams.
+/// The lowest format level of a log that contains this batch. The version in a batch does not show
+/// whether it uses streams, so its runs are checked too.
 fn level_needed(header: &BatchHeader, batch: &[u8]) -> u8 {
     let has_streams = !stream_runs(header, batch).is_empty();
     level_of(batch).max(if has_streams { LEVEL_STREAMS } else { LEVEL_PLAIN })
