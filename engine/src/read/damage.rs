@@ -9,6 +9,7 @@ use crate::format::version::Fault;
 
 impl ReadError {
     /// Whether a part of a segment is corrupt, unreadable or missing. Other parts may be intact.
+    /// `Fault::LivingRecord`, a record that compaction should not have removed, does not count.
     pub(crate) fn is_segment_damage(&self) -> bool {
         match self {
             ReadError::Corrupt(damage) => damage.fault != Fault::LivingRecord,

@@ -27,7 +27,8 @@ impl ForkReader {
         let start_lsn = log.end_lsn();
         while let Some((header, bytes)) = self.next_batch()? {
             if header.is_compacted() {
-                // The check has stopped early, at a batch that it could not read.
+                // `check_not_compacted` missed this batch, because it stopped at one that it could
+                // not read.
                 return Err(compacted_error(header.base_lsn));
             }
             if header.kind != batch::Kind::Records {
@@ -41,6 +42,8 @@ impl ForkReader {
             }
             let shared = log.shared();
             let is_first_missing = (header.base_lsn..header.end_lsn()).contains(&start_lsn);
+            // No batch may be older than its predecessor. So before the first record is appended
+            // with its original time, remove the newer epoch starts at the end of the log.
             if !shared.config.is_replica && is_first_missing {
                 shared.rewind_time(header.time_ms).map_err(|error| {
                     IoFailure::new("re-append", "the records of a fork", io::Error::other(error))

@@ -316,8 +316,9 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
         observe_and_lock_unsealed(&*disk)?;
 
     let proven_lsn = found.facts.evidence_lsn.max(found.newest_durable_lsn);
-    // A directory moves its own horizon only past durable records. Readers of streams need these,
-    // because no earlier checkpoint is left.
+    // The records before the horizon of compaction are proven durable too, unless the horizon came
+    // with another replica's checkpoint (`state_lsn`). Readers of streams must see these records,
+    // because no checkpoint before the horizon is left.
     let failed = |error| IoFailure::new("read", "the superblock", error);
     let horizon_lsn = SuperblockStore::read_horizon_lsn(&*disk, &superblock).map_err(failed)?;
     let own_horizon_lsn = Some(horizon_lsn).filter(|lsn| *lsn > superblock.beginning.state_lsn);
@@ -360,9 +361,10 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
 
 /// Like [`take_snapshot`], without the records that another leader may still replace.
 fn take_committed_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
-    // The version precedes the commit LSN, so that a later commit causes another refresh.
+    // The version is read before the commit LSN, so that a later commit causes another refresh.
     let version = LogVersion::of(&*disk)?;
-    // These are read next: a later value may refer to records that have replaced the snapshot's.
+    // The watermark and the checkpoints are read before the snapshot is taken. Afterwards, they
+    // could refer to records that have replaced those of the snapshot.
     let failed = |error| IoFailure::new("read", &disk.describe(), error);
     let watermark = WatermarkStore::read(&*disk).map_err(failed)?;
     // A replica checkpoints only committed records, and its watermark can lag behind them.

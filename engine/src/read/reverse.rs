@@ -96,7 +96,7 @@ impl ReverseRecords {
         self.skipped_records
     }
 
-    /// Counts the records from `lsn` on as skipped, unless they were returned.
+    /// Moves `passed_lsn` back to `lsn`, and counts the records in between as skipped.
     fn skip_to(&mut self, lsn: Lsn) {
         self.skipped_records += self.passed_lsn.since(lsn);
         self.passed_lsn = lsn;
@@ -113,7 +113,8 @@ impl ReverseRecords {
 
             let error = match read {
                 Ok(Some(Window { records, .. })) if records.is_empty() => {
-                    // A gap may have millions of records, so it is not passed window by window.
+                    // Compaction has removed the whole window. It may have removed millions of
+                    // records in a row, so jump to their start instead of going window by window.
                     end = self.start_of_removed(start).max(range_start);
                     self.skip_to(end);
                     continue;
@@ -186,7 +187,8 @@ impl ReverseRecords {
         header.base_lsn.plus(stored.last().map_or(0, |(count, _)| count))
     }
 
-    /// The first LSN of a gap that a repair has left. `known` is a part of it, up to its end.
+    /// The first LSN of a range that a repair has marked as lost, found by a binary search. `known`
+    /// is a part of that range, up to its end.
     fn start_of_gap(&self, known: &LsnRange) -> Lsn {
         let mut low = self.view.first_lsn();
         let mut high = known.start;
@@ -200,7 +202,8 @@ impl ReverseRecords {
         high
     }
 
-    /// Fails if a truncation has removed records of the range. `position` is the reader's.
+    /// Fails if a truncation has removed records of the range. `position` is where the reader
+    /// stands, for the error.
     ///
     /// Nothing else would notice that, because no checksum links one window to the next.
     fn check_truncation(&mut self, position: Lsn) -> Result<(), ReadError> {

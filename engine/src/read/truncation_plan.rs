@@ -92,6 +92,8 @@ impl LogReader {
             ChangeError::Unreadable(ReadError::Io(IoFailure::new("read", "the superblock", error)))
         })?;
         let horizon_lsn = self.horizon_lsn().map_err(ChangeError::Unreadable)?;
+        // A log that ends before its horizon of compaction is a replica that still catches up. It
+        // can rebuild its state only up to its rollback limit, so it must not end after that.
         if range.end < horizon_lsn && lsn != range.end {
             let segments = &self.snapshot.segments;
             let rollback_limit =

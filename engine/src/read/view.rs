@@ -116,9 +116,9 @@ impl View {
         }
     }
 
-    /// The lowest cut among the truncations that the caller has not seen. `known_count` is the
-    /// number that it has seen. Returns [`Lsn::FIRST`], the worst case, if the cut is unknown: a
-    /// superblock stores only the last cut.
+    /// The lowest cut, the LSN at which a truncation ended the log, among the truncations that the
+    /// caller has not seen. `known_count` is the number that it has seen. Returns [`Lsn::FIRST`],
+    /// the worst case, if the cut is unknown: a superblock stores only the last cut.
     pub(crate) fn lowest_truncation_since(&self, known_count: u64) -> Lsn {
         match self {
             View::Live(shared) => {
@@ -367,13 +367,15 @@ impl View {
     }
 }
 
-/// The first record of a batch, or of its gap, that is not older than `time_ms`.
+/// The first LSN of a batch that is not older than `time_ms`. This includes the gap of a compacted
+/// batch: the removed batches after it, whose LSNs it covers.
 fn first_lsn_at_time_of(header: &BatchHeader, time_ms: u64) -> Option<Lsn> {
     if header.time_ms >= time_ms && header.record_count > 0 {
         return Some(header.base_lsn);
     }
-    // All records in a gap count as being as young as its last batch. Otherwise a removed renewal
-    // would look too old, and a stream that is in use would expire.
+    // All records in a gap count as being as young as its last batch. Otherwise a removed record
+    // that restarted the idle timer of a stream would look too old, and a stream that is in use
+    // would expire.
     if header.is_compacted() && header.last_time_ms() >= time_ms {
         return Some(header.base_lsn.plus(header.record_count.into()));
     }

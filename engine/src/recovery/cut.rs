@@ -5,6 +5,9 @@
 //! change of the superblock. `recovery` decides whether a tail is torn, and `segment::fork` saves
 //! the discarded records.
 //!
+//! A cut is the position at which the log is ended. It is pending while the superblock records it.
+//! Older data after a pending cut is void: recovery ignores it, even if its checksums are valid.
+//!
 //! Invariants
 //!  CUT-1. The superblock records a cut before a torn tail is zeroed, before a file is removed or
 //!      renamed, and while the watermark is lowered. Asserted in `finish_cut` and
@@ -47,7 +50,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// How much of the last segment is zeroed after a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Zeroing {
-    /// The discarded batches and the footer.
+    /// Only the discarded batches and the footer.
     Discarded,
     /// Everything after the cut. After an interrupted attempt, blocks that read as zeros may come
     /// from a write that failed, and so need not be on the medium.
@@ -229,7 +232,8 @@ fn zero_after_cut(
     if examined.end.cut.kind == CutKind::Damage {
         return renew_last(disk, examined, OldFile::Keep);
     }
-    // On a full disk, a reader may get an error. Otherwise the log would fail.
+    // Without space for a fresh file, zero the old one even if a reader has it open. That reader
+    // may get an error, but a failed rewrite would stop the whole log.
     let has_space = disk.space().is_none_or(|space| space.free_bytes >= last.header.segment_bytes);
     if PackedFile::of(&*file).is_some()
         || examined.has_unreadable_blocks(number)

@@ -6,6 +6,9 @@
 //! segments it reads the header and the footer (`ends`), and it scans the batches only if there is
 //! no valid footer. Then it searches the blocks after the end (`search`, `unreadable`).
 //!
+//! Data is void if it lies after the cut of an unfinished truncation, which discards it. The parent
+//! module defines the terms started, unused and leftovers.
+//!
 //! Invariants, all asserted in `assert_consistent`
 //!  EXAMINE-1. The segments have consecutive numbers from the first segment of the superblock on.
 //!      The first starts at the log's first LSN, and each later segment where its predecessor ends.
@@ -113,7 +116,8 @@ pub(crate) fn examine(
 
     let mut evidence_lsn = evidence(superblock, watermark).max(table.evidence_lsn);
     if !superblock.is_replicated() && !superblock.cut.is_pending() {
-        // The records before the horizon were durable, even if the checkpoint there is lost.
+        // Compaction works only on durable records. So its horizon, the LSN of the checkpoint that
+        // it used, is evidence even if that checkpoint is lost.
         let compaction = SuperblockStore::read_compaction(disk)
             .map_err(|error| IoFailure::new("read", "the superblock", error))?;
         evidence_lsn = evidence_lsn.max(compaction.horizon_lsn);
@@ -207,6 +211,8 @@ pub(crate) fn evidence(superblock: &Superblock, watermark: Option<&Watermark>) -
 }
 
 impl Examiner<'_> {
+    /// Accepts the segments of the log, those in `table` first, and then examines what follows
+    /// them.
     fn run(&mut self, table: Table) -> Result<(), OpenError> {
         self.accept_table(table);
         let Some(chain_end) = self.accept_unlisted_segments()? else { return Ok(()) };

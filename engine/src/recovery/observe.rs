@@ -45,8 +45,8 @@ pub(crate) struct DirectoryState {
     pub(crate) writer_lives: bool,
 }
 
-/// Examines a directory. A failed read is an error, and no damage, unless the disk has lost the
-/// block.
+/// Examines a directory. If that finds a loss, examines it again with checked reads: a failed read
+/// counts as damage only if the disk has lost the block, and is an error otherwise.
 pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     let state = observe_beside_writer(disk)?;
     if !state.verdict.is_loss() {
@@ -55,8 +55,9 @@ pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     Ok(read_reliably(disk, Patience::Brief, &|| (), observe_beside_writer)?.value)
 }
 
-/// A writer may drop segments and write batches during an examination, which looks like damage. So
-/// the examination is retried, and damage is reported only if it persists.
+/// Examines a directory that may have a writer. A writer may drop segments and write batches during
+/// an examination, which looks like damage. So the examination is retried, and damage is reported
+/// only if it persists.
 fn observe_beside_writer(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     let mut attempts = 1;
     loop {

@@ -40,13 +40,14 @@ pub(crate) enum OldFile {
 }
 
 /// Rewrites each unsealed segment that was read through the page cache, or whose reads may have
-/// returned stale content.
+/// returned an outdated copy from a mirrored disk.
 pub(crate) fn renew_tail(disk: &dyn Disk, examined: &mut Examined) -> Result<(), IoFailure> {
     assert!(!verdict_of(examined).is_loss(), "RECOVERY-3: a damaged log is not rewritten");
     let is_selected =
         |_: &Segment, file: &dyn DiskFile| !file.reads_medium() || file.may_read_old_copies();
     renew_selected(disk, examined, is_selected, |segment, file, name| {
-        // Only a fresh file gets the checksums that tell old copies from the current one.
+        // The file system mirrors such a file without checksums that show which copy is current.
+        // Only a fresh file gets them, so a rewrite in place would not help.
         let needs_fresh_file = file.may_read_old_copies();
         match renew(disk, segment, file, name, OldFile::Discard, &|| ()) {
             Err(error) if is_full(&error) && !needs_fresh_file => {

@@ -19,7 +19,8 @@ use crate::segment::parity::{Parity, rebuilt};
 pub(super) struct Ends {
     pub(super) header: SegmentHeader,
     pub(super) header_source: HeaderSource,
-    /// `None` if the segment is not sealed, or if its trailer is damaged or void.
+    /// `None` if the segment is not sealed, or if its trailer is damaged, or discarded by an
+    /// unfinished truncation.
     pub(super) trailer: Option<Trailer>,
 }
 
@@ -91,8 +92,8 @@ impl Examiner<'_> {
             }
             return Ok(Ok(self.derive_header(trailer, plain_bytes, &**file)));
         }
-        // If the header is unreadable, check the block of the first batch. If that block is blank,
-        // the segment was never started, and the read error is harmless.
+        // If the header is unreadable, check the block of the first batch. If that block has only
+        // zeros, the segment was never started, and the read error is harmless.
         match header_error {
             Some(error) if !self.is_blank(&**file, block_bytes.into()) => Err(error),
             _ => Ok(Err(fault)),

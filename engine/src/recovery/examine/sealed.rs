@@ -1,4 +1,5 @@
-//! Accepts the sealed segments that the segment table lists.
+//! Accepts the sealed segments that the segment table lists. That table is the engine's own
+//! checkpoint, which saves an open from reading each segment.
 //!
 //! The file of a listed segment is opened only to find epochs that the table lacks, or if the
 //! length of the file leaves in doubt whether it is packed.
@@ -31,7 +32,9 @@ impl Examiner<'_> {
             SuperblockStore::read_horizon_lsn(self.disk, self.superblock).unwrap_or(Lsn::MAX);
         let entries = table.entries.into_iter().skip_while(|entry| entry.header.segment < first);
         for mut entry in entries {
-            // The table may be older than the file. The scrub finds that out.
+            // A segment before the horizon may have been compacted since the table was written,
+            // which changes its digest. So the listed digest is kept apart until the scrub has
+            // checked that.
             let listed_digest = entry.digest.take_if(|_| entry.trailer.end_lsn <= horizon_lsn);
             let header = &entry.header;
             // A table that starts after the first segment of the log does not describe this log.

@@ -3,8 +3,11 @@
 //! The headers that it recognizes are the input of the decision table: they show that a write was
 //! torn, or that records before them were durable and are now damaged. The search never writes.
 //!
-//! It also records the leftovers: the blocks that start with such a header. `recovery::cut`
-//! zeroes them later.
+//! It also records the leftovers: the blocks that start with such a header. `recovery::cut` zeroes
+//! them later.
+//!
+//! A header is void if it lies after the cut of an unfinished truncation, which discards it. The
+//! files after the last segment of the log are called unused.
 
 use std::io;
 use std::ops::Range;

@@ -67,6 +67,8 @@ impl Examiner<'_> {
         if self.superblock.is_discarded(segment, offset) {
             return Ok(());
         }
+        // Only an unsealed segment can be the end of the log. With more files after it, this one
+        // was sealed.
         let may_be_unsealed = self.files.range(segment + 1..).count() <= FILES_AFTER_MAX;
         if !(self.unreadable.count_as_damage && may_be_unsealed) {
             return Err(error);
@@ -156,7 +158,7 @@ impl Examiner<'_> {
         }
     }
 
-    /// Whether the block after the last batch was never written, and no later segment was started.
+    /// Whether the block after the last batch has only zeros, and no later segment was started.
     /// Batches after such a block were not acknowledged.
     fn end_is_blank(&self) -> bool {
         let end = &self.found.end;
