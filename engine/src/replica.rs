@@ -377,8 +377,9 @@ impl Replica {
         self.shared().retention.followers().keep_dead_from(lsn);
     }
 
-    /// Says that all other replicas have dropped the records before this LSN, so that damage there
-    /// no longer keeps a segment of dead records. [`Lsn::NONE`] if that is unknown, as at first.
+    /// Reports that all other replicas have dropped the records before this LSN. A damaged segment
+    /// of dead records before it can then be dropped, since no replica could repair it anymore.
+    /// [`Lsn::NONE`] if that is unknown, as at first.
     pub fn set_first_lsn_of_others(&self, lsn: Lsn) {
         self.shared().retention.followers().set_first_lsn_of_others(lsn);
     }
@@ -455,7 +456,8 @@ impl Replica {
                 && shared.may_have_compacted(&segment)
                 && shared.damage.fault_of(segment.number()).is_none();
             if is_loading {
-                // A peer would take a hole for a compacted segment, and never compare it.
+                // It is not known yet whether this segment is compacted. If the list skipped it, a
+                // peer would assume that it is, and never compare it.
                 break;
             }
             // Replicas compact independently, so their compacted segments differ.

@@ -50,7 +50,7 @@ pub enum RawError {
     /// a checkpoint at `horizon_lsn` or later first.
     #[error("cannot append a compacted batch without a checkpoint at LSN {horizon_lsn} or later")]
     NeedsCheckpoint {
-        /// The horizon of the batch.
+        /// The LSN of the checkpoint by which the batch was compacted.
         horizon_lsn: Lsn,
     },
     /// This replica leads. Nothing was appended.
@@ -223,7 +223,9 @@ impl Replica {
             return Err(RawError::Unpromised { epoch: newest_epoch, promised: self.promised() });
         }
 
-        // CATCH-UP-1.
+        // A compacted batch is accepted only once this log has the checkpoint by which it was
+        // compacted, or a later one. The LSN of that checkpoint is the batch's horizon
+        // (CATCH-UP-1).
         let horizon_lsn = writes.iter().map(RawWrite::horizon_lsn).max().unwrap_or(Lsn::NONE);
         if horizon_lsn > shared.horizon.accepted_lsn() {
             return Err(RawError::NeedsCheckpoint { horizon_lsn });

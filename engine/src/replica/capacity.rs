@@ -31,9 +31,9 @@ impl Replica {
         self.shared().space.small_disk().map(|disk| disk.to_string())
     }
 
-    /// If `is_wanted`, and this disk has no space for a segment that the leader has begun, makes
-    /// the other logs on the file system give up their next segments. That lasts until the next
-    /// call.
+    /// Asks the other logs on the file system to give up their next segments, if `is_wanted` and
+    /// this disk has no space for a segment that the leader has begun. The request lasts until the
+    /// next call.
     pub fn claim_missing_segment(&self, is_wanted: bool) {
         let shared = self.shared();
         let missing = || {
@@ -50,7 +50,7 @@ impl Replica {
         self.has_room() && self.shared().state.lock().writer.quorum_can_roll()
     }
 
-    /// Whether the disk has no space for the next segment.
+    /// Whether the active segment is the last one that fits: the disk has no space for the next.
     #[must_use]
     pub fn is_in_last_segment(&self) -> bool {
         self.shared().space.is_full() && !self.has_room()
@@ -63,9 +63,10 @@ impl Replica {
         self.shared().has_only_reserve()
     }
 
-    /// Call this when an append has found no capacity. If it was a *remedy*, such as a large
-    /// deletion, this prepares a short segment for it, with the space of the reserve if there is no
-    /// other. Returns whether the append should be repeated.
+    /// Prepares a short segment if the log has just refused a remedy: an append that frees disk
+    /// space, such as a large deletion. Uses the space of the reserve file if there is no other.
+    /// Call this when an append has found no capacity. Returns whether the append should be
+    /// repeated.
     #[must_use]
     pub fn make_room_for_remedy(&self) -> bool {
         let shared = self.shared();
@@ -109,7 +110,8 @@ impl Replica {
     }
 
     /// Tells a leader that no quorum can hold more than `bytes_max` bytes of the segment `number`.
-    /// If records wait for a longer one, it takes effect only with the second call.
+    /// The leader then prepares a shorter file. If waiting records need a longer segment, the
+    /// length stays until the next call, so that these records are refused first.
     pub fn shorten_next_segment(&self, number: u64, bytes_max: u64) {
         let is_shorter = self.shared().state.lock().writer.shorten_next_segment(number, bytes_max);
         if is_shorter {
@@ -134,8 +136,9 @@ impl Replica {
         state.writer.set_quorum_room(allocated_segment, expected_segment, next_bytes);
     }
 
-    /// Admits one more segment, for records that must not wait for other replicas. Returns false if
-    /// no quorum has free space for it.
+    /// Raises the limit of [`Replica::set_quorum_room`] by one segment, for records that must not
+    /// wait until other replicas have allocated it. Returns false if no quorum has free space for
+    /// it.
     #[must_use]
     pub fn extend_quorum_room(&self) -> bool {
         self.shared().state.lock().writer.extend_quorum_room()

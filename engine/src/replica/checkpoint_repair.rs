@@ -61,7 +61,8 @@ impl Replica {
             return None;
         }
         let maintenance = shared.maintenance.try_lock()?;
-        // The first horizon of a log is always a checked one.
+        // A log without a horizon may take only the other replica's horizon as its first one,
+        // because only that checkpoint was checked against the records.
         let needs_first_horizon = requested_lsn.is_some() && shared.horizon.lsn() == Lsn::NONE;
         let has_lost_all = shared.checkpoints.are_all_lost(&maintenance) && !needs_first_horizon;
         drop(maintenance);
@@ -95,10 +96,11 @@ impl Replica {
         let mut lsns = self.log().checkpoints();
         lsns.retain(|lsn| usable.contains(lsn) && (*lsn == horizon_lsn || !wanted.must_be_horizon));
         lsns.reverse();
-        // The first valid one of this list is the oldest.
+        // The list is now oldest first.
         let (checkpoint, _) = shared.checkpoints.first_usable(&lsns);
         if checkpoint.is_none() && !wanted.must_be_horizon && wanted.lsn_min > Lsn::FIRST {
-            // The other replica may have dropped more records than this one. It will ask again.
+            // The asking replica may have dropped more records than this one, and so need a newer
+            // checkpoint. Take one for its next request.
             shared.checkpoints.request_new_checkpoint();
         }
         checkpoint

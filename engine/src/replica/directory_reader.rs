@@ -117,7 +117,7 @@ impl DirectoryReader {
         let horizon_lsn = self.reader.horizon_lsn()?;
         let mut lsns = self.reader.checkpoints()?;
         lsns.retain(|lsn| *lsn >= horizon_lsn);
-        // The first valid one of this list is the oldest.
+        // Oldest first, so that `first_intact` finds the oldest.
         lsns.reverse();
         self.first_intact(&lsns)
     }

@@ -1,4 +1,4 @@
-//! Starts a new lineage of a replicated log.
+//! Starts a new lineage of a replicated log. A lineage is one history of the log, with its own id.
 //!
 //! A new lineage starts when one replica continues alone, because the others are permanently lost,
 //! or when it continues without its newest records. An operator decides that. Replicas of different
@@ -65,6 +65,9 @@ impl Replica {
         })
     }
 
+    /// Applies `change` to the superblock. In the same write, gives up what depends on records that
+    /// will now never arrive: an unfinished catch-up, or a received checkpoint that is ahead of the
+    /// log.
     fn change_lineage(&self, change: impl FnOnce(&mut Superblock)) -> Result<(), ChangeError> {
         let shared = self.shared();
         if let Some(lsn) = self.way_back()? {

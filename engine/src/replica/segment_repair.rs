@@ -1,10 +1,10 @@
 //! Repairs a damaged sealed segment with data of other replicas, while the log stays in use.
 //!
 //! [`SegmentRepair`] writes a new file for one segment. It copies the intact local batches, and
-//! fills the gaps with batches from other replicas. It does not use the network: the caller fetches
-//! the range that [`SegmentRepair::wanted`] returns. Two other modules also repair: `log::scrubber`
-//! fixes the damage that parity can rebuild, and `offline::repair` works on logs that no process
-//! has open. `compacted` has what differs if a replica has compacted the segment.
+//! replaces the damaged ones with batches from other replicas. It does not use the network: the
+//! caller fetches the range that [`SegmentRepair::wanted`] returns. Two other modules also repair:
+//! `log::scrubber` fixes the damage that parity can rebuild, and `offline::repair` works on logs
+//! that no process has open. `compacted` has what differs if a replica has compacted the segment.
 //!
 //! Invariants
 //!  SEGMENT-REPAIR-1. A batch from another replica is accepted only if it continues this log, by
@@ -148,7 +148,8 @@ impl SegmentRepair {
 
         let created = SegmentRepair::new(shared, segment);
         if created.is_err() {
-            // Dropping a `SegmentRepair` normally clears the flag, but none was created.
+            // Dropping a `SegmentRepair` normally ends the splice, which is the scrubber's word for
+            // this repair, but none was created.
             shared.scrubber.end_splice();
         }
         let mut repair = created?;
@@ -205,6 +206,7 @@ impl SegmentRepair {
         result
     }
 
+    /// Adds the supplied segment header or batches to the new file.
     fn accept(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
         let writes = parse(bytes, self.rewriter.chain.block_bytes, usize::MAX, copy_unpooled);
         let writes = writes.map_err(SegmentRepairError::Refused)?;
@@ -215,7 +217,9 @@ impl SegmentRepair {
                     let start = headers.first().map_or(0, |first| first.offset);
                     for header in headers {
                         if header.is_compacted() {
-                            // Hidden epochs are read from the whole segment first.
+                            // If damage may hide epochs, `finish_compacted` makes this check
+                            // instead, after it has read them from the fetched segment
+                            // (COMPACTED-REPAIR-3).
                             if !self.shared.may_lack_epochs() {
                                 self.require_horizon(header.horizon_lsn())?;
                             }
@@ -396,7 +400,8 @@ impl SegmentRepair {
             .map_err(map_segment_error("read the parity of", self.segment.number()))
     }
 
-    /// Whether the old file can stay, because all of it is valid.
+    /// Whether the old file can stay, given that it has supplied all batches. False if the segment
+    /// has parity, because the reads may then have been rebuilt from it.
     fn is_old_file_intact(&self) -> Result<bool, SegmentRepairError> {
         let number = self.segment.number();
         if self.segment.header_is_derived || self.segment.has_parity() {

@@ -6,6 +6,9 @@
 //! snapshot, and its old content is invalid. Recovery then removes that content, as after a
 //! truncation. The replication crate decides when to install a snapshot.
 //!
+//! A transfer is the file of a checkpoint that was received from the other replica, and is not
+//! installed yet.
+//!
 //! Invariants, tested by `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
 //!  REPLICA-SNAPSHOT-1. A snapshot is refused if the log contains its position, or has committed
 //!      records after that position.
@@ -162,7 +165,8 @@ impl Replica {
         let start_lsn = beginning.at.lsn;
         let end_lsn = shared.reads.progress().durable_lsn();
         let first_lsn = maintenance.superblock.current().first_lsn;
-        // The records before the horizon are committed, and no fork can begin in a gap.
+        // The fork begins at the horizon of compaction at the earliest. The records before it are
+        // committed, and a fork cannot begin among batches that compaction has removed.
         let kept_lsn = kept_lsn.max(first_lsn).max(shared.horizon.lsn()).min(end_lsn);
         let truncated = if kept_lsn < end_lsn {
             let mut cut_point = shared.find_cut_point(kept_lsn).map_err(ChangeError::Unreadable)?;
@@ -287,7 +291,8 @@ impl TransferWriter {
         shared.health.check_changes_allowed()?;
         let header = shared.checkpoints.new_header(Kind::State, lsn);
         shared.horizon.discard_transfers(shared).map_err(|error| write_error(lsn, error))?;
-        // The snapshot may be what frees the disk. Its length is not known yet.
+        // Take the space as a checkpoint does, because the snapshot may be what frees a full disk.
+        // The claim is for 0 bytes, because the length is not known yet.
         let claim = shared.space.claim(Purpose::Checkpoint, 0);
         let file = claim
             .create(&temporary_name(lsn), to_u64(HEADER_BYTES))

@@ -53,8 +53,9 @@ impl SegmentRepair {
         Err(SegmentRepairError::NeedsCheckpoint(lsn.max(horizon_lsn)))
     }
 
-    /// Stops using the local file, because no digest could confirm its batches. Returns true if the
-    /// repair has to begin again at the first batch.
+    /// Stops using the local file, because a compacted batch has arrived: the result will not have
+    /// the sealed digest, so nothing could confirm the local batches. Returns true if the repair
+    /// has to begin again at the first batch.
     pub(super) fn discard_local_batches(&mut self) -> bool {
         if self.local.take().is_none() || self.rewriter.extent.batch_count == 0 {
             return false;
@@ -104,7 +105,9 @@ impl SegmentRepair {
         let shared = &*self.shared;
         let source = Arc::clone(&self.rewriter.file);
         let progress = |_| shared.scrubber.report_rewrite_progress();
-        // COMPACTED-REPAIR-2. An unfinished erasure never returns to a segment that it has passed.
+        // The fetched batches may have records that this replica has compacted or erased, so remove
+        // the dead ones again (COMPACTED-REPAIR-2). An unfinished erasure would not do that: it
+        // never returns to a segment that it has passed.
         let is_erased = self.segment.header.base_lsn < shared.compaction.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
             let live = shared.horizon.live_records(shared, self.segment.number())?;
