@@ -26,7 +26,8 @@ pub struct SegmentLengths {
 }
 
 impl Config {
-    /// Whether the lengths of the segments follow the working set, once the log is trimmed.
+    /// Whether, once the log is trimmed, the lengths of its segments adapt to the bytes that it has
+    /// recently needed (its working set).
     pub(crate) fn follows_working_set(&self) -> bool {
         !self.is_replica && SegmentLengths::of(self).is_short(1)
     }

@@ -4,6 +4,9 @@
 //! really on disk. `cursor` builds on the window for readers of records. `assembler` verifies bytes
 //! that its caller has read.
 //!
+//! A `Chain` is a position in the log, with what the next batch must match there, such as its LSN
+//! and the checksum of its predecessor.
+//!
 //! Functions that return `io::Result<Result<_, _>>` use the outer error for a failed read, and the
 //! inner error for bytes that were read but are invalid.
 //!

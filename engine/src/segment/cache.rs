@@ -115,12 +115,13 @@ impl ReadCache {
         }
     }
 
-    /// Keeps a file open, if there can be capacity for it.
+    /// Keeps a file open for later readers, within the limit on open files.
     pub(super) fn keep_file(&self, number: u64, file: &Arc<dyn DiskFile>) {
         self.files.find_or_keep(number, |_| true, Arc::clone(file), 1);
     }
 
-    /// Marks the kept file of a segment as used, or releases it if it has lost its name.
+    /// Marks the kept file of a segment as used. Releases it instead if it was removed or replaced
+    /// in the directory.
     pub(super) fn check_file(&self, disk: &dyn Disk, number: u64) {
         let Some(file) = self.files.find(number, |_| true) else { return };
         let raw = PackedFile::of(&*file).map_or(&file, PackedFile::raw);
@@ -130,7 +131,7 @@ impl ReadCache {
     }
 
     /// Presents `raw` as the plain segment `number`. Returns `None` if the file is damaged or was
-    /// recycled: the caller then examines the medium.
+    /// recycled: the caller then opens it with `open_segment`, which bypasses the page cache.
     pub(super) fn view(
         &self,
         raw: Arc<dyn DiskFile>,

@@ -1,8 +1,8 @@
 //! Running totals over the segments of a log, and the segments that wait for packing.
 //!
 //! Retention, statistics and packing ask for these after each append. `list` reports each change of
-//! a segment (SEGMENTS-2). What a segment has added is remembered, so counting it again is
-//! harmless.
+//! a segment (SEGMENTS-2). The census remembers each segment's share of the totals, and replaces
+//! that share when the segment is counted again.
 //!
 //! Bounds: one [`Share`] for each segment.
 
@@ -146,7 +146,8 @@ impl Segment {
         let extent = self.extent();
         let held_bytes = match self.packed_bytes() {
             Some(file_bytes) if extent.is_compacted() || is_unchecked => file_bytes,
-            // It came from another replica, and is about to be packed.
+            // A compacted segment with a plain file came from another replica. It is about to be
+            // packed, so it counts as nearly empty.
             None if extent.is_compacted() => u64::from(self.header.block_bytes),
             _ => self.header.segment_bytes,
         };

@@ -1,6 +1,9 @@
 //! Writes a sealed segment to a new, packed file without its dead records, and predicts how long
 //! that file would be. `format::compacted` decides what stays.
 //!
+//! A record is dead once its stream no longer has it, as after a deletion or an expiry. All others
+//! are live.
+//!
 //! Invariants
 //!  SEGMENT-COMPACTING-1. The old file has its known digest, and the live records that are read
 //!      back from the new file equal those of the old one. Otherwise a flipped bit would get a

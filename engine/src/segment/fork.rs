@@ -1,8 +1,8 @@
 //! Writes and checks fork files (`format::fork`).
 //!
 //! A truncation may discard records that no other replica has, so it first saves them in a fork,
-//! which `reader` can read later. If the disk is full, the reserve is turned into the fork.
-//! `log::truncate` decides which records are discarded.
+//! which `reader` can read later. If the disk is full, the reserve, a file that holds spare space,
+//! is turned into the fork. `log::truncate` decides which records are discarded.
 //!
 //! Invariants
 //!  FORK-1. A fork is synced before it is renamed to its final name, and no record is discarded
@@ -47,8 +47,9 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// `has_gaps` says that the segment may be compacted. A fork leaves its gaps out, because they
-    /// can be a hundred times as long as its batches.
+    /// `has_gaps` says that the segment may be compacted. It then has gaps: the places of batches
+    /// that compaction has removed. A fork leaves them out, because they can be a hundred times as
+    /// long as the remaining batches.
     pub(crate) fn new(
         file: Arc<dyn DiskFile>,
         offsets: Range<u64>,
@@ -119,7 +120,8 @@ pub(crate) fn write(
     Ok(name)
 }
 
-/// Creates the file. If the disk is full, gives the reserve its length, and uses that.
+/// Creates the file. If the disk is full, resizes the reserve file to `bytes`, and uses that
+/// instead.
 fn create_or_use_reserve<'a>(
     disk: &'a dyn Disk,
     name: &str,
@@ -131,9 +133,10 @@ fn create_or_use_reserve<'a>(
     };
     let Ok(reserve) = disk.open(RESERVE_FILE_NAME, Access::Write) else { return Err(full) };
     let reserve_bytes = reserve.len()?;
-    // A longer reserve leaves its rest to the next one. If that fails, the fork is only longer.
+    // Shrinking frees the rest for the next reserve. If it fails, the fork's file is merely too
+    // long. Only a failure to grow is an error.
     if reserve.resize(bytes).is_err() && reserve_bytes < bytes {
-        // The reserve must not keep a part of what did not fit.
+        // Give back the space that the failed attempt has allocated.
         let _ = reserve.resize(reserve_bytes);
         return Err(full);
     }

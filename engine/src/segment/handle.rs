@@ -42,8 +42,8 @@ pub(crate) struct Extent {
     pub(crate) batch_count: u64,
     /// Checksum of the last batch.
     pub(crate) checksum: u32,
-    /// The greatest horizon of a compacted batch; 0 if there is none. After an open, it is valid
-    /// only once the segment has its digest.
+    /// The LSN of the newest checkpoint by which a batch was compacted; 0 if there is none. After
+    /// an open, it is valid only once the segment has its digest.
     pub(crate) horizon_lsn: Lsn,
 }
 
@@ -97,7 +97,8 @@ impl Extent {
         self.horizon_lsn > Lsn::NONE
     }
 
-    /// Whether both begin and end alike. Compaction changes only the other fields.
+    /// Whether both extents are equal except for `batch_count` and `horizon_lsn`, the only fields
+    /// that compaction changes.
     pub(crate) fn has_bounds_of(&self, other: &Extent) -> bool {
         let Extent { batch_count, horizon_lsn, .. } = *other;
         Extent { batch_count, horizon_lsn, ..*self } == *other
@@ -111,14 +112,15 @@ pub(crate) struct Segment {
     /// Whether the header was unreadable and was derived from the footer, so that it may differ
     /// from the header on other replicas.
     pub(crate) header_is_derived: bool,
-    /// What the table of segments states for a segment before the horizon. It holds only if the
-    /// file turns out not to be compacted.
+    /// The digest that the segment table lists, if the segment may have been compacted since that
+    /// table was written. It is valid only if the file turns out not to be compacted.
     pub(crate) listed_digest: Option<Digest>,
     /// Set once packing was found to save less than 10% of the segment's length.
     stays_plain: AtomicBool,
     metadata: Mutex<Metadata>,
     handles: Mutex<Handles>,
-    /// The cache of the list that has this segment. Without one, the medium is read at each open.
+    /// The cache of the list that has this segment. Without one, each open of the file bypasses the
+    /// page cache.
     pub(super) cache: Option<Arc<ReadCache>>,
 }
 
@@ -424,7 +426,8 @@ impl Segment {
         Ok(if_readable(cache.view(raw, self.number()))?.flatten())
     }
 
-    /// Opens and locks a file that may be damaged or recycled.
+    /// Opens and locks a file that may be damaged or recycled. Reads its header from the disk,
+    /// bypassing the page cache.
     fn open_from_medium(&self, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
         let file = open_segment(disk, self.number(), Access::Read)?;
         self.lock_against_reuse(disk, &*file)?;

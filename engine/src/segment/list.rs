@@ -3,6 +3,9 @@
 //! Maps segment numbers to [`Segment`]. `wal::writer` writes the segments, and `log::maintenance`
 //! creates and drops them.
 //!
+//! The census holds running totals over the segments. A sealed segment is unprotected until the
+//! scrub has computed its digest and its parity.
+//!
 //! Invariants
 //!  SEGMENTS-1. The numbers in the table are consecutive. Asserted in `add_to`.
 //!  SEGMENTS-2. The census follows each change of a segment in the table, so periodic work need not
@@ -285,7 +288,8 @@ impl Segments {
         self.table.read().values().rfind(|segment| segment.is_sealed()).cloned()
     }
 
-    /// The plain segments with these numbers, oldest first; see [`Census::plain`].
+    /// The sealed segments with these numbers that could still be packed, oldest first; see
+    /// [`Census::plain`].
     pub(crate) fn plain_in(&self, numbers: Range<u64>) -> impl Iterator<Item = Arc<Segment>> {
         self.walk(numbers, |rest| self.census.lock().plain.range(rest).next().copied())
     }

@@ -11,8 +11,9 @@ use crate::disk::Disk;
 use crate::{Lsn, ReadError};
 
 impl Segments {
-    /// The first of the lost records that reach up to `lsn`, or `lsn` if there are none. Damage
-    /// that no repair has handled counts as no loss: its segment knows the time of its last batch.
+    /// The first of the lost records that reach up to `lsn`, or `lsn` if there are none. Damaged
+    /// records that no repair has marked do not count as lost, because their segment still knows
+    /// the time of its last batch.
     pub(crate) fn start_of_loss_before(
         &self,
         disk: &dyn Disk,

@@ -3,12 +3,14 @@
 //! | module | owns |
 //! | --- | --- |
 //! | `list`, `handle` | the segments of an open log, and the state of each |
+//! | `census` | running totals over these segments |
 //! | `open` | opening the file of a segment, plain or packed |
 //! | `cache`, `lru` | the open files and unpacked frames that are kept for readers |
 //! | `footer` | the index and trailer of a sealed segment |
 //! | `packed` | reading a compressed segment as a plain one |
 //! | `parity` | the parity of a sealed segment, and repair from it |
 //! | `batches` | reading validated batches in order |
+//! | `loss` | finding where the records begin that a repair has marked as lost |
 //! | `rewriter` | writing a segment to a new file |
 //! | `compacting` | writing a segment to a new file without its dead records |
 //! | `fork` | copies of the batches that a truncation discards |

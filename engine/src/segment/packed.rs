@@ -1,6 +1,7 @@
-//! Presents a packed (compressed) segment as if it were the plain file, with the same bytes at
-//! the same offsets, so that readers need not know the difference. The file consists of frames,
-//! which are compressed separately, so that a read can start anywhere.
+//! Presents a packed (compressed) segment as if it were the plain file, with the same bytes at the
+//! same offsets, so that readers need not know the difference. The file consists of frames, which
+//! are compressed separately, so that a read can start anywhere. A sparse frame holds batches of a
+//! compacted segment without the zeros between them.
 //!
 //! `open` decides whether a file is packed, `parity` rebuilds damaged parts, and `rewriter` writes
 //! packed files. `format::packed` has their layout.
@@ -68,8 +69,8 @@ struct Content {
     parts: Vec<Part>,
 }
 
-/// Stored bytes that one direct read has got. In a virtual machine, a read for each frame would
-/// take as much CPU time as its decompression.
+/// The compressed bytes of adjacent frames, fetched by one direct read. In a virtual machine, a
+/// separate read for each frame would take as much CPU time as its decompression.
 struct StoredBytes {
     bytes: Aligned,
     /// Their offsets in the packed file.
@@ -93,7 +94,7 @@ impl StoredBytes {
         Ok(StoredBytes { bytes, places: start..end })
     }
 
-    /// `None` if the frame was not read.
+    /// The compressed bytes of `frame`; `None` if this read does not include them.
     fn of(&self, frame: &Frame) -> Option<&[u8]> {
         let from = to_usize(frame.place.checked_sub(self.places.start)?);
         let is_whole = frame.place + u64::from(frame.bytes) <= self.places.end;
@@ -102,7 +103,7 @@ impl StoredBytes {
 }
 
 impl Content {
-    /// `None` if the stored bytes are damaged.
+    /// Decompresses the `stored` bytes of a frame; `None` if they are damaged.
     fn of(frame: &Frame, stored: &[u8]) -> Option<Content> {
         let bytes = frame.unpack(stored).ok()?;
         let parts = if frame.is_sparse() {

@@ -160,6 +160,8 @@ impl Rewriter {
         self.extent.extend(header);
         self.chain.advance(header);
 
+        // A compacted segment is mostly padding and gaps, so its batches are packed without those
+        // zeros, into sparse frames.
         if self.packer.is_some()
             && self.extent.is_compacted()
             && let Some(unpadded) = without_padding(header, bytes)
@@ -261,7 +263,8 @@ impl Rewriter {
     }
 }
 
-/// Builds a lost range that starts at the position `chain`. Returns its header and its bytes.
+/// Builds a lost range, the batch that marks records as lost, at the position `chain`. Returns its
+/// header and its bytes.
 pub(crate) fn lost_range(chain: &Chain, lost: Lost) -> (BatchHeader, Vec<u8>) {
     let mut header = BatchHeader { lost: Some(lost), ..chain.batch_header(Kind::LostRange) };
     let mut block = vec![0; to_usize(u64::from(chain.block_bytes))];

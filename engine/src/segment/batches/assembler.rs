@@ -23,7 +23,8 @@ pub(crate) struct Assembler {
     extent: Extent,
     /// The buffered start of the next batch, which is not complete yet.
     pending: Vec<u8>,
-    /// Bytes to skip before the next batch: the segment header, or a gap.
+    /// Bytes to skip before the next batch: the segment header, or a gap. A gap is space that the
+    /// batch before it covers, where compaction or a repair has removed batches.
     skip_bytes: usize,
     /// The first fault. No batch is accepted after it.
     fault: Option<Fault>,

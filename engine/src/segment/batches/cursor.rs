@@ -130,11 +130,12 @@ impl Cursor {
         self.next_without_repair().map_err(|_| error)
     }
 
-    /// If an index has led the cursor into a gap, moves past the compacted batch that covers it,
-    /// and returns that batch. This happens if the segment was compacted after the index was read.
+    /// Handles a cursor that an outdated index has led into a gap: the place of batches that
+    /// compaction has removed since the index was read. Returns the compacted batch that covers the
+    /// gap, and moves past it. `None` if the cursor is not in a gap.
     fn batch_before_gap(&mut self) -> Option<(BatchHeader, BatchBytes)> {
         if self.chain.checksum.is_some() {
-            // The previous batch has led here.
+            // The cursor came here from the previous batch, not from an index.
             return None;
         }
         let mut chain = self.start.clone();

@@ -1,4 +1,5 @@
-//! Arithmetic on units in bit-sliced form, for the encoder.
+//! Galois field arithmetic for the Reed-Solomon encoder, on units (4 KiB of a segment) in
+//! bit-sliced form.
 //!
 //! A unit is 2,048 elements of GF(2^16). *Plane* n holds bit n of each element. Multiplying by a
 //! constant is linear, so each plane of the product is the XOR of some planes of the unit. The
@@ -67,12 +68,14 @@ impl Planes {
         }
     }
 
+    /// Adds `unit` element by element. In this field, that is an XOR.
     pub(super) fn add_unit(&mut self, unit: &Planes) {
         for (sum, plane) in self.0.iter_mut().zip(&unit.0) {
             xor(sum, plane);
         }
     }
 
+    /// Adds `unit` times `factor`.
     pub(super) fn add_product(&mut self, unit: &Planes, factor: &Factor) {
         for (plane, mut sources) in self.0.iter_mut().zip(factor.0) {
             // The copy can stay in registers.
