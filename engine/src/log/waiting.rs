@@ -1,6 +1,9 @@
 //! Waits until records are durable, or until the log has capacity for more. Threads block, and
 //! tasks are woken. `committer` decides which thread writes meanwhile.
 //!
+//! A `Commit` is the handle that reports when one batch is durable. A refusal is the rollback of
+//! records that had LSNs but could not be written, as on a full disk.
+//!
 //! Invariants
 //!  WAITING-1. No task blocks its thread on the disk, or on another thread that waits for the disk.
 //!      Test: `tasks_wait_for_capacity_without_blocking`.
@@ -40,8 +43,10 @@ impl SyncTarget {
 }
 
 impl LogShared {
-    /// Like [`LogShared::sync_for`], for the log's own work. With `known_refusals`, it fails after
-    /// a later refusal, and leaves the report of dropped buffered records to the program's calls.
+    /// Like [`LogShared::sync_for`], for the log's own work. `known_refusals` is the count of
+    /// refusals that the caller has noted: the sync fails if there was another one since. Such a
+    /// sync does not consume the error about dropped buffered records, so the application still
+    /// gets it.
     pub(crate) fn sync(&self, known_refusals: Option<RefusalCount>) -> Result<Lsn, AppendError> {
         let caller = match known_refusals {
             Some(refusals) => Caller::default().unless_refused_since(refusals),

@@ -1,7 +1,7 @@
 //! Background work that has a thread only while it is busy.
 //!
 //! A *worker* does one kind of background work of one log. Waking it starts a thread for it, unless
-//! it has one. That thread exits when it has waited in vain for a while. A *poll* is one short step
+//! it has one. That thread exits when no work has arrived for a while. A *poll* is one short step
 //! of a worker on a thread that many logs share. Polls do the periodic work of idle logs, and stand
 //! in for a thread that cannot be started. `scheduler` starts the threads and makes the polls.
 //!
@@ -43,9 +43,9 @@ pub(super) struct Assignment {
 /// Does one kind of background work of a log. The threads of `tasks` serve async callers instead.
 #[derive(Default)]
 pub(crate) struct Worker {
-    /// A log without threads has none, and waking its workers does nothing.
+    /// Unset in a log without threads, where waking a worker does nothing.
     assignment: OnceLock<Assignment>,
-    /// Set without the lock, so that waking the worker again is cheap.
+    /// There may be new work. Set without the lock, so that waking the worker again is cheap.
     is_woken: AtomicBool,
     /// The scheduler is going to wake the worker.
     has_alarm: AtomicBool,
@@ -78,7 +78,8 @@ impl Worker {
         assert!(self.assignment.set(assignment).is_ok(), "a worker is assigned once");
     }
 
-    /// Has the work done. Never waits for the disk, or for a new thread.
+    /// Makes the worker run: wakes its thread, or asks the scheduler for one. Never waits for the
+    /// disk, or for a new thread.
     pub(crate) fn wake(self: &Arc<Self>) {
         if !self.is_woken.swap(true, Ordering::SeqCst) {
             self.wake_or_start();
@@ -104,7 +105,7 @@ impl Worker {
         self.is_woken.load(Ordering::SeqCst)
     }
 
-    /// Clears the flag, and returns whether it was set. Call it before looking for work.
+    /// Clears `is_woken`, and returns whether it was set. Call it before looking for work.
     pub(super) fn take(&self) -> bool {
         self.is_woken.swap(false, Ordering::SeqCst)
     }

@@ -40,7 +40,8 @@ use crate::read::View;
 use crate::sync::plain::Mutex;
 use crate::{Config, Log, Lsn, OrderedAppender, Records, Ticket};
 
-/// The value in the durable cell that identifies a log as a Raft log.
+/// Identifies a log as a Raft log. It is stored in the cell, the application's small value in the
+/// superblock.
 const RAFT_LOG_MAGIC: &[u8] = b"cairnlog raft log 1";
 
 /// An encoded entry of the Raft log.
@@ -255,6 +256,8 @@ impl Journal {
         memory.take_due_trim(self.log.durable_lsn())
     }
 
+    /// Declares that this log stores the votes of elections. On a full disk, its segments may then
+    /// take space from the reserve files of the replicas.
     pub(super) fn hold_votes(&self) {
         self.log.shared().space.hold_votes();
     }

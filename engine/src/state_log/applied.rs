@@ -35,10 +35,10 @@ pub(super) struct Shared<S> {
     /// Held while records are applied or the state is saved. Appenders queue on this lock and not
     /// on `applied`, because a writer that waits for that `RwLock` would block all readers.
     apply_lock: Mutex<()>,
-    /// Tasks that wait for the lock.
+    /// Tasks that wait for `apply_lock`.
     waiting_tasks: Mutex<Vec<Waker>>,
     /// The reader that async tasks apply records from, kept between polls. Locked only by the
-    /// holder of the lock.
+    /// holder of `apply_lock`.
     task_reader: Mutex<Option<TaskReader<Records>>>,
     /// True while the application's own code in [`StateMachine::save`] runs, and false while that
     /// code waits for a disk write. Lets a close tell a slow state machine from a stalled disk.
@@ -138,7 +138,9 @@ impl<S> Shared<S> {
     /// Stops the state if a truncation has removed records that it contains. Does not wait.
     fn stop_if_truncated(&self) {
         let progress = &self.log.shared().reads.progress();
-        // In this order: records are applied after a truncation only when it was found harmless.
+        // Read `applied_lsn` before the count. Records are applied after a truncation only once it
+        // was found harmless, so this LSN is never compared with a truncation that it already
+        // follows.
         let applied_lsn = self.applied_lsn();
         let mut harmless = self.harmless_truncations.load(Ordering::SeqCst);
         if progress.is_untruncated_since(harmless) {
@@ -320,6 +322,7 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
+    /// Applies one record. An error or a panic of the state machine stops the state (STATE-4).
     fn apply(&self, state: &mut S, record: &RecordRef<'_>) -> Result<(), StateError> {
         assert_eq!(record.lsn, self.applied_lsn(), "records come in LSN order, each once");
         match panic::catch_unwind(AssertUnwindSafe(|| state.apply(record))) {

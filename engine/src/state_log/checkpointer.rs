@@ -23,7 +23,8 @@ type Spawn<S> = fn(Arc<Shared<S>>) -> io::Result<JoinHandle<()>>;
 
 /// The checkpoint thread of a state.
 pub(super) struct CheckpointThread<S> {
-    /// A pointer, because tickets and `drop` start the thread without the bounds that it needs.
+    /// Starts the thread. It is stored as a function pointer, because tickets and `drop` start the
+    /// thread without the trait bounds on `S` that this needs.
     spawn: Spawn<S>,
     /// The thread decides under this lock whether it exits.
     status: Mutex<ThreadStatus>,
@@ -79,8 +80,8 @@ impl<S> Shared<S> {
 }
 
 impl<S: StateMachine> Shared<S> {
-    /// Takes checkpoints until the next one needs more records. When the log is closed, checks once
-    /// more whether one is due, and exits.
+    /// Takes checkpoints as they become due, and exits when only new records could make another one
+    /// due. When the log is closed, checks once more whether one is due, and exits.
     fn run_checkpoint_thread(&self) {
         loop {
             let is_closing = self.is_closing();

@@ -162,8 +162,8 @@ impl<S> Shared<S> {
         self.log.shared().space.is_full()
     }
 
-    /// Asks for space, once in each segment, if the next one does not fit onto the disk. That is
-    /// usually known long before an append needs it.
+    /// Sets `needs_space` if the next segment does not fit onto the disk, once for each active
+    /// segment. That is usually known long before an append needs the segment.
     fn note_missing_segment(&self) {
         if !self.lacks_next_segment() {
             return;
@@ -230,8 +230,8 @@ impl<S: StateMachine> Shared<S> {
             return;
         }
         if !self.is_due_by_schedule() && !self.log.shared().checkpoints.keep_segments() {
-            // Only the full disk asks for a checkpoint, and none would release a segment. But a
-            // consumer may have moved on.
+            // Only the full disk asks for a checkpoint, and none would release a segment. So only
+            // trim: a consumer may have moved on.
             self.checkpoints.plan.lock().needs_space = false;
             self.trim();
             return;
@@ -263,7 +263,8 @@ impl<S: StateMachine> Shared<S> {
     pub(super) fn checkpoint(&self) -> Result<Lsn, StateError> {
         self.log.shared().health.check_process().map_err(ChangeError::Poisoned)?;
         let _in_progress = self.checkpoints.in_progress.lock();
-        // Just after an open, only this shows whether the disk is full. See `lacks_next_segment`.
+        // Just after an open, `lacks_next_segment` knows of a full disk only once the log has tried
+        // to prepare a segment.
         let _ = self.log.shared().pool.prepare_segment();
         self.checkpoint_locked()
     }
@@ -311,7 +312,8 @@ impl<S: StateMachine> Shared<S> {
         Ok(lsn)
     }
 
-    /// Writes a checkpoint file again if it did not fit. That failure has freed the log's reserve.
+    /// Runs `write`, and repeats it once if the disk was full. The first failure has released the
+    /// log's reserve file, and outdated copies of checkpoints are removed too.
     fn retry_with_more_space<T>(
         &self,
         write: impl Fn() -> Result<T, StateError>,

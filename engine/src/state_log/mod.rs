@@ -163,7 +163,8 @@ pub struct StateReport {
 pub struct StateLog<S> {
     shared: Arc<Shared<S>>,
     checkpointer: Arc<Checkpointer<S>>,
-    /// This clone's handle of the log. It refuses checkpoints, which the next open would restore.
+    /// This clone's handle of the log. It refuses checkpoints, because the next open would take
+    /// their content for a saved state.
     log: Log,
 }
 

@@ -1,5 +1,9 @@
 //! Copies the records that a truncation removes to a fork file, so that an operator can still read
 //! them.
+//!
+//! The cut is the point between two batches where the truncation ends the log. If the truncation
+//! falls inside a batch, the cut lies before that batch, and `CutPoint::restore` names the records
+//! of it that are appended again from the fork.
 
 use std::cmp::Ordering;
 use std::io;
@@ -19,10 +23,11 @@ use crate::segment::open_segment;
 use crate::segment::parity::{Parity, rebuilt};
 use crate::{ChangeError, Epoch, IoFailure, Lsn, LsnRange};
 
-/// What a truncation does if the disk has lost records that it removes.
+/// What a truncation does if some of the records to remove are on unreadable sectors, and so cannot
+/// be copied to the fork.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LostSectors {
-    /// It fails, because it could not be undone.
+    /// It fails, because the incomplete fork could not undo it.
     Refuse,
     /// It saves the other records, because the replica cannot go on without this truncation.
     Accept,
