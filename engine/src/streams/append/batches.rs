@@ -1,7 +1,11 @@
 //! Checks the batches of producers that number their records, and recognizes their retries.
 //!
 //! Kafka's idempotent producers send such batches. A stream remembers the last batches of each
-//! producer. Those for which it has no capacity are in `overflow`.
+//! producer. A full stream evicts producers to make room for new ones, and `overflow` remembers
+//! their batches.
+//!
+//! Here a batch is a group of records that a producer has numbered, not a batch of the WAL. A part
+//! is the portion of an append that goes to one stream.
 
 use std::collections::HashMap;
 
@@ -85,7 +89,8 @@ fn check_part(
         let stream = stream.filter(|_| producers.is_full())?;
         Some(OverflowEntry::of(table, stream.id, batch.producer, now_ms))
     };
-    // A producer that has returned to the stream has its earlier batches in the overflow.
+    // A producer that was evicted and has returned may retry a batch from before the eviction,
+    // which only the overflow has.
     let find_in_overflow = |batch: &ProducerBatch| match producers.newest(batch.producer) {
         Some(newest) if newest.epoch != batch.epoch => None,
         Some(newest) if batch.check_follows(Some(&newest)).is_ok() => None,
@@ -120,7 +125,8 @@ fn check_part(
         let previous = previous.or_else(|| overflow_of(batch)?.newest());
         if previous.is_none() {
             let may_be_forgotten = overflow_of(batch).is_some_and(|entry| entry.may_be_forgotten());
-            // A producer that the stream may have forgotten cannot know that it should start again.
+            // Accept any sequence number if the stream may have forgotten the producer, or was
+            // deleted recently. The producer cannot know that it should start its numbers again.
             if may_be_forgotten || table.was_deleted_recently(name) {
                 continue;
             }

@@ -1,4 +1,7 @@
 //! The conditions under which a stream accepts a part of an append. `planner` calls these checks.
+//!
+//! A part is the portion of an atomic append that goes to one stream. A branch is a stream that
+//! begins with the records of another one, its source.
 
 use serde::de::IgnoredAny;
 
@@ -13,7 +16,8 @@ use crate::streams::operation::options::StreamOptions;
 use crate::streams::operation::settings::{StreamSettings, UNKNOWN_TYPE};
 use crate::streams::table::{Stream, StreamTable};
 
-/// The maximum length of a mark.
+/// The maximum length of a mark: a text in an append, which must sort after all earlier marks of
+/// the stream.
 const MARK_BYTES_MAX: usize = 1024;
 
 /// The stream that a part appends to.
@@ -54,7 +58,8 @@ impl Target<'_> {
         }
     }
 
-    /// Whether the records that the stream has or inherits may have stream times in the future.
+    /// Whether the records that the stream has or inherits may have times in the future, because
+    /// their clients' timestamps were not capped at the clock.
     pub(super) fn was_uncapped(&self, table: &StreamTable) -> bool {
         match self {
             Target::Existing(stream) => stream.was_uncapped(),
@@ -71,7 +76,8 @@ impl Target<'_> {
         Some(self.last_lsn()).filter(|lsn| !is_empty && *lsn != Lsn::NONE)
     }
 
-    /// Checks that the stream may have the option `keys`.
+    /// Checks that the stream may have the option `keys`, which keeps only the last record of each
+    /// key.
     pub(super) fn check_keys(&self, name: &str) -> Result<(), StreamError> {
         let is_branch = match self {
             Target::Existing(stream) => stream.source_id().is_some(),
@@ -87,8 +93,9 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Whether the stream keeps the last record of each key for ever after this part, and did not
-    /// before. Call it only if the stream has the option `keys` after the part.
+    /// Whether this part makes the stream keep the last record of each key for ever, that is, with
+    /// the option `keys` and without retention. False if it did so before. Call it only if the
+    /// stream has the option `keys` after the part.
     pub(super) fn begins_keeping_keys(&self, part: &StreamAppend<'_>) -> bool {
         let set = part.changes.iter().rev().find_map(|change| match change {
             Change::Set(settings) => Some(settings.has_retention()),
@@ -133,7 +140,8 @@ pub(super) fn check_names(
     Ok(())
 }
 
-/// Checks that the stream is still the one for which the claim of a part was made.
+/// If the part comes from a worker with a claim (a lease on records of the stream), checks that the
+/// name still refers to the stream for which that claim was granted.
 pub(super) fn check_claim(
     table: &StreamTable,
     name: &str,
@@ -294,7 +302,7 @@ pub(super) fn check_reserved_names(name: &str, part: &StreamAppend<'_>) -> Resul
     }
 }
 
-/// Checks that a new stream can branch off at `point`.
+/// Checks that a new stream can branch off at `point`, and returns where the branch begins.
 pub(super) fn resolve_branch(
     table: &StreamTable,
     point: &BranchPoint<'_>,
@@ -318,6 +326,8 @@ pub(super) fn resolve_branch(
         return Err(StreamError::setting("branch", reason));
     }
     source.check_branch_depth()?;
+    // Holes are records that were removed from the middle of a stream. If compaction by key has
+    // never changed this stream, they come from aborted transactions.
     if !source.holes().is_empty() && source.key_revision() == Lsn::NONE {
         let reason = format!(
             "stream {} has aborted records: copy the others to a new stream instead",
