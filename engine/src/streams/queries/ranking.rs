@@ -132,6 +132,8 @@ struct PageBuilder<'a> {
 }
 
 impl PageBuilder<'_> {
+    /// Counts the consumers of one stream that match the query, and keeps those that rank on the
+    /// page. `stream` is `None` for the consumers of the whole log.
     fn add(&mut self, stream: Option<&str>, positions: &Positions, retained: &Range<u64>) {
         if let Some(wanted) = &self.query.streams
             && !stream.is_some_and(|name| wanted.contains(name))

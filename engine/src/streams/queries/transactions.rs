@@ -1,4 +1,5 @@
-//! Describes transactional ids and their open transactions, and reads up to a stable end.
+//! Describes the transactional ids of Kafka's producers and their open transactions. Also reads a
+//! stream up to its stable end: its first record in an open transaction, or else its end.
 
 use crate::Lsn;
 use crate::streams::error::StreamError;
@@ -72,6 +73,7 @@ impl ReplicaStreams {
     }
 }
 
+/// Answers `TransactionQuery::OpenIn`. A share is the part of one transaction in one stream.
 fn open_in(table: &StreamTable, names: &[String], max: usize) -> Vec<TransactionInfo> {
     let mut shares = Vec::new();
     for stream in names.iter().filter_map(|name| table.find(name).ok()) {

@@ -1,4 +1,6 @@
-//! Converts a number of kept records into a position, by bisection over the holes. Performs no I/O.
+//! Finds the sequence number that lies a given number of readable records from another one, by
+//! bisection and without I/O. Plain addition would be wrong in a stream with holes: ranges of
+//! sequence numbers whose records were removed by key or aborted. All other records are "kept".
 
 use std::ops::Range;
 

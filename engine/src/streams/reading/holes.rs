@@ -49,6 +49,7 @@ impl HolesAhead {
         HolesAhead { ranges, omitted_sequence: ahead.next().map(|hole| hole.start), saved: None }
     }
 
+    /// The start of the next hole, or `u64::MAX` if there is none.
     fn first_sequence(&self) -> u64 {
         self.ranges.front().map(|hole| hole.start).or(self.omitted_sequence).unwrap_or(u64::MAX)
     }
@@ -101,7 +102,8 @@ impl StreamRecords {
         Ok(self.next_sequence < self.end_sequence)
     }
 
-    /// Takes the committed holes anew, for a stream that ends at `stream_end`.
+    /// Copies the next committed holes from the table again, and skips one at the position.
+    /// `stream_end` is the sequence number after the stream's newest record.
     pub(super) fn load_holes(&mut self, stream_end: u64) -> Result<(), StreamError> {
         let Some(removed) = self.streams.committed_removed(self.stream_id) else {
             return Err(StreamError::Deleted(self.name.clone()));
@@ -120,6 +122,7 @@ impl StreamRecords {
         Ok(())
     }
 
+    /// Whether the reader uses the holes of a checkpoint that is newer than the table.
     pub(super) fn has_saved_holes(&self) -> bool {
         self.holes.saved.is_some()
     }
@@ -147,6 +150,7 @@ impl StreamRecords {
         Ok(self.next_sequence > sequence)
     }
 
+    /// Moves the position past the copied holes that cover it, and updates `stop_sequence`.
     fn skip_known_holes(&mut self) {
         while self.next_sequence < self.end_sequence
             && let Some(hole) = self.holes.ranges.front().cloned()

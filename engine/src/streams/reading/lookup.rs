@@ -1,6 +1,11 @@
 //! Finds the records of one stream by sequence number, LSN or time. The index points to batches,
 //! which are then read to get the records.
 //!
+//! A blank is a range of the log for which the index has no entries: it is not indexed yet, or
+//! cannot be read. A hole is a range of sequence numbers whose records were removed by key or
+//! aborted. An extent is a part of a stream that was appended under one stream id; only a branch
+//! has several.
+//!
 //! Invariants
 //!  LOOKUP-1. A search never leads past a record that may be in a blank of the index, so no reader
 //!     skips it, and retention does not trim it early. Test: `searches_stop_at_damaged_records`.
@@ -380,9 +385,9 @@ impl Streams {
         Ok(found.entries.first().map_or(stream.first_lsn, |entry| Lsn::new(entry.lsn)))
     }
 
-    /// Where a trim ends that retention or a search by time has computed to end at `sequence`
-    /// (LOOKUP-2). A reader in a hole before that record has lost nothing, and lost records before
-    /// it may be as young as it is.
+    /// Lowers the end of a trim from `sequence` to directly after the last stored record before it
+    /// (LOOKUP-2). Trimming a hole would fail a reader in it, who has missed nothing. Records that
+    /// a repair has discarded there may be as young as the record at `sequence`.
     pub(in crate::streams) fn trim_point_before(
         &self,
         stream: &Stream,

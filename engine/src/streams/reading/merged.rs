@@ -88,7 +88,8 @@ pub fn read_merged_batches(
     errors
 }
 
-/// Whether one read of the batch at `lsn` is cheaper than the reads of the runs of `group`.
+/// Whether the readers in `group` should share one read of the whole batch at `lsn`. Otherwise each
+/// reads only its runs: the ranges of that batch with the records of its stream.
 fn is_worth_sharing(readers: &[StreamRecords], group: &[usize], lsn: Lsn) -> bool {
     let &[first, _, ..] = group else { return false };
     let view = readers[first].streams.view();
@@ -130,6 +131,7 @@ impl StreamRecords {
         }
     }
 
+    /// Reads the batch of `entry`, and groups the records of the `wanted` streams by stream id.
     fn split_batch(&self, entry: &Entry, wanted: &HashSet<Lsn>) -> Option<SplitBatch> {
         let (header, batch) = self.streams.read_batch(entry.into()).ok()?;
         // Consecutive records of a stream are collected first, to save a lookup for each record.

@@ -2,6 +2,9 @@
 //! Either the record has died since the reader's table was built, or the index was wrong, or the
 //! log is damaged.
 //!
+//! A record is dead once it is deleted, trimmed, removed by key or aborted, and live until then.
+//! Compaction removes dead records from the files, but only before an LSN called the horizon.
+//!
 //! Invariants
 //!  MISSED-1. A record that compaction has rightly removed is never reported as damage.
 //!     Test: `an_old_reader_learns_what_was_removed`.

@@ -1,5 +1,9 @@
 //! Reads the records of one stream in order, in this process or another.
 //!
+//! A reader skips holes: sequence numbers whose records were removed by key or aborted. It goes
+//! through the stream's extents, each of which was appended under one stream id. A branch has those
+//! that it inherits from other streams, and then its own.
+//!
 //! Invariants
 //!  STREAMRECORDS-1. A reader returns no record after its deletion or trim was acknowledged, even
 //!     if the record is in memory. Test: `an_open_read_stops_at_a_removal`.
@@ -132,7 +136,7 @@ impl StreamRecords {
         })
     }
 
-    /// Keeps the read from counting as a replay, to which background work would give way.
+    /// Keeps this read from slowing background work down, as a long read of old records does.
     pub(super) fn unmetered(mut self) -> StreamRecords {
         self.meter = None;
         self
@@ -373,6 +377,7 @@ impl StreamRecords {
         Ok(true)
     }
 
+    /// Like `fill_buffer`, and counts the records toward the detection of a replay (`replays`).
     fn fill_buffer_from(&mut self, entry: &Entry, batch: BatchRecords) {
         if let Some(meter) = &mut self.meter {
             meter.add(&self.streams, entry, &batch.records);
@@ -416,7 +421,8 @@ impl StreamRecords {
         }
     }
 
-    /// Whether the next record is not committed, and the entry of the one before is not in memory.
+    /// Whether a search would read index files only to find nothing, because the next record is not
+    /// committed yet.
     fn would_search_files_in_vain(&self, end: StreamEnd) -> bool {
         let query = Query { entries_max: 1, ..self.query(end) };
         if !self.streams.index.lock().look_up(&query).needs_files() {
@@ -472,7 +478,8 @@ impl StreamRecords {
 ///
 /// These methods may change in any release.
 impl StreamRecords {
-    /// The stable end of the stream that is committed now. 0 if that is not known.
+    /// The first record in an open transaction, or else the end of the stream, by the committed
+    /// records. 0 if that is not known.
     #[must_use]
     pub fn stable_end(&self) -> u64 {
         self.streams.stable_end(self.stream_id)

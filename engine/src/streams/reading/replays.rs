@@ -1,5 +1,6 @@
-//! Notices that a reader replays most of the log. The disk then reads ahead of it, and background
-//! work gives way. A reader of few of the records would only fill the page cache with the others.
+//! Detects a replay: a long read of old records. Background work then slows down. If the reader
+//! wants at least half of the records that it passes, the disk also reads ahead of it. For a
+//! sparser reader, that would only fill the page cache with the records of other streams.
 //!
 //! Bounds: [`PREFETCH_BYTES`] are requested ahead of a reader.
 
@@ -67,7 +68,8 @@ pub(super) struct ReplayMeter {
 }
 
 impl ReplayMeter {
-    /// Counts the records that a reader has got from the batch of `entry`.
+    /// Counts the records that a reader has got from the batch of `entry`. After each
+    /// `STRETCH_BYTES`, reports a replay unless that batch is in memory, and may read ahead.
     pub(super) fn add(
         &mut self,
         streams: &Streams,
@@ -95,6 +97,7 @@ impl ReplayMeter {
         }
     }
 
+    /// Asks the disk to read `PREFETCH_BYTES` of sealed segments, from the batch of `entry` on.
     fn prefetch(&mut self, view: &View, entry: &Entry) {
         let mut lsn = Lsn::new(entry.lsn);
         let mut start = entry.offset / PREFETCH_STEP_BYTES * PREFETCH_STEP_BYTES;

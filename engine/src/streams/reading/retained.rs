@@ -35,7 +35,8 @@ impl Streams {
                 Some(sequence) => sequence,
                 None => self.sequence_at(&stream, first_lsn)?,
             };
-            // A reader in a hole before the first record has lost nothing.
+            // Keep a hole (removed or aborted records) that precedes the first record: a reader
+            // positioned in it has missed nothing, and must not fail.
             stream.trim(stream.before_hole(first_sequence), first_lsn);
         }
         Ok(stream)
@@ -135,7 +136,8 @@ impl Streams {
     fn final_lsn(&self) -> Lsn {
         let is_replica = matches!(self.view(), View::Live(shared) if shared.config.is_replica);
         self.with_table(|table| {
-            // A new leader may have replaced the unsettled records, and committed its own.
+            // On a replica, only the records that the table knows to be permanent count: a new
+            // leader may have replaced the later ones, and committed its own.
             let applied_lsn = if is_replica { table.settled_lsn() } else { table.end_lsn() };
             applied_lsn.min(self.committed_lsn())
         })

@@ -1,6 +1,7 @@
 //! Finds the first record of a stream with a given stream time, by bisection.
 //!
-//! Stream time never decreases. The timestamps of clients may, so they cannot be bisected.
+//! A record's stream time is its timestamp, corrected by the leader so that it never decreases
+//! within the stream. The clients' own timestamps may decrease, so they cannot be bisected.
 //!
 //! Bounds: reads at most one batch for each halving of the stream, unless it meets damage.
 

@@ -1,6 +1,9 @@
 //! Hides open and aborted transactions from a read of all streams with a prefix. It cuts a page of
 //! that read before its first record in an open transaction, which makes the page "stable".
 //!
+//! The stable end of a stream is its first record in an open transaction, or else its end. An abort
+//! turns records into holes: sequence numbers that readers skip.
+//!
 //! Invariants
 //!  PREFIXSTABLE-1. A stable page has no record that is aborted, then or later. One committed state
 //!     of a stream supplies both its stable end and its holes, so no abort falls between them.
