@@ -1,9 +1,9 @@
 //! Decides how far the wall clock is trusted when streams and their records expire.
 //!
-//! A state machine without I/O: the caller reads the clocks. Each interval is capped by the rule of
-//! `clock_jumps`. An interval that began before a jump is measured by a clock that catches up
-//! slowly. An interval that begins after the jump is measured by a new clock, so that a lease still
-//! ends on time.
+//! A state machine without I/O: the caller reads the clocks. A wall clock that leaps ahead by more
+//! than `CLOCK_JUMP_MAX_MS` has jumped, and is not believed at once (see `clock_jumps`). An age or
+//! deadline from before the jump is measured by a clock that catches up slowly. One from after the
+//! jump is measured by a new clock, so that a lease still ends on time.
 //!
 //! Bounds: [`JUMPS_MAX`] jumps are remembered. An interval that began after a forgotten jump is
 //! measured as if it began before that jump.

@@ -1,6 +1,10 @@
 //! Enforces the settings of streams: trims records that are too old or over the size limit, and
 //! deletes streams that have expired. Also tracks when clients use streams.
 //!
+//! A stream with an idle limit is deleted when nobody has used it for that long. A read leaves no
+//! record, so the leader occasionally logs a renewal for it. The timeline identifies the history of
+//! the log, and changes with a restore or a truncation.
+//!
 //! Only the writer of the log decides, and it appends each decision as an operation. So all readers
 //! and replicas agree, whatever their clocks show.
 //!
@@ -120,6 +124,7 @@ impl ExpiryState {
         *self = ExpiryState { clock, ..ExpiryState::default() };
     }
 
+    /// Forgets what was learned about stored records, if the log is on another timeline now.
     fn enter_timeline(&mut self, timeline: &str) {
         if self.timeline.as_deref() != Some(timeline) {
             self.measurements.clear();

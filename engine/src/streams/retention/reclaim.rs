@@ -77,7 +77,8 @@ pub(in crate::streams) struct ReclaimState {
     irreversible_lsn: Lsn,
     /// Deletions from this LSN on can still be undone, as of the last pass.
     undo_lsn: Lsn,
-    /// A checkpoint is needed that reaches this LSN; 0 if none is.
+    /// The LSN that the next checkpoint has to reach, so that dead records can go; 0 if the newest
+    /// one suffices.
     unsaved_lsn: Lsn,
     /// Caches the first needed LSN of the checkpoint that was read last.
     needed_lsn: Lsn,
@@ -258,6 +259,8 @@ impl StreamRetention {
         Ok(shared.checkpoints.undo_lsn())
     }
 
+    /// Picks the newest checkpoint whose deletions can no longer be undone, drops the oldest
+    /// segments that are dead in it, and then passes it to compaction.
     fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
         state.is_scan_unfinished = false;
         let checkpoint_lsn = self
@@ -287,7 +290,9 @@ impl StreamRetention {
             return Ok(());
         };
         if shared.reads.progress().durable_lsn() < shared.horizon.lsn() {
-            // This replica may yet have to go back to its own checkpoints.
+            // This replica is still catching up to the checkpoint by which its leader has
+            // compacted. Until then, it may have to go back to its own checkpoints, which need
+            // these segments.
             return Ok(());
         }
         let Some(first_segment) = shared.reads.segments().first() else {
@@ -343,7 +348,8 @@ impl StreamRetention {
         self.drop_before(state, dead_lsn)
     }
 
-    /// On a full replica, drops the segments that are dead in its later checkpoint. The table of
+    /// On a replica with a full disk, drops the segments that are dead in a checkpoint from beyond
+    /// the end of its log, which another replica has sent (`log::later_checkpoint`). The table of
     /// this replica lacks those deletions, and treats the records like those lost to `retain_*`.
     fn drop_dead_by_later(&self, state: &mut ReclaimState) -> Result<(), StreamError> {
         let shared = self.log.shared();

@@ -33,7 +33,8 @@ pub(in crate::streams) struct Ages {
     pub(super) dropped_uses: DroppedUses,
 }
 
-/// For the LSN of a dropped use, a time that is not before that use.
+/// Maps the LSN of a stream's last use, whose record the log has dropped, to an upper bound for the
+/// time of that use.
 pub(super) type DroppedUses = HashMap<Lsn, u64>;
 
 impl Ages {
@@ -47,7 +48,8 @@ impl Ages {
         }
     }
 
-    /// The limits to look up for a stream.
+    /// The stream's limits on idle time, on the age of records and on staying empty. Pass each to
+    /// `look_up` before asking about the stream.
     pub(super) fn limits_ms(&self, stream: &Stream) -> impl Iterator<Item = u64> {
         let limits_ms =
             [self.logged_idle_limit_ms(stream), age_limit_ms(stream), empty_limit_ms(stream)];

@@ -69,6 +69,7 @@ struct Pace {
 }
 
 impl Pace {
+    /// Starts the pause after a release, `PAUSE_FACTOR` times as long as the previous one.
     fn handle_release(&mut self, now_ms: u64) {
         self.pause_ms = FIRST_PAUSE_MS.max(self.pause_ms.saturating_mul(PAUSE_FACTOR));
         self.next_ms = now_ms.saturating_add(self.pause_ms);
@@ -76,7 +77,8 @@ impl Pace {
 }
 
 impl Batching {
-    /// Keeps the decision that goes furthest among those of the newest round.
+    /// Lets a trim or deletion wait. It replaces the stream's decision from an earlier round of
+    /// scans, and one from the same round only if it removes more.
     fn add(&mut self, due: DueOperation, stream: &Stream) {
         let (freed, needed_lsn) = match due.decision {
             Decision::Trim { first_sequence, first_lsn, .. }
@@ -121,7 +123,8 @@ pub(in crate::streams) fn bundle(
 }
 
 impl StreamRetention {
-    /// Returns the operations to append now, given those of a scan.
+    /// Takes the operations of a scan, and returns those to append now. That is all of them, unless
+    /// only the reserve is left: trims and deletions then wait for a release.
     pub(in crate::streams) fn batch_with_backoff(
         &self,
         operations: Vec<DueOperation>,

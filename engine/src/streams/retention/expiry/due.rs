@@ -1,6 +1,9 @@
 //! Checks each trim or deletion that a scan for expired records has decided on once more, just
 //! before it is appended, and turns it into an operation.
 //!
+//! The timeline identifies the history of the log, and changes with a restore or a truncation.
+//! Holes are the sequence numbers whose records were removed by key or aborted.
+//!
 //! Invariant EXPIRY-4. An operation is appended only in the epoch and on the timeline of its scan,
 //! only for the stream that was scanned, and only if the present settings still demand it. A trim
 //! also needs the holes of its scan. All of that is checked under the lock that assigns its LSN.
@@ -36,6 +39,7 @@ pub(super) struct Basis {
 }
 
 impl Basis {
+    /// Whether the leader's epoch and the timeline are still those of the scan.
     pub(super) fn is_current(&self, live: &LiveTable, state: &ExpiryState) -> bool {
         live.leader_epoch() == self.epoch && state.timeline.as_ref() == Some(&self.timeline)
     }
@@ -51,7 +55,8 @@ impl Basis {
     }
 }
 
-/// Refers to a stream by its id, because another stream may take over the name.
+/// What the leader has decided to append. It refers to a stream by its id, because another stream
+/// may take over the name.
 #[derive(Clone, Debug)]
 pub(super) enum Decision {
     /// An operation of the cleaner, or of the erasure of a key.
@@ -100,6 +105,7 @@ impl Limit {
         stream.settings()?.retain_bytes.map(Limit::Bytes)
     }
 
+    /// Whether the stream still has this limit, and for an age limit, whether expiry is active.
     fn is_in_effect(self, stream: &Stream, expiry: Expiry) -> bool {
         match self {
             Limit::Seconds(_) => expiry == Expiry::Active && Limit::of_age(stream) == Some(self),

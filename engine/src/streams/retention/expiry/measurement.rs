@@ -2,6 +2,9 @@
 //! needed if the table's running totals (`table::size_samples`) cannot tell: they miss the records
 //! that are older than the limit (see [`LateLimit`]), and still count those removed by key.
 //!
+//! Those totals are the "samples" below. A hole is a range of sequence numbers whose records were
+//! removed by key or aborted.
+//!
 //! The leader reads the stream backwards, until it has seen as many bytes as the limit. It keeps
 //! the result until further records are removed by key, or the samples suffice. So each pass of the
 //! cleaner costs at most one more read of the kept records. A new leader reads them again.
@@ -46,8 +49,9 @@ pub(super) fn sampled_trim_point(stream: &Stream) -> Option<u64> {
     stream.size_trim_point().filter(|sequence| end_of_uncounted(stream) <= *sequence)
 }
 
-/// The end of the last hole, or 0 if the holes may count as records for a size limit. They may in a
-/// stream whose holes all come from aborts, so that transactions cause no measurement.
+/// The sequence number before which the samples overstate the stream's size: the end of its last
+/// hole. 0 if all holes come from aborts: these count toward the limit, so that transactions cause
+/// no measurement.
 fn end_of_uncounted(stream: &Stream) -> u64 {
     if stream.key_revision() == Lsn::NONE { 0 } else { stream.holes().span().end }
 }
@@ -120,6 +124,7 @@ impl Measurement {
         Ok(())
     }
 
+    /// Counts the next older record, and notes it as a possible trim point if one is due.
     fn add(&mut self, sequence: u64, bytes: u64) {
         self.read = Suffix { sequence, bytes: self.read.bytes.saturating_add(bytes) };
         self.is_complete = self.read.bytes > self.limit.bytes_max;
@@ -146,7 +151,8 @@ impl Measurement {
             .samples
             .iter()
             .find(|sample| sample.bytes.saturating_add(later_bytes) > self.limit.bytes_max)?;
-        // A limit of an older version spares the records that came before it.
+        // Without a `LateLimit`, the limit may have been set by an older version, and then does not
+        // apply to earlier records. So trim no further than the table's samples do.
         let sequence = match self.limit.late {
             Some(_) => sample.sequence,
             None => sample.sequence.min(stream.size_trim_point()?),

@@ -2,6 +2,9 @@
 //! records, or began before a restore. Also trims streams to free the holes of aborted records that
 //! the log has dropped.
 //!
+//! A hole is a range of sequence numbers that readers skip. It takes memory in the table of streams
+//! until a trim passes it.
+//!
 //! Invariant OVERDUE-1. A timeout runs on the leader's monotonic clock, from the moment at which
 //! that leader has first seen the transaction. So an outage aborts nothing that a client has
 //! promised to commit. Tests: tests/streams/transactions.
@@ -33,6 +36,7 @@ pub(super) struct TransactionTimers {
 }
 
 impl TransactionTimers {
+    /// Starts a timer for each new open transaction, and returns the aborts that are due.
     fn overdue(&mut self, table: &StreamTable, log_start: Lsn, now_ms: u64) -> Vec<Decision> {
         let earlier = std::mem::take(&mut self.seen_ms);
         let mut aborts = Vec::new();
@@ -90,7 +94,8 @@ impl StreamRetention {
             .collect()
     }
 
-    /// The log's retention does not change the table, so only a trim ends the holes of aborts.
+    /// Finds trims that remove from the table the holes of aborted records which the log has
+    /// dropped. The log's retention itself does not change the table.
     fn trims_of_dropped_holes(&self) -> Vec<Decision> {
         let log_start = self.log.first_lsn();
         let mut ids = Vec::new();

@@ -2,6 +2,10 @@
 //! without a lock, and then make a proposal: an operation that is appended only if the stream has
 //! not changed in a way that matters. It takes the same path as the trims of retention (`due`).
 //!
+//! The cleaner runs compaction by key, in passes over one stream. A stream's revision is the LSN of
+//! its last change by key (`Stream::key_revision`). The timeline identifies the history of the log,
+//! and changes with a restore or a truncation.
+//!
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  PROPOSAL-1. An operation is appended only if epoch, timeline, id and revision are those under
 //!     which its records were read. That is checked under the lock that assigns its LSN.
@@ -84,11 +88,13 @@ impl Proposal {
         self.receipt.get().copied()
     }
 
+    /// Stores the receipt. Call it while the operation is the newest record in the table.
     pub(in crate::streams) fn handle_appended(&self, live: &LiveTable) {
         let lsn = Lsn::new(live.table.end_lsn().get() - 1);
         self.receipt.get_or_init(|| Receipt { lsn, refusals: live.refusals() });
     }
 
+    /// The operation to append. `None` if it is appended already, or the stream has changed.
     pub(super) fn confirm(&self, live: &LiveTable, state: &ExpiryState) -> Option<Operation> {
         let is_valid = self.receipt().is_none() && self.expected.holds(live, state);
         is_valid.then(|| self.operation.clone())

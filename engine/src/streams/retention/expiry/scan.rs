@@ -24,7 +24,7 @@ use crate::streams::table::{Expiry, Stream};
 
 /// The time from the last scan of a round to the next round, and the longest pause within a round.
 const ROUND_INTERVAL_MS: u64 = 1000;
-/// The pause between two scans of a round is this many times as long as the first of them took.
+/// The pause after a scan is this many times as long as that scan took.
 const PAUSE_FACTOR: u64 = 4;
 /// One scan ends after this many streams that may need an operation.
 const CANDIDATES_MAX: usize = 1000;
@@ -113,7 +113,8 @@ impl StreamRetention {
         operations
     }
 
-    /// EXPIRY-9. Returns after a second, so that the aborts of transactions do not wait.
+    /// Runs scan after scan, to free a full disk (EXPIRY-9). Returns after a second, so that the
+    /// aborts of transactions do not wait.
     fn scan_without_pauses(&self, round: &mut Round, started_ms: u64) {
         let disk = &self.log.shared().disk;
         let deadline_ms = started_ms + ROUND_INTERVAL_MS;
@@ -202,7 +203,9 @@ impl StreamRetention {
         Round { basis, next_id: first_id, end_id, decisions, error, hurried_ms: 0 }
     }
 
-    /// Gives each use that the log has dropped the earliest time that is known not to precede it.
+    /// Estimates the times of the last uses of streams at `lsns`, whose records the log has
+    /// dropped. Each gets the time of the newest dropped record, and keeps it in later rounds
+    /// (EXPIRY-8).
     fn date_dropped_uses(&self, lsns: Vec<Lsn>) -> DroppedUses {
         let dropped_ms =
             self.log.shared().maintenance.lock().superblock.current().beginning.time_ms;
@@ -264,6 +267,7 @@ impl StreamRetention {
         self.trim_before(stream, self.streams.sequence_at(stream, lsn)?, limit)
     }
 
+    /// Whether a stream exceeds its size limit, or its records have to be measured to tell.
     fn may_be_too_large(&self, stream: &Stream) -> bool {
         if sampled_trim_point(stream).is_some() {
             return true;
@@ -301,6 +305,7 @@ impl StreamRetention {
         }
     }
 
+    /// The trim that the size limit demands, if the table can tell without reading records.
     fn trim_by_size(&self, stream: &Stream) -> Result<Option<Decision>, StreamError> {
         let Some(limit) = Limit::of_size(stream) else { return Ok(None) };
         let Some(first_sequence) = sampled_trim_point(stream) else { return Ok(None) };
@@ -317,8 +322,9 @@ impl StreamRetention {
         self.trim_to(stream, self.streams.trim_point_before(stream, sequence)?, limit)
     }
 
-    /// Lowers the trim point `wanted` for SPARING-1. A full disk cannot wait: its trim dooms the
-    /// transaction instead (ENDING-6).
+    /// Lowers the trim point `wanted`, so that the records of open and just ended transactions stay
+    /// for their readers (SPARING-1). A full disk cannot wait: it trims them, and an open
+    /// transaction is then aborted (ENDING-6).
     fn spare_unread(&self, stream: &Stream, wanted: u64) -> Result<u64, StreamError> {
         let shared = self.log.shared();
         let now_ms = shared.disk.elapsed_ms();
@@ -329,6 +335,8 @@ impl StreamRetention {
         self.streams.trim_point_before(stream, allowed)
     }
 
+    /// The decision to trim up to `first_sequence`, or less for transactions. `None` if that would
+    /// remove nothing.
     fn trim_to(
         &self,
         stream: &Stream,
