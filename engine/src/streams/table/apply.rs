@@ -1,5 +1,7 @@
 //! Applies records and operations to the table. Each change also records how to roll it back.
 //!
+//! A slot is the index of a stream in the table.
+//!
 //! Nothing here fails, because the records are already in the log. An operation that refers to a
 //! missing stream is ignored: a repair may have discarded the record that created the stream.
 
@@ -239,7 +241,8 @@ impl StreamTable {
         self.push_undo(lsn, Undo::Position { slot, consumer, before });
     }
 
-    /// Keeps only the replaced entry for a rollback, because every append of a producer does this.
+    /// Notes where the batch of a Kafka producer was stored, so that a retry is recognized. This
+    /// runs for each of its appends, so the undo log gets only the replaced entry, not a clone.
     fn remember_batch(
         &mut self,
         lsn: Lsn,
@@ -264,7 +267,8 @@ impl StreamTable {
         self.push_undo(lsn, Undo::Request { slot, replaced: Box::new(replaced) });
     }
 
-    /// Keeps no clone of the stream, which would make the next request copy all producers.
+    /// Stores the stream's mark: a text from an append, which later marks must exceed. The undo log
+    /// gets no clone of the stream, which would make the next request copy all producers.
     fn set_mark(&mut self, lsn: Lsn, name: &str, mark: &str) {
         let Some(slot) = self.slot_to_change(name) else {
             return;
@@ -273,6 +277,9 @@ impl StreamTable {
         self.push_undo(lsn, Undo::Mark { slot, before });
     }
 
+    /// Applies an operator's acceptance that a repair has discarded records before `end_lsn`. These
+    /// may have been operations, so transactional producers are fenced, and compaction by key
+    /// starts over.
     fn accept_loss(&mut self, lsn: Lsn, end_lsn: u64) {
         if self.metadata.lost.is_some() {
             self.fence_transactional_ids(lsn);
@@ -299,6 +306,8 @@ impl StreamTable {
         self.logs_or_erase_lsn = lsn;
     }
 
+    /// Turns compaction on, and notes that what was dead at `end_lsn` must leave the disk. Unless
+    /// that is 0, also forgets the names of deleted streams.
     fn erase(&mut self, lsn: Lsn, end_lsn: Lsn) {
         self.change_metadata(lsn, |metadata| {
             metadata.erase_lsn = metadata.erase_lsn.max(Some(end_lsn));

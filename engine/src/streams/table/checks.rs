@@ -1,4 +1,5 @@
-//! Validates operations and commits against the table, before they are appended.
+//! Validates operations and the commits of consumer positions against the table of streams, before
+//! they are appended.
 
 use super::consumers::CONSUMERS_MAX;
 use super::{Positions, StreamTable};

@@ -86,7 +86,8 @@ impl StreamTable {
         before
     }
 
-    /// Call this when the stream in `slot` may have lost consumers, or has got them back.
+    /// Updates the index after the stream in `slot` has lost consumers, or a rollback has restored
+    /// them. `before` has its previous consumers.
     pub(super) fn update_consumed(&mut self, slot: u32, before: &Positions) {
         let current = &self.streams[slot as usize].consumers;
         if current.len() != before.len() {

@@ -2,8 +2,9 @@
 //!
 //! A consumer *commits* by storing its position, as with an offset commit in Kafka.
 //!
-//! Consumers that have been idle for [`CONSUMER_IDLE_MS`] are kept until the limit is reached.
-//! Applying any commit evicts them, so below the limit the leader renews them in the same append.
+//! Consumers that have been idle for [`CONSUMER_IDLE_MS`] should stay until there are
+//! `CONSUMERS_MAX` consumers. But the table evicts all idle ones whenever it applies a commit. So
+//! below that number, the leader renews them: it commits their positions again in the same append.
 //! See [`Positions::idle_to_renew`].
 //!
 //! Bounds: [`CONSUMERS_MAX`] consumers for each stream, and for the log.
@@ -259,7 +260,8 @@ impl Positions {
         Renewal { consumers, time_ms }
     }
 
-    /// The time for a commit that has no space for renewals. Below the limit, it evicts nobody.
+    /// The timestamp for a commit whose append has no space for renewals. Below `CONSUMERS_MAX`, it
+    /// is backdated to when no consumer was idle yet, so that the commit evicts none.
     pub(in crate::streams) fn time_without_renewals(&self, now_ms: u64) -> u64 {
         if self.entries.len() < CONSUMERS_MAX && self.has_idle(now_ms) {
             self.oldest_ms + CONSUMER_IDLE_MS

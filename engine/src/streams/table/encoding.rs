@@ -1,5 +1,8 @@
 //! The encoding of the table in a checkpoint. Layout: FORMAT.md, "Streams".
 //!
+//! A stream's holes are the sequence numbers whose records were removed by key or aborted. Its
+//! shares are its records and consumer offsets in open transactions.
+//!
 //! The table is saved in chunks, and may change between two chunks. A stream that changes before
 //! its chunk is written is copied first, so that the result is the table at one LSN (TABLE-3).
 //!
@@ -195,7 +198,8 @@ impl StreamTable {
             if let Some(lsn) = stream.needed_lsn_from(first_lsn) {
                 needed_by_streams = needed_by_streams.min(lsn);
             }
-            // A full disk gives up the last use, unless compaction can free the space instead.
+            // A stream that expires when unused needs the record of its last use. A full disk drops
+            // that record anyway, unless compaction can free the space instead.
             let keeps_use = !is_disk_full || table.erase_lsn().is_some();
             if let Some(lsn) = stream.needed_use_lsn().filter(|lsn| keeps_use && *lsn >= first_lsn)
             {
@@ -443,7 +447,8 @@ fn decode_holes(bytes: &[u8], stream: &mut Stream) -> Option<()> {
     Some(())
 }
 
-/// Reads encoded holes or shares. An erasure or a transaction may always add ranges to them.
+/// Reads a section with a 64-bit length: encoded holes or shares. Their size has no limit, because
+/// an erasure or a transaction may always add ranges to them.
 fn read_unlimited(input: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut length = [0; size_of::<u64>()];
     input.read_exact(&mut length)?;

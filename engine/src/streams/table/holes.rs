@@ -1,6 +1,9 @@
 //! Keeps the holes of each stream in the table: the sequence numbers whose records were removed by
 //! key, or aborted. Also keeps how far compaction by key (the cleaner) has come in the stream.
 //!
+//! The cleaner works in passes over one stream, and logs the sequence numbers to remove in `remove`
+//! operations. A tombstone is a record that deletes its key.
+//!
 //! Invariants
 //!  REMOVE-1. A `remove` changes only the stream with its id, and only that stream's own records
 //!     before the newest one. Test: `a_remove_is_clipped`.
@@ -70,7 +73,7 @@ impl Stream {
         self.extras.as_mut()?.cleaning.as_deref_mut()
     }
 
-    /// The sequence numbers whose records were removed by key. They may be uncommitted.
+    /// The sequence numbers whose records were removed by key or aborted. They may be uncommitted.
     pub(crate) fn holes(&self) -> &Holes {
         self.cleaning().map_or(Holes::none(), |cleaning| &cleaning.holes)
     }
@@ -112,12 +115,14 @@ impl Stream {
         cleaning.holes = cleaning.holes.union(holes);
     }
 
-    /// No two kept records before this point have the same key. A trim may have passed it.
+    /// How far the cleaner has come: no two kept records before this point have the same key. A
+    /// trim may have passed it.
     pub(crate) fn cleaned(&self) -> Option<PassPoint> {
         self.cleaning()?.cleaned
     }
 
-    /// The tombstones before this point have been the only records of their keys since its LSN.
+    /// The timer of tombstones. Those before this point have been the only records of their keys
+    /// since its LSN, and may be removed once that LSN is `tombstone_seconds` old.
     pub(crate) fn dated(&self) -> Option<PassPoint> {
         self.cleaning()?.dated
     }
@@ -154,7 +159,7 @@ impl Stream {
         self.drop_trimmed_holes();
     }
 
-    /// REMOVE-3.
+    /// Drops the holes outside the stream's sequence numbers (REMOVE-3).
     pub(super) fn drop_trimmed_holes(&mut self) {
         let sequences = self.sequences();
         if let Some(cleaning) = self.cleaning_mut() {
@@ -162,6 +167,8 @@ impl Stream {
         }
     }
 
+    /// Turns the ranges of a `remove` into holes, clipped as REMOVE-1 demands, and stores how far
+    /// its pass has come.
     fn remove(&mut self, lsn: Lsn, remove: &Remove) {
         let first_own = self.inherited().map_or(0, |inherited| inherited.branch.next_sequence);
         let newest = self.next_sequence.saturating_sub(1);
@@ -185,8 +192,8 @@ impl Stream {
         }
     }
 
-    /// Takes the size samples of a stream that may have had a `remove`. Older versions do not thin
-    /// them out, so the tables of two versions can differ in them.
+    /// Copies the size samples of `other`, if it may have had a `remove`, so that a comparison of
+    /// the two streams ignores them. Older versions do not thin them out, so they may differ.
     pub(super) fn take_thinned_samples_of(&mut self, other: &Stream) {
         if other.cleaning().is_some()
             && let Some(extras) = &mut self.extras

@@ -22,6 +22,7 @@ pub(in crate::streams) struct LateLimit {
 }
 
 impl Stream {
+    /// The stream's size limit, if it is confirmed and the stream still has records from before it.
     pub(in crate::streams) fn late_limit(&self) -> Option<LateLimit> {
         let bytes_max = self.settings()?.retain_bytes?;
         let confirmation = self.producers()?.get(LIMIT_PRODUCER)?;

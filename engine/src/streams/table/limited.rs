@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use super::{Stream, StreamTable};
 use crate::Lsn;
 
-/// This many slots are tried before a binary search, which is slower if most streams have limits.
+/// The next id is looked for in this many following entries of the table before a binary search,
+/// which is slower if most streams have limits.
 const NEARBY_SLOTS: usize = 16;
 
 impl StreamTable {
@@ -46,7 +47,7 @@ impl StreamTable {
         })
     }
 
-    /// Call this when the stream in `slot` was added or deleted, or may have other limits.
+    /// Updates both sets after the stream at index `slot` was added, deleted or changed.
     pub(super) fn update_limited(&mut self, slot: u32) {
         let stream = &self.streams[slot as usize];
         if !stream.is_deleted && stream.has_limits() {

@@ -19,8 +19,9 @@ pub(super) struct Metadata {
     /// The consumers of the whole log.
     #[serde(default, skip_serializing_if = "Positions::is_empty")]
     pub(super) consumers: Positions,
-    /// The timeline on which expiry was enabled. On any other timeline, expiry is paused so that
-    /// restored data is not deleted immediately.
+    /// The timeline on which expiry was enabled: the id of the log's history, which a restore
+    /// changes. On any other timeline, expiry is paused so that restored data is not deleted
+    /// immediately.
     #[serde(rename = "expiring", default, skip_serializing_if = "Option::is_none")]
     pub(super) expiring_timeline: Option<String>,
     /// Records that a repair has discarded, until an operator accepts the loss.
@@ -82,7 +83,8 @@ impl From<LostRange> for [Lsn; 2] {
     }
 }
 
-/// Short-lived transactional ids would displace the names of the users' streams.
+/// Whether a deleted stream's name goes into `Metadata::deleted`. Those of transactional ids do
+/// not: they are short-lived, and would push the names of users' streams out of that bounded list.
 pub(super) fn is_remembered(deleted_name: &str) -> bool {
     !deleted_name.starts_with(TRANSACTIONS_PREFIX)
 }

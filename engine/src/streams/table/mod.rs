@@ -124,7 +124,8 @@ pub(crate) struct StreamTable {
     saving: Option<SaveProgress>,
     /// If set, no stream is created until a list of logs was stored on this timeline.
     required_list_timeline: Option<String>,
-    /// The timeline of the log. Only a leader sets it.
+    /// The id of the log's history, which changes with a restore, a rollback or a forced promotion.
+    /// Only a leader sets it.
     timeline: String,
     /// The transactional ids that have not changed since this LSN are fenced. Only a leader sets
     /// it.
@@ -263,16 +264,18 @@ impl StreamTable {
         timeline.clone_into(&mut self.timeline);
     }
 
-    /// Pauses expiry that was never enabled, if a limit by age applies to the restored records
-    /// before `end_lsn`. The restore has then gone back to a time before that limit took effect.
+    /// Pauses expiry after a restore to a time before expiry was enabled, if an age limit would
+    /// delete restored records: that of a stream created before `end_lsn`, the end of those
+    /// records, or that of the whole log (`limits_log_age`).
     pub(super) fn inherit_limits(&mut self, end_lsn: Lsn, limits_log_age: bool) {
         let ids = self.limited_ids.range(..end_lsn);
         let limits_streams = ids.filter_map(|id| self.find_by_id(*id)).any(Stream::has_time_limits);
         self.has_inherited_limits = limits_log_age || limits_streams;
     }
 
-    /// The timeline that an operation has to name, so that the log stores the pause of
-    /// [`StreamTable::inherit_limits`]. No log is ever on it.
+    /// If the pause of [`StreamTable::inherit_limits`] is not stored yet, returns a made-up
+    /// timeline. An operation that enables expiry on it stores the pause, since no log is ever on
+    /// it.
     pub(super) fn timeline_for_pause(&self) -> Option<&'static str> {
         let is_stored = self.metadata.expiring_timeline.is_some();
         (self.has_inherited_limits && !is_stored).then_some("restored")
@@ -291,8 +294,8 @@ impl StreamTable {
         }
     }
 
-    /// The id that claims use for the stream `id`. It includes the lineage, because after a restore
-    /// another stream could be created at the same LSN.
+    /// The id by which the claims of a work queue refer to the stream `id`. It includes the start
+    /// of the timeline, because after a restore another stream could be created at the same LSN.
     pub(super) fn claim_id(&self, id: Lsn) -> String {
         format!("{}-{id}", self.timeline.get(..LINEAGE_CHARS).unwrap_or_default())
     }

@@ -25,6 +25,7 @@ impl StreamTable {
         }
     }
 
+    /// Raises `removal_lsn` if the operation at `lsn` may make records unneeded.
     pub(super) fn note_removal_by_operation(&mut self, lsn: Lsn, operation: &Operation) {
         if matches!(
             operation,

@@ -28,7 +28,8 @@ const COMMIT_BYTES: u64 = 192;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(in crate::streams) struct Share {
-    /// The sequence numbers of its records. A trim may have passed them.
+    /// The sequence numbers of its records, which are no holes yet: `Holes` serves as a set of
+    /// ranges. A trim may have passed them.
     pub(in crate::streams) ranges: Holes,
     /// The length of these records.
     pub(in crate::streams) bytes: u64,
@@ -43,7 +44,8 @@ impl Share {
         self.offsets.push(offset.clone());
     }
 
-    /// An upper bound for what this share of the named stream adds to the end of its transaction.
+    /// An upper bound for the bytes that are appended for this share of the named stream when its
+    /// transaction ends: a marker record, and the commits of its offsets.
     pub(in crate::streams) fn end_bytes(&self, stream: &str) -> u64 {
         let commit_bytes = |offset: &PendingOffset| {
             COMMIT_BYTES
@@ -199,7 +201,8 @@ impl Stream {
         self.subtract_removed_bytes(&share.ranges, share.bytes, removed);
     }
 
-    /// For a clone: ends all open transactions as aborted, at the end `lsn` of its log.
+    /// Aborts all open transactions in a clone of the stream, as if by an operation at `lsn`, the
+    /// end of its log.
     pub(in crate::streams) fn abort_all(&mut self, lsn: Lsn) {
         let shares = self.shares().clone();
         for (_, share) in shares.iter().filter(|(_, share)| !share.ranges.is_empty()) {

@@ -1,4 +1,8 @@
 //! The entry of one stream in the table.
+//!
+//! A mark is a text that an append may carry, and that must be greater than the stream's last one.
+//! A stream is "uncapped" if its records may have times later than the leader's clock. Its idle
+//! time is the time since its last use, and a renewal is an operation that restarts it.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! The set of topics, which are recognized by [`TOPIC_NOTE`]. It lets a server list them without a
-//! scan of a million other streams.
+//! The set of streams that are Kafka topics: those with [`TOPIC_NOTE`] among their notes, the named
+//! texts in a stream's options. It lets a server list them without a scan of a million other
+//! streams.
 //!
 //! The set is derived from the streams, so checkpoints do not store it.
 
@@ -26,7 +27,8 @@ impl StreamTable {
         })
     }
 
-    /// Call this when the stream in `slot` has got its name or other notes.
+    /// Adds the stream at index `slot` to the set, or removes it. Call it when its notes may have
+    /// changed, and when it is loaded or its deletion is rolled back.
     pub(super) fn update_topics(&mut self, slot: u32) {
         let stream = &self.streams[slot as usize];
         if stream.options().notes.contains_key(TOPIC_NOTE) {

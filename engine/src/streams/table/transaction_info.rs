@@ -1,4 +1,5 @@
-//! The descriptions of a transactional id and of its open transaction.
+//! Describes a transactional id, the name under which a Kafka producer runs transactions, and its
+//! open transaction. A `Share` is the part of that transaction in one stream.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,8 @@
 //! The state of transactional ids, and how the steps of their transactions change the table.
 //!
+//! The owner of an id is the producer that may use it. A fenced owner may no longer do so. An owner
+//! is fenced when the log's timeline, the id of its history, changes, as in a restore.
+//!
 //! Each transactional id is stored as a reserved stream without records. The stream id of that
 //! stream is the transaction's *key*. Under it, other streams keep their share of the transaction:
 //! its records and offsets there (`shares`).
@@ -74,7 +77,8 @@ pub(in crate::streams) struct PendingEnds {
 }
 
 impl PendingEnds {
-    /// The end of a transaction without shares. `name` is the stream of its id.
+    /// What a transaction that has just begun, and has no shares, appends at its end. `name` is the
+    /// stream of its id.
     pub(in crate::streams) fn of_beginning(name: &str) -> PendingEnds {
         PendingEnds { count: 1, bytes: END_STEPS_BYTES + 2 * json_bytes(name) }
     }
@@ -245,17 +249,18 @@ impl StreamTable {
 
 /// The fence: see `replica_streams::fencing`.
 impl StreamTable {
-    /// For a new leader: whether all ids that the table has now are fenced.
+    /// Called by a new leader. If `is_requested`, fences all ids that the table has now.
     pub(in crate::streams) fn set_requested_fence(&mut self, is_requested: bool) {
         let is_needed = is_requested && self.transactional_id_count() > 0;
         self.requested_fence_lsn = if is_needed { self.end_lsn } else { Lsn::NONE };
     }
 
-    /// `None` if the log has no fence.
+    /// The LSN of the newest operation that has fenced all earlier ids. `None` if there is none.
     pub(in crate::streams) fn stored_fence_lsn(&self) -> Option<Lsn> {
         Some(self.at(self.slot_to_change(FENCE_STREAM)?).used_lsn())
     }
 
+    /// Whether this leader has fenced the ids only in memory, and has yet to append the fence.
     pub(in crate::streams) fn must_store_fence(&self) -> bool {
         self.stored_fence_lsn().unwrap_or(Lsn::NONE) < self.requested_fence_lsn
     }
@@ -340,7 +345,8 @@ impl StreamTable {
         slot
     }
 
-    /// Call this before the stream in `slot` is deleted.
+    /// Takes the stream in `slot` out of all transactions, before it is deleted. If it stands for
+    /// an id, also drops that id's state and shares.
     pub(super) fn leave_transactions(&mut self, lsn: Lsn, slot: u32) {
         let keys: Vec<Lsn> = self.at(slot).shares().iter().map(|(key, _)| key).collect();
         for key in keys {

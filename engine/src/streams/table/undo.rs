@@ -1,6 +1,9 @@
 //! The undo log of the table. The table is updated before a record is committed, so the update must
 //! be rolled back if the log discards the record, because the disk is full or another replica
 //! became the leader. The slots of deleted streams are freed here, as the undo log refers to slots.
+//!
+//! A slot is the index of a stream in the table. A change is settled once its record is permanent,
+//! and then leaves the undo log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -202,7 +205,8 @@ impl StreamTable {
         clones.into_values().filter(|clone| clone.last_lsn < lsn).collect()
     }
 
-    /// Metadata with the list of logs and the erasure from before the record at `lsn`.
+    /// The table's metadata before the record at `lsn`. Only its list of logs and its `erase_lsn`
+    /// are reliable: the other fields may be newer.
     pub(super) fn metadata_at(&self, lsn: Lsn) -> &Metadata {
         if self.logs_or_erase_lsn < lsn {
             return &self.metadata;
