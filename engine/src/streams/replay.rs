@@ -1,4 +1,7 @@
 //! Builds the table of streams from a checkpoint and the records after it.
+//!
+//! The horizon is the LSN before which compaction may have removed records, so no replay can begin
+//! before it.
 
 use std::io::{self, BufReader};
 
@@ -80,6 +83,7 @@ pub(super) fn check_log_reaches_table(view: &View, table: &StreamTable) -> Resul
     Err(IoFailure::new("read", "the checkpoint of the streams", error).into())
 }
 
+/// Whether this process writes the log as a standalone `StreamLog`, and not as a replica.
 fn is_stream_log(view: &View) -> bool {
     matches!(view, View::Live(shared) if !shared.config.is_replica)
 }
@@ -129,7 +133,8 @@ pub(super) fn apply_batch_up_to(
     let places = if runs.is_empty() {
         Vec::new()
     } else {
-        // The table never depends on an envelope.
+        // The table needs only the lengths of records, so their envelopes (keys, headers and
+        // timestamps) are not parsed.
         places_by_lengths(header, batch).map_err(|fault| malformed_records(header, fault))?
     };
     // A checkpoint may end in the middle of a batch, so skip the records that it covers.

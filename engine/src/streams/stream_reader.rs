@@ -119,7 +119,8 @@ impl StreamReader {
         })
     }
 
-    /// The table of streams cannot go back, so it must not outlive its records.
+    /// Fails if a truncation has removed records that the table of streams has applied, because
+    /// this table cannot roll them back.
     fn check_not_truncated(&self) -> Result<(), ReadError> {
         let known_count = self.streams.view().truncations();
         let view = View::Snapshot(Arc::clone(self.reader.snapshot()));

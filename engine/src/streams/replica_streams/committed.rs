@@ -1,4 +1,5 @@
-//! Queries for a leader that holds records which it cannot commit. They leave these records out.
+//! Queries of the table of streams that leave out uncommitted records. A leader uses them to answer
+//! while it holds records that it cannot commit.
 //!
 //! As with other queries, a result is final once all records below its LSN are committed. That LSN
 //! is beyond the commit LSN only if the result depends on a change that cannot be left out.

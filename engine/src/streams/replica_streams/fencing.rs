@@ -44,7 +44,8 @@ impl ReplicaStreams {
         Ok(is_fulfilled)
     }
 
-    /// A standalone log needs no fence: it gets another timeline when it is truncated.
+    /// Whether the directory has a request for the fence. Always false for a standalone log: a
+    /// truncation changes its timeline (the id of its history), which already fences its producers.
     pub(super) fn is_fence_requested(&self) -> Result<bool, IoFailure> {
         let shared = self.shared();
         let may_have_ids = shared.config.is_replica && shared.superblock.has_streams();

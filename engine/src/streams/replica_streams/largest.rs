@@ -74,6 +74,7 @@ pub struct Largest {
 }
 
 impl Largest {
+    /// Ranks the streams that `query` selects, visiting them in the order of their names.
     pub(super) fn of(streams: &Streams, query: &UsageQuery) -> Largest {
         let first_lsn = streams.view().first_lsn();
         let mut ranking = Ranking { level_bytes: query.prefix.len(), ..Ranking::default() };
@@ -134,6 +135,7 @@ impl Largest {
 /// Builds a [`Largest`] from streams in the order of their names.
 #[derive(Default)]
 struct Ranking {
+    /// The length of the prefix whose content is ranked.
     level_bytes: usize,
     /// The entries that a later stream may still join. Other names sort between `a` and `a~1`.
     open: Vec<UsageEntry>,

@@ -49,8 +49,8 @@ use crate::{Epoch, Log, Lsn};
 
 /// A page of a list ends after this many bytes of descriptions.
 const PAGE_BYTES: usize = 2 << 20;
-/// A log counts as just restored for this long after the first record of its new lineage. An age
-/// limit that it gets later did not come with the restore.
+/// A log counts as just restored for this long after its first record since the restore. An age
+/// limit that is set later is taken as deliberate, and does not pause expiry.
 const NEW_LINEAGE_MS: u64 = 3600 * 1000;
 
 /// The streams of a replica, as a server uses them.
@@ -294,8 +294,8 @@ impl ReplicaStreams {
         (result, lsn)
     }
 
-    /// Those descriptions whose streams are gone, or have a later trim or another timestamp mode.
-    /// Never waits for the disk.
+    /// Returns those of `infos` that are outdated: since the description was made, the stream was
+    /// deleted, trimmed, or given another timestamp mode. Never waits for the disk.
     #[must_use]
     pub fn with_changed_start_or_mode<'a>(&self, infos: &[&'a StreamInfo]) -> Vec<&'a StreamInfo> {
         self.streams.with_table(|table| {
@@ -398,15 +398,17 @@ impl ReplicaStreams {
         self.streams.with_table_and_lsn(|table| table.expiry_on(&timeline) != Expiry::Paused)
     }
 
-    /// Whether expiry is tied to a timeline, so that a restore pauses it. Unlike
-    /// [`ReplicaStreams::expires`], this never waits for the disk.
+    /// Whether expiry was ever enabled or paused. If so, it is tied to one history of the log (its
+    /// timeline), and a restore pauses it. Unlike [`ReplicaStreams::expires`], this never waits for
+    /// the disk.
     #[must_use]
     pub fn has_decided_expiry(&self) -> bool {
         self.streams.with_table(|table| table.expiry_on(table.timeline()) != Expiry::Undecided)
     }
 
-    /// The end of the records from before a restore, a rollback or a forced promotion, if the log
-    /// still has any, and has had no record of its own for an hour yet. This may wait for the disk.
+    /// The LSN at which the log's own records begin after a restore, a rollback or a forced
+    /// promotion. `None` if no earlier record is left, or its first own record is over an hour old.
+    /// This may wait for the disk.
     #[must_use]
     pub fn lineage_start(&self) -> Option<Lsn> {
         let lineage_id = self.shared().maintenance.lock().superblock.current().lineage_id;

@@ -1,4 +1,7 @@
 //! The calls by which the owner of a log drives retention and compaction, and gets their results.
+//!
+//! A record is dead once it is removed from its stream. Its deletion can be undone during the undo
+//! window (`undo_seconds`). An erasure removes dead records from the files without that wait.
 
 use super::ReplicaStreams;
 use crate::Lsn;
@@ -141,8 +144,8 @@ impl ReplicaStreams {
         self.streams.with_table_and_lsn(|table| table.branches_keeping_any(max))
     }
 
-    /// Tells compaction what the table says now. Returns the LSN that a checkpoint has to reach for
-    /// an erasure, or 0.
+    /// Passes the committed erasure, any loss of records and the slowest consumer from the table to
+    /// compaction. Returns the LSN that a checkpoint has to reach for an erasure, or 0.
     pub(super) fn feed_compaction(&self) -> Lsn {
         let mut live = self.streams.lock();
         if live.table.erase_lsn().is_none() {

@@ -26,7 +26,8 @@ pub(super) struct StoredBytes(BTreeMap<u64, Count>);
 
 #[derive(Clone, Copy, Debug)]
 struct Count {
-    /// The horizon of the segment when it was read. Each compaction raises it.
+    /// The LSN up to which the segment was compacted when it was read. Each compaction raises it,
+    /// which makes this count outdated.
     horizon_lsn: Lsn,
     bytes: u64,
 }
@@ -44,7 +45,8 @@ impl StoredBytes {
             let is_unchecked = segment.packed_bytes().is_some() && segment.digest().is_none();
             let extent = segment.extent();
             if !extent.is_compacted() {
-                // After an open, it may still turn out to be compacted.
+                // After an open, a packed segment that is not checked yet may turn out to be
+                // compacted. The index would then count too much, so it is left out for now.
                 if is_unchecked && extent.end_lsn <= horizon_lsn {
                     continue;
                 }
@@ -96,7 +98,8 @@ pub(super) fn count_in_snapshot(streams: &Streams) -> Result<u64, StreamError> {
     Ok(counted_bytes + u64::min(indexed_bytes, indexed_bytes_max))
 }
 
-/// Asks the footer, because the table of segments may be older than the file.
+/// Whether a segment is compacted, or its footer cannot be read. Reads the footer, because the
+/// writer may have replaced the file since this process listed the segments.
 fn may_be_compacted(view: &View, segment: &Segment) -> bool {
     let file = segment.file(view.disk());
     let summary = file.and_then(|file| read_summary(&*file, &segment.header, &segment.extent()));

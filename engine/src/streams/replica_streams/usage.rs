@@ -1,6 +1,8 @@
 //! Measures what fills the directory of a log. Unlike the summary, this is done on request, and so
 //! includes the latest deletion.
 //!
+//! A record is live while its stream has it, and dead once it is deleted, trimmed or expired.
+//!
 //! Bounds: up to three scans of the table, which release its lock at intervals, and one listing of
 //! the directory.
 
@@ -164,6 +166,8 @@ impl LogUsage {
         Ok((usage, Largest::of(streams, query)))
     }
 
+    /// Measures the files, and splits `stored_bytes`, the length of all stream records on the disk,
+    /// into live and dead bytes.
     fn of_streams(
         streams: &Streams,
         stored_bytes: u64,
@@ -194,7 +198,8 @@ impl LogUsage {
     }
 }
 
-/// `oldest` names the stream with the oldest live record, which needs the log from `oldest_lsn`.
+/// Finds the reason why dead records are still on the disk. `oldest` names the stream with the
+/// oldest live record, which needs the log from `oldest_lsn`.
 fn find_hold(streams: &Streams, removal: Removal, oldest: Option<&str>, oldest_lsn: Lsn) -> Hold {
     let view = streams.view();
     let Some(first) = view.segments().first().filter(|_| view.segments().len() > 1) else {

@@ -1,6 +1,10 @@
 //! The leader's cache of the stream times of the newest records of streams. An append with
 //! timestamps needs the time of its predecessor, and the table of streams does not have it.
 //!
+//! A stream time is a record's timestamp, corrected so that it never decreases within the stream.
+//! It may be tied to the time of the record's batch (`has_floor`), which is unknown while that
+//! batch is open. A "capped" stream allows no stream time after the leader's clock.
+//!
 //! Bounds: [`ENTRIES_MAX`] entries, besides those of records that are not durable yet.
 
 use std::collections::HashMap;

@@ -1,6 +1,10 @@
 //! The state shared by appenders, readers and background work: the table of streams, the index, and
 //! the view of the log.
 //!
+//! A refusal is the log's discarding of records that it had accepted, as on a full disk. The table
+//! has applied them already, and rolls them back. A change is settled once it can no longer be
+//! rolled back.
+//!
 //! This file contains the locks and the queries of the table. `reading` finds records with the
 //! index, and `indexing` keeps the index up to date.
 //!
@@ -236,7 +240,8 @@ impl Streams {
         live.table.streams_before(ids, final_lsn)
     }
 
-    /// No committed record before this sequence number is aborted later. 0 if the stream is gone.
+    /// The first record in an open transaction, or else the end of the stream, by the committed
+    /// records. No record before it is aborted later. 0 if the stream is gone.
     pub(super) fn stable_end(&self, id: Lsn) -> u64 {
         let live = self.lock();
         // Most reads take this path, which clones no stream.

@@ -222,6 +222,7 @@ impl Work {
         }
     }
 
+    /// Whether to turn compaction on now: it is this log's default, and may soon have work.
     fn is_compaction_due(&self) -> bool {
         self.compacts_by_default
             && self.streams.may_have_garbage()
@@ -312,9 +313,9 @@ impl Work {
         Ok(())
     }
 
-    /// The log's current refusal count. A sync that is passed this count fails if there was a later
-    /// refusal. Unlike a plain sync, it leaves the "records discarded" error pending, so that the
-    /// user's own sync still reports that error.
+    /// How often the log has discarded records that it had accepted, as on a full disk. A sync that
+    /// is passed this count fails if that happens again. Unlike a plain sync, it leaves the
+    /// "records discarded" error pending, so that the user's own sync still reports that error.
     fn refusals(&self) -> RefusalCount {
         self.streams.log.shared().state.lock().refusal_count()
     }

@@ -88,6 +88,7 @@ pub(super) fn run_slice(cleaner: &mut Cleaner, streams: &ReplicaStreams) -> bool
     true
 }
 
+/// Takes one step of the cleaner, and does what it asks for. If that fails, ends its pass.
 fn step(cleaner: &mut Cleaner, streams: &ReplicaStreams) -> Result<CleaningStep, StreamError> {
     let step = cleaner.step(streams)?;
     carry_out(streams, &step).inspect_err(|error| cleaner.abandon(streams, error))?;
@@ -112,7 +113,8 @@ fn carry_out(streams: &ReplicaStreams, step: &CleaningStep) -> Result<(), Stream
     }
 }
 
-/// Unlike a plain sync, this leaves the error about discarded records to the user's own sync.
+/// Waits until all appended records are durable, and marks them as permanent in the table. Unlike a
+/// plain sync, this leaves the error about discarded records to the user's own sync.
 fn commit(streams: &ReplicaStreams) -> Result<(), StreamError> {
     let shared = streams.log.shared();
     let refusals = shared.state.lock().refusal_count();

@@ -162,9 +162,10 @@ impl StreamLog {
         self.query_durable(|streams| streams.branches_keeping_any(max))
     }
 
-    /// The LSN of the previous erasure if only consumers of the log have committed since, and
-    /// otherwise `end_lsn`. A consumer cannot get past its own commit, so each new erasure would
-    /// wait for it again.
+    /// An LSN up to which an erasure removes the same records as up to `end_lsn`. That is the LSN
+    /// of the previous erasure if only erasures and commits by consumers of the log have followed,
+    /// and otherwise `end_lsn`. An erasure waits for those consumers, and a consumer is always
+    /// before its own last commit, so a higher LSN would wait for it again each time.
     fn lowest_equal_erasure(&self, end_lsn: Lsn) -> Lsn {
         let previous_lsn = self.compaction().erase_lsn;
         if previous_lsn == Lsn::NONE || previous_lsn >= end_lsn {

@@ -1,5 +1,6 @@
-//! Appends plain records to one stream without the planner, which most appends of a [`StreamLog`]
-//! do not need: they have no conditions, and their stream stores records as they are.
+//! Appends records without keys, headers or timestamps to one stream, bypassing the general planner
+//! of appends (`append::planner`). Most appends of a [`StreamLog`] do not need it: they have no
+//! conditions, and their stream stores records as they are.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -21,8 +21,8 @@ use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::LiveTable;
 use crate::wal::commit::Commit;
 
-/// The table keeps each change in an undo log until it is settled. At this many, the durable ones
-/// are settled, which bounds that log.
+/// The table keeps each change in an undo log until it is settled: declared permanent. At this many
+/// changes, the durable ones are settled, which bounds that log.
 const UNSETTLED_MAX: usize = 1024;
 
 /// What has become of the records that a result depends on.
@@ -43,8 +43,9 @@ impl StreamLog {
         Ok(())
     }
 
-    /// Returns the error that the program gets for a failed change. If the log has dropped records
-    /// that the program had buffered through [`StreamLog::log`], that may be the report of them.
+    /// Returns the error that the program gets for a failed change. If the log has also discarded
+    /// records that the program had buffered through [`StreamLog::log`], an append error may be
+    /// replaced by the one that reports that loss.
     fn report_dropped(&self, error: StreamError) -> StreamError {
         match error {
             StreamError::Append(error) => {

@@ -1,5 +1,9 @@
 //! Replaces index files that are in use: outdated ones, and those with checksums of erased records.
 //!
+//! A file is outdated if an earlier version wrote it, without the places of records in their
+//! batches. An erasure removes dead records from all files, so their checksums must go too. A blank
+//! is a range of the log for which the index has no entries.
+//!
 //! Invariants
 //!  REWRITING-1. When an erasure is finished, no index file has a checksum of an erased record.
 //!     Test: `an_erasure_covers_the_checksums_of_runs`.
@@ -33,7 +37,8 @@ struct Replacement {
 }
 
 impl Streams {
-    /// Indexes about one new file's worth of the range of an outdated file.
+    /// Takes one step in replacing the newest outdated file: indexes about one file's worth of its
+    /// batches again, and swaps the result in once it covers them all.
     pub(super) fn upgrade_step(&self, view: &View, upgrade: &mut Upgrade) {
         if upgrade.done_lsn == Some(Lsn::NONE) {
             return;
@@ -77,8 +82,9 @@ impl Streams {
         }
     }
 
-    /// Returns false if the outdated file cannot be replaced: the disk is full, or the file knows
-    /// batches that cannot be read now.
+    /// Adds the next batches of `outdated` to its replacement `index`, and writes that. Returns
+    /// false if the file cannot be replaced: the disk is full, or some of its batches cannot be
+    /// read now.
     fn extend_replacement(&self, view: &View, index: &Mutex<Index>, outdated: &IndexFile) -> bool {
         let lsns = outdated.lsns();
         let from_lsn = index.lock().end_lsn();
