@@ -1,6 +1,8 @@
 //! What a leader does: it sends heartbeats, commits what a quorum has on disk, and keeps the
-//! segments that replicas still need. `flows` sends its log, and `reconfiguration` changes the
-//! members.
+//! segments that replicas still need. `reconfiguration` changes the members.
+//!
+//! A flow is the transfer of the log to one peer (see `flows`). A member counts if its
+//! acknowledgements are valid for quorums: it has its admitted directory, and has lost no data.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LogPosition, Promise};
@@ -21,12 +23,15 @@ use super::segment_offset::SegmentOffset;
 /// The state of a node while it leads an epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
+    /// The epoch that this node leads, and the id under which it leads.
     pub(super) promise: Promise,
     /// The replicas that count in this epoch.
     pub(super) members: Members,
     /// The heartbeats and their responses, from which the lease is derived.
     pub(super) rounds: HeartbeatRounds,
+    /// Whether the log is idle, so that heartbeats may pause.
     pub(super) idleness: Idleness,
+    /// Briefly holds back records from the followers that commits do not wait for.
     pacing: Box<Pacing>,
     /// The change of members that an operator requested in this epoch.
     pub(super) requested_change: Option<MembershipChange>,
@@ -112,7 +117,7 @@ impl Leader {
         self.campaign_at_ms.map_or(heartbeat_ms, |at_ms| at_ms.min(heartbeat_ms))
     }
 
-    /// Like [`Leader::due_ms`], but includes the records that spare followers wait for.
+    /// Like [`Leader::due_ms`], but also considers when `pacing` must send the records it holds.
     pub(super) fn next_timeout_ms(&self) -> u64 {
         self.due_ms().min(self.pacing.due_ms().unwrap_or(u64::MAX))
     }
@@ -257,6 +262,8 @@ impl Node {
         self.advance_commit();
     }
 
+    /// Sends a heartbeat to every peer, and schedules the next one. If the log is idle, also offers
+    /// to pause the heartbeats.
     pub(super) fn send_heartbeats(&mut self, now_ms: u64) {
         let commit_lsn = self.commit_lsn;
         let acked = self.acked_by_members();

@@ -1,5 +1,6 @@
 //! Tracks the lineages of one log, and which of them are *given up*: permanently abandoned by an
-//! operator.
+//! operator. A lineage is one branch of the log's history. Only nodes of the same lineage replicate
+//! to each other.
 //!
 //! After the loss of most nodes, or for a rollback, an operator continues a log in a new lineage
 //! (see `datadir`), and gives up all other lineages that the surviving data directory knows. The
@@ -230,7 +231,7 @@ impl Node {
     }
 
     /// Handles a peer's report of its own lineage and of the others that it knows. A peer in a
-    /// lineage conflict sends no summary, so this report is the only sign that the peer is foreign.
+    /// lineage conflict sends no summary, so only this report shows that it has another lineage.
     pub(super) fn handle_peer_lineages(
         &mut self,
         from: NodeId,

@@ -1,5 +1,5 @@
-//! In manual mode, an operator chooses the leader by promoting a node. This module decides when a
-//! node campaigns automatically, without a promotion.
+//! Decides when a node campaigns by itself in manual mode, in which an operator normally chooses
+//! the leader by promoting a node.
 //!
 //! Rules
 //!
@@ -46,7 +46,8 @@ pub struct ManualElection {
     /// The time since which this node has been connected to enough replicas to lead, without any
     /// leader.
     leaderless_since_ms: Option<u64>,
-    /// The time since which this node has been connected to all nodes that may have replaced it.
+    /// The time since which this node has been connected to all its successors: the nodes to which
+    /// its peers have promised a later epoch.
     hears_successors_since_ms: Option<u64>,
 }
 
@@ -96,6 +97,7 @@ impl ManualElection {
         }
     }
 
+    /// Applies the rules in the module comment.
     fn is_campaign_due(&self, node: &Node, now_ms: u64) -> bool {
         if !has_no_leader(node) || now_ms < self.next_attempt_ms || self.has_promotion_failed {
             return false;
@@ -121,7 +123,8 @@ fn has_no_leader(node: &Node) -> bool {
     node.role() == RoleKind::Follower && node.leader().is_none()
 }
 
-/// Whether this node is the one that should lead, and is connected to enough replicas to know that.
+/// Whether this node was the last choice for leader, or is the first node of a cluster that never
+/// had one, and is connected to enough replicas to know that.
 fn is_chosen(node: &Node) -> bool {
     let set_size = node.settings.members.len();
     let voters = 1 + node.connected_voters();

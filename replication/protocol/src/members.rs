@@ -108,8 +108,9 @@ impl Members {
         self.directories.get(&node) == Some(&PLACEHOLDER)
     }
 
-    /// The name under which a later set would admit this directory as a voter. `None` if it counts
-    /// already.
+    /// The name that a later set must give this directory to make it a voter: the incarnation of a
+    /// new directory, or the old name with a higher counter for a lost one. `None` if the directory
+    /// counts already.
     pub(super) fn admitted(&self, node: NodeId, incarnation: u128) -> Option<u128> {
         match self.directories.get(&node) {
             Some(name) if is_same_directory(*name, incarnation) => {

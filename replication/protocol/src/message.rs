@@ -2,6 +2,9 @@
 //! equivalent, the description starts with Raft's name. `wire::frame` puts them into frames.
 //!
 //! "Durable before" lists what must be on the sender's disk before the message may be sent.
+//!
+//! A summary describes a replica: its ids, its promise (stored vote), and its log's epochs and end.
+//! A flow is one transfer of the log to one peer. The register is the store that grants epochs.
 
 use std::collections::BTreeSet;
 
@@ -182,7 +185,7 @@ layout! {
         9 => Ack {
             /// Number of the flow.
             flow: u64,
-            /// The end of the last durable slice.
+            /// The `end` of the last `Batches` message whose bytes are durable.
             durable: LogPosition,
         },
         /// The heartbeat of a leader.
@@ -298,9 +301,9 @@ layout! {
             /// The lineages that the sender knows.
             lineages: Lineages,
         },
-        /// TimeoutNow: the leader has drained, and the receiver should take over. From a follower
-        /// to its leader, it requests that instead. A leader before 0.1.6 ignores the request.
-        /// [`Failover`](super::failover::Failover) handles it.
+        /// TimeoutNow: the leader is ready to hand over, and the receiver should campaign at once.
+        /// If a follower sends it to its leader, it asks for a handover to that follower; a leader
+        /// before 0.1.6 ignores this. [`Failover`](super::failover::Failover) handles it.
         29 => HandOver,
         /// A request between the nodes that host the register. `coordination::quorum` handles it
         /// and its response.

@@ -1,6 +1,6 @@
-//! The node: role, promises, and the dispatch of messages and results. `election`, `leader` and
-//! `follower` implement the roles, and `flows` sends the log to peers. Inputs arrive through
-//! `handle_*`, actions leave through [`Node::poll_action`].
+//! The state machine of a node: its role, its promises (stored votes), and the dispatch of inputs.
+//! `election`, `leader` and `follower` implement the roles. A flow is one transfer of the log to a
+//! peer. Inputs arrive through `handle_*`, actions leave through [`Node::poll_action`].
 //!
 //! Invariants. Handlers assert them before the node writes or sends (see `invariants`). Simulated
 //! clusters check them (`no_promise_is_broken` in `tests/cluster.rs`), and so do the named tests.
@@ -94,7 +94,7 @@ struct PendingPromise {
 
 /// One replica of a log, as a state machine without I/O.
 ///
-/// Many handlers take `own_summary`: the summary of this replica's log, as the driver last read it.
+/// `own_summary` is this replica's ids, promise, epochs and log end, as the driver last read them.
 #[derive(Debug)]
 pub struct Node {
     /// The settings with which the node was created.
@@ -175,14 +175,14 @@ impl Node {
         self.actions.pop_front()
     }
 
-    /// Whether this replica's directory counts in the newest set. Data loss is not considered here.
+    /// Whether this replica's directory is a voter in the newest membership. Ignores data loss.
     pub(super) fn is_member(&self) -> bool {
         let settings = &self.settings;
         settings.members.counts(settings.node, settings.leader.incarnation)
             && self.lineage_conflict().is_none()
     }
 
-    /// The set whose acknowledgements count. A leader uses the set of its own epoch, even if a
+    /// The membership whose acknowledgements count. A leader uses that of its own epoch, even if a
     /// later one is known.
     pub(super) fn set(&self) -> &Members {
         match &self.role {
@@ -201,7 +201,7 @@ impl Node {
         summary.is_some_and(|summary| set.counts(node, summary.incarnation))
     }
 
-    /// Whether the peer's directory counts in the newest set.
+    /// Whether the peer's directory is a voter in the newest membership.
     pub(super) fn is_voting_directory(&self, node: NodeId, summary: &Summary) -> bool {
         self.settings.members.counts(node, summary.incarnation)
     }
@@ -427,7 +427,7 @@ impl Node {
         self.act(Action::Run(Operation::Promise(promise)));
     }
 
-    /// If a promise is being written, returns true, and sends `leader` a summary when that is done.
+    /// If a promise is being written, returns true, and follows `leader` once it is durable.
     pub(super) fn follow_after_promise(&mut self, leader: NodeId) -> bool {
         let Some(pending) = &mut self.pending_promise else { return false };
         pending.reason = PromiseReason::Follow(leader);
@@ -479,7 +479,7 @@ impl Node {
         self.last_number
     }
 
-    /// A peer has promised `promised`, which may prevent this node from leading.
+    /// Stops leading or campaigning if a peer has promised a later epoch. Also handles a tie.
     fn handle_fenced(&mut self, now_ms: u64, promised: Promise) {
         let own = match &self.role {
             Role::Leader(leader) => leader.promise,

@@ -1,9 +1,11 @@
 //! The sending end of a replication flow: the slices in flight to one replica, and what that
 //! replica has acknowledged.
 //!
-//! A flow is the transfer of one node's log to a peer, in order, from one position on. A slice is
-//! the part of it that one message carries. Before a slice of compacted batches, the receiver needs
-//! a checkpoint at or after an LSN that is called their horizon (see `gaps`).
+//! A flow is the transfer of one node's log to a peer, in order, from one position on. A slice
+//! (`SentPiece`) is the part of it that one message carries.
+//!
+//! No state can be rebuilt from compacted batches, so the receiver first needs a checkpoint that
+//! covers them. The LSN of that checkpoint is its horizon (see `gaps`).
 //!
 //! Invariants
 //!

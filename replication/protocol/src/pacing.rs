@@ -17,12 +17,13 @@ use super::handover::REQUEST_INTERVAL_MS;
 use super::node::Node;
 use super::node_id::NodeId;
 
-/// The first append after this time goes to all followers at once.
+/// Records are held for this long after the spare followers were last served. The first append
+/// after that goes to all followers at once.
 const INTERVAL_MS: u64 = 5;
 /// The longest delay of a record. It exceeds `INTERVAL_MS`, so that usually the next append ends
 /// the wait. That append goes to all followers at once, and the fastest ones commit it.
 const HOLD_MS_MAX: u64 = INTERVAL_MS + 2;
-/// A write of this size gains little from growing further.
+/// Held records are sent once they reach this size: a larger write would save little more.
 const HELD_BYTES_MAX: u64 = 512 << 10;
 /// How long a client that waits for a follower turns pacing off.
 pub const SUSPENSION_MS: u64 = 1000;
@@ -38,7 +39,7 @@ pub(super) struct Pacing {
     suspended_until_ms: u64,
 }
 
-/// When all flows were resumed for new records, and where the log ended then.
+/// The last time that all followers were sent the new records, and where the log ended then.
 #[derive(Clone, Copy, Debug)]
 struct Release {
     at_ms: u64,
@@ -46,6 +47,7 @@ struct Release {
 }
 
 impl Pacing {
+    /// Remembers the members that had acknowledged the newest commit. All others are now spare.
     pub(super) fn handle_commit(&mut self, quorum: impl Iterator<Item = NodeId>) {
         self.quorum.clear();
         self.quorum.extend(quorum);
@@ -57,7 +59,8 @@ impl Pacing {
         self.held_end.map(|_| release.at_ms + HOLD_MS_MAX)
     }
 
-    /// Decides whether the spare followers wait for the records before `end`.
+    /// Whether to hold back the records before `end` from the spare followers. If not, records that
+    /// they are released now.
     fn holds(&mut self, now_ms: u64, end: LogPosition) -> bool {
         if let Some(release) = self.last_release {
             if end == release.end {
@@ -79,7 +82,8 @@ impl Pacing {
 }
 
 impl Node {
-    /// Like [`Node::handle_log_growth`], but spare followers may get the new batches later.
+    /// Sends newly appended batches, which end at `end`, to the followers. Spare followers may get
+    /// them later.
     pub fn handle_appended(&mut self, now_ms: u64, end: LogPosition) {
         let has_peers = !self.peers.is_empty();
         if !has_peers || !self.pacing().is_some_and(|pacing| pacing.holds(now_ms, end)) {
@@ -98,8 +102,8 @@ impl Node {
         self.suspend_pacing_for(now_ms, SUSPENSION_MS);
     }
 
-    /// Keeps all followers up to date until after the next request for a handover, so that it can
-    /// go to a spare follower if this one is declined.
+    /// Keeps all followers up to date during a handover of leadership. If the chosen follower
+    /// declines, the next request can then go to a spare one.
     pub fn suspend_pacing_for_handover(&mut self, now_ms: u64) {
         self.suspend_pacing_for(now_ms, REQUEST_INTERVAL_MS + SUSPENSION_MS);
     }
@@ -110,7 +114,7 @@ impl Node {
         self.release_held_records(now_ms);
     }
 
-    /// PACING-1.
+    /// Sends the held records if no append has released them within `HOLD_MS_MAX` (PACING-1).
     pub(super) fn release_held_records_if_due(&mut self, now_ms: u64) {
         if self.pacing().and_then(|pacing| pacing.due_ms()).is_some_and(|due_ms| due_ms <= now_ms) {
             self.release_held_records(now_ms);

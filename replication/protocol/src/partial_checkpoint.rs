@@ -1,8 +1,8 @@
-//! Remembers how much of a checkpoint this replica has received, so that a later flow resumes the
-//! transfer. `snapshot_install` fetches the chunks.
+//! Remembers how much of a checkpoint this replica has received, so that an interrupted download
+//! resumes in the next flow (transfer of the log). `snapshot_install` fetches the chunks.
 //!
-//! A sender that cannot resume ends the flow. A leader then offers a checkpoint again, and a voter
-//! does so in the next campaign.
+//! A sender that cannot resume ends the flow. If it is a leader, it then offers a checkpoint again.
+//! If it is a voter from which a candidate fetches, it does so in the next campaign.
 //!
 //! Invariants
 //!
@@ -21,8 +21,8 @@ use super::node_id::NodeId;
 /// Both sides give up a transfer that makes no progress for this long.
 pub const RESUME_WITHIN_MS: u64 = 300_000;
 
-/// A transfer starts over after this many requests to resume it on one connection that brought no
-/// chunk. A single one may merely have crossed a newer offer of a leader.
+/// A transfer starts over after this many unanswered requests to resume it on one connection. One
+/// is not proof enough: the leader may have ignored it because it had just sent a newer offer.
 const RESUME_REQUESTS_MAX: u32 = 2;
 
 /// A checkpoint of a peer, as far as an offer identifies it.
@@ -39,14 +39,15 @@ pub(super) struct PartialCheckpoint {
     offered: OfferedCheckpoint,
     /// The offset after the last chunk that was given to the disk.
     offset: u64,
-    /// The first call of [`Node::discard_abandoned_checkpoint`] after that chunk.
+    /// When [`Node::discard_abandoned_checkpoint`] first ran after that chunk. The timeout counts
+    /// from then.
     idle_since_ms: Option<u64>,
 }
 
 impl Node {
     /// Decides at which offset the transfer of an offered checkpoint begins.
     pub(super) fn resume_or_start_over(&mut self, offered: OfferedCheckpoint) -> u64 {
-        // Each request in vain costs a candidate a campaign.
+        // A candidate tries to resume only once, because each failed attempt costs it a campaign.
         let is_candidate = matches!(self.role, Role::Candidate(_));
         let requests_max = if is_candidate { 1 } else { RESUME_REQUESTS_MAX };
         if let Some(partial) = self.partial_checkpoint

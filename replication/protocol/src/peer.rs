@@ -11,9 +11,10 @@ use super::rollback_detection::SuspectedRollback;
 /// The state of the current connection to a peer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Peer {
-    /// The newest summary on this connection.
+    /// The peer's newest description of its replica (ids, promise, end of the log) on this
+    /// connection.
     pub(super) summary: Option<Summary>,
-    /// The flow that this node sends to the peer.
+    /// The flow that this node sends to the peer: the transfer of its log from one position on.
     pub(super) outbound: Option<Outbound>,
     /// Whether the peer refused the previous flow.
     pub(super) has_refused: bool,

@@ -1,8 +1,9 @@
-//! Decides which membership change a leader should make next. `failover` requests the epoch
-//! for the change from the register, and `election` campaigns for it.
+//! Decides which membership change a leader should make next. Each change needs a new epoch:
+//! `failover` requests it from the register (the epoch store), and `election` campaigns for it.
 //!
 //! A set is one version of the membership. It names the data directory of each member, so a node
-//! that returns with a wiped disk votes only after a new set has admitted it.
+//! that returns with a wiped disk votes only after a new set has admitted it. An incarnation is the
+//! random id of a directory. A placeholder stands for the directory of a node that has not joined.
 
 use std::collections::BTreeMap;
 
@@ -34,14 +35,16 @@ impl Node {
     /// A directory is added only when it has all records that were committed two heartbeats ago.
     pub(crate) fn wanted_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let Role::Leader(leader) = &self.role else { return None };
-        // Growth is first: if an operator added one node before it, the others would not follow.
+        // Growth from one node to all configured nodes comes first. If an operator's request added
+        // a single node before it, the remaining nodes would not be added.
         self.directories_after_growth()
             .or_else(|| self.with_admitted_directory(leader))
             .or_else(|| self.without_removed_member(leader))
     }
 
-    /// For a leader that has committed nothing: its set with a member's new directory that has the
-    /// first batch of this epoch, and with it every record that any epoch has committed.
+    /// The next set for a leader that has committed nothing yet: it admits a member's new or
+    /// restored directory. That directory must have the first batch of this epoch, and so has every
+    /// record that any epoch has committed. `None` if there is none, or after the first commit.
     pub(crate) fn directories_for_first_commit(&self) -> Option<BTreeMap<NodeId, u128>> {
         let Role::Leader(leader) = &self.role else { return None };
         if leader.has_committed() {
@@ -127,7 +130,8 @@ impl Node {
         self.new_directory_with_epoch_start(leader)
     }
 
-    /// The first condition of [`Node::directory_to_admit`].
+    /// A member whose new or restored directory has the first batch of this epoch, and all records
+    /// that were committed before it connected. Also returns the directory's name in the next set.
     fn new_directory_with_epoch_start(&self, leader: &Leader) -> Option<(NodeId, u128)> {
         for &node in leader.members.directories.keys() {
             if let Some(peer) = self.peers.get(&node)

@@ -2,7 +2,7 @@
 //! holds the newest epoch, its leader, and the sets that must vote. `coordination` stores it.
 //!
 //! A set is one version of the membership. An epoch is active once its leader has committed a
-//! batch, and has recorded that here.
+//! batch, and has recorded that here. This file only computes the next content of the register.
 //!
 //! Invariants
 //!
@@ -75,7 +75,8 @@ impl Register {
         }
     }
 
-    /// The new content if the next epoch is granted, without the checks of [`Register::claimed`].
+    /// The register after granting the next epoch to `leader`, with the requested change of members
+    /// if that is allowed. Skips the checks of [`Register::claimed`].
     pub fn taken(&self, lineage_id: u128, leader: LeaderId, request: &EpochRequest) -> Register {
         let epoch = self.epoch.max(request.above).next();
         let mut sets = self.sets.clone();
@@ -94,7 +95,8 @@ impl Register {
         }
         sets.adopt_losses(&request.members);
         let may_change = counts(&sets.members, leader) && sets.earlier.len() < EARLIER_SETS_MAX;
-        // A request is repeated if its response is lost. That must not use up the earlier sets.
+        // A request is repeated if its response is lost. Ignore a change that is already made, so
+        // that repetitions do not fill `earlier` up to `EARLIER_SETS_MAX`.
         let wanted = request.wanted.clone().filter(|wanted| *wanted != sets.members.directories);
         if may_change && let Some(directories) = wanted {
             let mut members = Members { since: epoch, directories, ..Members::default() };

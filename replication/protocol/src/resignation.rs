@@ -20,13 +20,14 @@ use super::node::Node;
 
 /// The followers get this long to find space for the leader's records.
 const PATIENCE_MS: u64 = 3000;
-/// The same before a leader's first commit. It is longer, because an earlier leader may have
-/// acknowledged these records below `quorum`. An election may discard such records anyway.
+/// Replaces `PATIENCE_MS` before a leader's first commit. It is longer, because an earlier leader
+/// may have acknowledged these records below `quorum`, and a resignation can lose them. The wait
+/// still ends, because any election may discard such records.
 const NEW_LEADER_PATIENCE_MS: u64 = 10_000;
 /// The others get this long to elect a successor.
 const ABSTENTION_MS: u64 = 15_000;
 
-/// Watches a leader that is ahead of full followers.
+/// Tracks how long a leader has had records that its followers lack the disk space for.
 #[derive(Debug, Default)]
 pub struct Resignation {
     /// The end of the records that this node may have acknowledged without a quorum.
@@ -35,11 +36,13 @@ pub struct Resignation {
     stuck_since_ms: Option<u64>,
     /// Whether the leader steps down at the next check, if the conditions still hold.
     is_imminent: bool,
+    /// After a resignation, the node neither votes nor campaigns before this time.
     abstains_until_ms: u64,
 }
 
 impl Resignation {
-    /// Updates the state, and returns whether the node has to step down now.
+    /// Updates the state, and returns whether the node has to step down now. `is_ahead_of_capacity`
+    /// means that full disks leave no quorum that can store the end of this leader's log.
     pub(super) fn check(&mut self, now_ms: u64, is_ahead_of_capacity: bool, node: &Node) -> bool {
         let has_successors = || node.can_elect_and_commit(node.connected_voters());
         if self.abstains(now_ms) && (node.leader().is_some() || !has_successors()) {

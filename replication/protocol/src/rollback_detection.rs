@@ -1,6 +1,7 @@
 //! Detects member directories that were restored from an older copy. Such a directory may have
-//! forgotten promises and acknowledged records, so it no longer counts: its node becomes a learner.
-//! Once the learner has caught up, a new set readmits it in the same way as a new directory.
+//! forgotten promises and acknowledged records, so it no longer counts for quorums: its node
+//! becomes a learner. Once the learner has caught up, a new set (version of the membership)
+//! readmits it in the same way as a new directory.
 //!
 //! Every node keeps a *history* of each member's directory: how often it was started, and what it
 //! has promised and acknowledged. The nodes exchange these histories in their summaries. A summary
@@ -200,6 +201,7 @@ impl Node {
         self.send(node, Message::Question { number });
     }
 
+    /// Whether the peer still owes the fresh summary that confirms or clears a suspected rollback.
     pub(super) fn is_suspected(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.suspicion.is_some())
     }
@@ -368,6 +370,7 @@ impl Node {
         }
     }
 
+    /// Stores the members and their histories, if the time from `store_due_ms` has come.
     pub(super) fn save_history_if_due(&mut self, now_ms: u64) {
         if self.store_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             self.store_schedule.last_write_ms = now_ms;

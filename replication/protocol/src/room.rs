@@ -1,8 +1,9 @@
 //! Finds how far a quorum can store the log, from the capacity that each replica reports to its
 //! peers.
 //!
-//! A deletion takes effect only after all records before it. So a leader must not accept records
-//! that no quorum can store. Safety does not depend on the reports.
+//! A leader must not accept records that no quorum can store. They could not commit, and would
+//! block every later record, including a deletion that would free the disks. Safety does not depend
+//! on the reports.
 //!
 //! Replicas allocate the file of a segment before they write to it. A leader announces the number
 //! and the length of its next segment, because each follower needs a file of that same length.
@@ -43,8 +44,8 @@ layout! {
     pub struct RoomReport {
         /// The segments that the replica can store.
         pub room: Room,
-        /// The length of the file of `room.allocated_segment`; 0 if that segment is in use. `None`
-        /// without a limit.
+        /// The length of the file of `room.allocated_segment`; 0 if that segment is already being
+        /// written. `None` if the replica reports no limit.
         pub allocated_bytes: Option<u64>,
         /// If the disk is full: the greatest length that may still fit for the segment after
         /// `room.allocated_segment`.
@@ -72,7 +73,8 @@ impl From<Room> for RoomReport {
 }
 
 impl RoomReport {
-    /// The capacity that this replica has for a leader with this next segment (CAPACITY-3).
+    /// The capacity that this replica has for a leader with this next segment. A file that it has
+    /// allocated with another length does not count (CAPACITY-3).
     fn room_for(&self, next: Announcement) -> Room {
         let room = self.room;
         let Some(bytes) = next.bytes else { return room };
@@ -82,7 +84,8 @@ impl RoomReport {
             let last_segment = room.last_segment.saturating_sub(1);
             return Room { allocated_segment, last_segment, is_full: false };
         }
-        // It may have failed to allocate a longer file, and not have tried this one yet.
+        // A full replica may have failed only with a longer file. It does not count as full if the
+        // leader's length may still fit.
         let may_hold = self.is_before(next) && bytes <= self.next_bytes_max;
         Room { is_full: room.is_full && !may_hold, ..room }
     }
@@ -117,7 +120,8 @@ pub struct CapacityLimit {
     pub last_segment: u64,
     /// The greatest length of the next segment that may fit on enough followers (CAPACITY-4).
     pub next_bytes_max: u64,
-    /// The nodes whose full disks keep the limit from rising. Empty if it rises by itself.
+    /// The nodes whose full disks keep the limit from rising. Empty if enough other followers can
+    /// still allocate more segments.
     pub full_nodes: Vec<NodeId>,
     /// Whether so many followers are full that the others are no quorum without the leader.
     pub needs_leader: bool,
@@ -172,14 +176,17 @@ impl PeerCapacities {
         self.current.get(&leader)?.announcement
     }
 
-    /// The limit for a leader with this `next` segment, whose other members are `followers`. Those
-    /// that are not among the `connected` voters count only if there is no quorum without them.
+    /// How far a quorum can store the log of a leader with this `next` segment, whose other members
+    /// are `followers`. Those that are not among the `connected` voters count only if there is no
+    /// quorum without them.
     pub fn limit(
         &self,
         next: Announcement,
         followers: &[NodeId],
         connected: &BTreeSet<NodeId>,
     ) -> CapacityLimit {
+        // The followers that a commit needs besides the leader. Each limit below is that of the
+        // `needed`-th best follower.
         let needed = commit_quorum(followers.len() + 1) - 1;
         if needed == 0 {
             return CapacityLimit::NONE;

@@ -6,6 +6,10 @@
 //! the offered position replaces the old one. `Replica::begin_anew` refuses to drop records that
 //! the sender's log contains. An interrupted transfer resumes (`partial_checkpoint`).
 //!
+//! The exchange is the start of a flow: one transfer of the log to one peer. The same chunks also
+//! bring a checkpoint that the receiver needs before compacted batches. Its LSN is called the
+//! horizon, and the receiver then keeps its log (`gaps`).
+//!
 //! Invariants
 //!
 //! - SNAPSHOT-1. A log starts anew only for the promised leader, or for the voter that this
@@ -74,8 +78,9 @@ pub(super) struct IncomingCheckpoint {
 }
 
 impl Node {
-    /// Result of [`Lookup::Checkpoint`]. `offer` is `None` if the log was never trimmed, or there
-    /// is no checkpoint yet. `own_summary` contains all epochs of the log, not only the newest.
+    /// Offers a checkpoint to a peer that needs one. This handles the result of
+    /// [`Lookup::Checkpoint`]: `offer` is `None` if the log was never trimmed, or there is no
+    /// checkpoint yet. `own_summary` contains all epochs of the log, not only the newest.
     pub fn handle_checkpoint_found(
         &mut self,
         peer: NodeId,
@@ -129,8 +134,8 @@ impl Node {
         (common > SegmentOffset::START).then_some(common)
     }
 
-    /// Starts to read the chunk that a peer has requested. Once the peer has installed the
-    /// checkpoint and its flow is running, further requests are ignored.
+    /// Starts to read the chunk that a peer has requested. Ignores the request once the flow sends
+    /// batches, unless the flow has paused for a horizon checkpoint.
     pub(super) fn handle_chunk_request(&mut self, from: NodeId, flow: u64, offset: u64) {
         let Some(outbound) = self.current_outbound(from, flow) else { return };
         let has_started = outbound.acked().is_some();
@@ -204,7 +209,8 @@ impl Node {
         } else if offset < state_bytes {
             self.send(sender, Message::RequestChunk { flow, offset });
         } else {
-            // Operations run in order. If the log refuses the last chunk, it refuses this too.
+            // All chunks were already given to the disk. There is no need to wait for the last one:
+            // operations run in order, and if the log refuses it, it refuses the installation too.
             self.install_checkpoint(&incoming);
         }
     }
@@ -244,7 +250,8 @@ impl Node {
         self.act(Action::Run(Operation::WriteChunk(chunk)));
     }
 
-    /// Result of [`Operation::WriteChunk`].
+    /// Result of [`Operation::WriteChunk`]. Requests the next chunk, or installs the checkpoint
+    /// after the last one.
     pub fn handle_chunk_written(&mut self, number: u64, outcome: Outcome) {
         if outcome == Outcome::Refused {
             // The driver has removed the earlier chunks too, even if their flow has ended.
@@ -274,7 +281,8 @@ impl Node {
         }
     }
 
-    /// Installs the received checkpoint. That of a snapshot replaces the log with an empty one.
+    /// Installs the received checkpoint, and replaces the log with an empty one. A checkpoint that
+    /// only serves as the horizon leaves the log as it is.
     fn install_checkpoint(&mut self, incoming: &IncomingCheckpoint) {
         let IncomingCheckpoint { beginning, state_lsn, state_bytes, .. } = *incoming;
         assert_eq!(incoming.offset, state_bytes, "SNAPSHOT-1: the checkpoint is complete");

@@ -95,8 +95,8 @@ impl Timeouts {
         self.prevotes.push_back(SentPreVote { number, sent_ms: now_ms });
     }
 
-    /// Records that this node leads `epoch`, and that a quorum owes no response to heartbeats
-    /// that were sent before `heard_ms`.
+    /// Records that this node leads `epoch`. The lateness of heartbeat responses is measured from
+    /// `heard_ms`: the send time of the last confirmed heartbeat, or the end of a later pause.
     pub(super) fn record_leadership(&mut self, epoch: Epoch, heard_ms: u64) {
         self.leadership = Some(Leadership { epoch, heard_ms });
     }
@@ -134,6 +134,8 @@ impl Timeouts {
         }
     }
 
+    /// Records a delay if two consecutive heartbeats arrive more than a lease apart, not counting
+    /// an agreed pause.
     fn measure_heartbeat_gap(&mut self, heartbeat: ReceivedHeartbeat) {
         let Some(previous) = self.heartbeat.replace(heartbeat) else { return };
         // TIMEOUTS-2: a gap in the sequence numbers is a loss, not a delay.
@@ -182,7 +184,7 @@ impl Timeouts {
     }
 
     /// How long a node that was promised or granted an epoch may take to become leader. The time
-    /// doubles with each of the `failed_promises` before it.
+    /// doubles `failed_promises` times: once for each earlier promise that produced no leader.
     pub(super) fn lead_time_ms(&self, failed_promises: u32) -> u64 {
         let first_ms = self.lead_time_ms_for(self.round_trip_ms());
         let backed_off_ms = first_ms.saturating_mul(1 << failed_promises).min(BACKOFF_MS_MAX);

@@ -1,4 +1,8 @@
-//! Read access to the state of a node, for other modules.
+//! Read-only queries on a node: its role, its leader, its peers, and which of them can vote.
+//!
+//! A set is one version of the membership. A peer counts if its votes and acknowledgements are
+//! valid for quorums: the set names its data directory, and it has lost no data. A summary is a
+//! replica's description of its ids, its promise and its log.
 
 use std::collections::BTreeSet;
 
