@@ -65,6 +65,7 @@ pub(crate) struct Acknowledgement {
 #[derive(Debug)]
 pub(crate) struct FinishedWrite {
     pub(super) epoch: Epoch,
+    /// The entry of an idempotent append in the table of producers; `None` for other appends.
     pub(super) admitted: Option<Admitted>,
     pub(super) is_durable: bool,
     bytes: usize,
@@ -229,6 +230,7 @@ impl<C: Caller> Acknowledger<C> {
         self.levels.iter().any(|queue| !queue.is_empty())
     }
 
+    /// Inserts an append into the sorted queue of its ack level.
     fn wait_for_level(&mut self, waiter: Waiter<C>) {
         let queue = &mut self.levels[waiter.target.ack as usize];
         // Before the queue reallocates, drop the appends whose callers have stopped waiting.

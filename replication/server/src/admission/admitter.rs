@@ -45,8 +45,10 @@ pub(crate) struct LeaderLog<'a> {
     /// The handle through which one client appends. It fails once the log has refused records, so
     /// that later appends of the client cannot overtake the refused ones.
     pub(crate) lane: &'a OrderedAppender,
+    /// Records how far appends below `quorum` may have been acknowledged.
     pub(crate) weak_acks: &'a WeakAcks,
-    /// The caller keeps the value from changing until the admission has ended.
+    /// Which appends the leader admits; a handover restricts them. The caller keeps the value from
+    /// changing until the admission has ended.
     pub(crate) intake: Intake,
 }
 
@@ -71,15 +73,17 @@ pub(crate) enum Admission {
     WaitForWrites,
     /// The log has no capacity for more bytes in flight. Retry when capacity is free.
     WaitForCapacity,
-    /// The leader drains for a successor. Retry when the intake has changed.
+    /// The leader holds back appends while it hands over to a successor. Retry when
+    /// `LeaderLog::intake` has changed.
     WaitForHandover,
     /// The table of streams needs something from the disk. Retry after [`ReplicaStreams::fulfill`].
     Unprepared(Prerequisite),
 }
 
 impl Admission {
-    /// The end of the records on which a successful response rests. The records of an append share
-    /// one batch, so its first one stands for all.
+    /// The LSN after the records that a successful response would acknowledge. For a duplicate in
+    /// streams only the first LSN is known. That is enough, because the records of an append share
+    /// one batch, and so commit together.
     fn acknowledged_end_lsn(&self) -> Option<Lsn> {
         match self {
             Admission::Appended(pending)
@@ -138,6 +142,7 @@ pub(crate) struct Admitter {
 /// The idempotent appends of one epoch.
 #[derive(Debug)]
 struct Producers {
+    /// Tracks the producers' sequence numbers, including those of writes in flight.
     numbering: Deduplicator,
     /// Fails once the log has refused records. All idempotent appends are submitted through clones
     /// of this handle, which ensures ADMITTER-3.
@@ -283,6 +288,8 @@ impl Admitter {
         Ok(appended(log, append, ticket, Some(admitted), Effect::Records))
     }
 
+    /// Admits an append to named streams: checks for a duplicate, and then lets the table of
+    /// streams check the conditions and submit the records.
     fn admit_to_streams(
         &mut self,
         log: &LeaderLog<'_>,

@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 const FLOOR_BYTES_PER_SECOND: u64 = 8 << 20;
 /// With each sample, the limit changes by at most itself divided by this number.
 const STEP_DIVISOR: u64 = 4;
-/// A limit that is no longer needed rises, and ends at this multiple of the rate of appends.
+/// A limit that is no longer needed rises step by step. It is removed when it reaches this multiple
+/// of the rate of appends.
 const UNUSED_FACTOR: u64 = 2;
 /// A new sample has a weight of 1 / this number in the average rate of the work. Single samples
 /// vary much, because the work completes whole segments.
@@ -68,9 +69,12 @@ pub(crate) struct Backlog {
 #[derive(Clone, Copy, Debug)]
 struct Trend {
     last: Backlog,
+    /// The smallest backlog so far. Growth is measured from it.
     lowest_bytes: u64,
     done_bytes_per_second: u64,
+    /// When the work last processed any bytes.
     progress_ms: Option<u64>,
+    /// Since when the backlog has grown by more than is tolerated; `None` once it has recovered.
     behind_since_ms: Option<u64>,
 }
 
@@ -110,7 +114,8 @@ impl Trend {
         }
     }
 
-    /// BACKPRESSURE-2.
+    /// Whether appends must slow down for this backlog: it is a risk, has grown too much, and its
+    /// work still makes progress (BACKPRESSURE-2).
     fn limits_appends(&self, now_ms: u64) -> bool {
         self.last.is_risk && self.behind_since_ms.is_some() && self.is_progressing(now_ms)
     }
@@ -145,8 +150,8 @@ pub(crate) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Takes all backlogs, and the bytes that the log has written so far. Call it every few
-    /// seconds.
+    /// Updates the trends and the limit from all backlogs, and from the bytes that the log has
+    /// written so far. Call it every few seconds.
     pub(crate) fn handle_sample(&mut self, now_ms: u64, appended_bytes: u64, backlogs: &[Backlog]) {
         let elapsed_ms = now_ms - std::mem::replace(&mut self.sampled_ms, now_ms);
         let earlier_bytes = std::mem::replace(&mut self.appended_bytes, appended_bytes);
@@ -184,8 +189,11 @@ impl Backpressure {
     }
 }
 
-/// BACKPRESSURE-1. `target` and `append_rate` include the padding of batches, and the limit does
-/// not. So it follows their ratio.
+/// Moves the limit one step so that `append_rate` approaches `target` (BACKPRESSURE-1). Without a
+/// target, raises the limit until it can be removed. All are in bytes per second.
+///
+/// `target` and `append_rate` include the padding of batches, and the limit does not. So the limit
+/// is scaled by `target / append_rate`, instead of being set to `target`.
 fn next_limit(limit: Option<u64>, target: Option<u64>, append_rate: u64) -> Option<u64> {
     let present = limit.unwrap_or(append_rate);
     let step = present / STEP_DIVISOR;

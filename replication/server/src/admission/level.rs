@@ -61,6 +61,8 @@ impl AckTarget {
         Ok(Some(ReachedLevel { ack, replicas }))
     }
 
+    /// The requested level, if it is reached. In degraded mode, in which the leader does not wait
+    /// for a quorum, `local` is enough. `None` if the response has to wait.
     fn level_to_report(&self, progress: &AckProgress) -> Option<Ack> {
         let end_lsn = self.lsns.end;
         let is_durable = progress.durable_lsn >= end_lsn;
