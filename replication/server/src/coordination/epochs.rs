@@ -1,4 +1,5 @@
-//! Acquires epochs from the register, and marks them as active. `protocol::failover` decides when.
+//! Acquires epochs from the register (the epoch store), and marks them as active, which records
+//! that their leader has committed a batch. `protocol::failover` decides when.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, Promise};
@@ -103,6 +104,7 @@ fn check_register_is_current(
     Err(StoreError(text.to_owned()))
 }
 
+/// Fails if the register belongs to another cluster. The lineage id identifies the cluster.
 fn check_lineage(register: &Register, lineage_id: u128) -> Result<(), StoreError> {
     // A register with lineage 0 is still unused.
     if register.lineage_id == 0 || register.lineage_id == lineage_id {

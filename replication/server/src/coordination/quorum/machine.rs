@@ -41,6 +41,7 @@ type Meta = SnapshotMeta<u64, u64>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct SnapshotFile {
     meta: Meta,
+    /// The content of the register, with its version.
     held: RegisterValue,
 }
 

@@ -1,4 +1,9 @@
-//! The voter of this node, and access to the register through the leader of the voters.
+//! Reads and changes the register (the epoch store) through the Raft group that replicates it.
+//!
+//! A voter is a node's member in that group. The group has its own leader, the leader of the
+//! voters. To retire a voter is to set its files aside, and to replace it by one with a new id. A
+//! witness is a node that has a voter, but stores no records. A lineage is one branch of the log's
+//! history; a forced recovery starts a new one.
 //!
 //! The voter joins the others when this node becomes a member. While this node leads the log, it
 //! hands the leadership of the voters to another node. This file handles requests; `maintenance`
@@ -299,6 +304,8 @@ impl Shared {
         }
     }
 
+    /// Passes another node's Raft message to this node's voter, or handles its request to the
+    /// leader of the voters.
     async fn handle_request(&self, from: NodeId, request: VoterRequest) -> VoterResponse {
         let Some(voter) = self.voter.borrow().clone() else { return VoterResponse::NotNow };
         match request {

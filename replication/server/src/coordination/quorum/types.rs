@@ -13,8 +13,8 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Types of the replicated register. Each voter has an id (see `voter_config`), and belongs to
-    /// a node.
+    /// Types of the replicated register. openraft's `NodeId` is the id of a voter (see
+    /// `voter_files`), and its `Node` is the number of the node that runs the voter.
     pub(super) Types:
         D = RegisterValue,
         R = bool,

@@ -67,7 +67,8 @@ impl VoterConfig {
         self.witness == Some(self.node)
     }
 
-    /// The nodes that should vote.
+    /// The nodes that should have a voter: the members, or all configured nodes if there is a
+    /// witness.
     pub(super) fn electors(&self, members: &Members) -> BTreeSet<NodeId> {
         match self.witness {
             Some(_) => self.nodes.clone(),

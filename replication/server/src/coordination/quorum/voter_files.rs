@@ -1,4 +1,5 @@
-//! Finds and opens the files of this node's voter, and detects corruption.
+//! Finds and opens the files of this node's voter (its member of the register's Raft group), and
+//! detects corruption. The incarnation is the random id of the node's data directory.
 //!
 //! The id of a node's first voter is derived from the incarnation, so that all nodes of a new
 //! cluster can compute the id. A damaged voter may have forgotten votes. It becomes a *retired

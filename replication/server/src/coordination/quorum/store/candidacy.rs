@@ -1,5 +1,6 @@
-//! Decides when this node's voter may campaign. Left alone, openraft campaigns forever, and each
-//! attempt writes to disk. An *elector* is a node that should have a voter.
+//! Decides when this node's voter may campaign in the Raft group that stores the register. Left
+//! alone, openraft campaigns forever, and each attempt writes to disk. An *elector* is a node that
+//! should have a voter.
 //!
 //! Invariants
 //!  CANDIDACY-1. A voter that cannot be elected stops campaigning, because each attempt adds log

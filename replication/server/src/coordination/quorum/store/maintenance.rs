@@ -1,5 +1,6 @@
-//! The task that opens this node's voter, keeps the set of voters equal to the members, and retires
-//! the voter if it may have forgotten votes. `store` lists the invariants.
+//! The task that opens this node's voter (its member of the register's Raft group), and keeps the
+//! set of voters equal to the members of the cluster. If the voter may have forgotten votes, the
+//! task retires it: a voter with a new id replaces it. `store` lists the invariants.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -110,6 +111,7 @@ impl Shared {
         end
     }
 
+    /// Renames the voter's folder, so that the next `open` creates a voter with a new id.
     async fn retire_voter(&self) {
         let voter_config = self.voter_config.clone();
         let retire =
@@ -132,7 +134,9 @@ impl Shared {
         true
     }
 
-    /// Runs maintenance rounds until the voter must stop, and returns the reason.
+    /// Runs maintenance rounds until the voter must stop, and returns the reason. A round checks
+    /// the timeouts, and joins the group if necessary. The leader of the voters also removes those
+    /// of former members, and hands over if this node leads the log too.
     async fn maintain(&self, voter: &Voter) -> StopReason {
         let mut timing = Timing::new(Instant::now());
         let mut members = self.members.subscribe();

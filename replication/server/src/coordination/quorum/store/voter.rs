@@ -1,4 +1,5 @@
-//! A wrapper around openraft for this node's voter.
+//! Wraps openraft for this node's voter, its member of the Raft group that stores the register:
+//! queries its state, reads and changes the register, and changes the group or its leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
