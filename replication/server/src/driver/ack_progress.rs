@@ -19,7 +19,8 @@ pub(crate) struct AckProgress {
     pub(crate) commit_lsn: Lsn,
     /// On a follower: the leader's `commit_lsn`. `None` until a leader has reported one.
     pub(crate) leader_commit_lsn: Option<Lsn>,
-    /// Records below this LSN are committed, and durable on every replica in service.
+    /// Records below this LSN are committed, and durable on every replica that keeps up with the
+    /// leader. The ack level `all` waits for it.
     pub(crate) all_lsn: Lsn,
     /// When the leader sent the newest heartbeat to which a commit quorum responded; see
     /// [`Node::confirmed_ms`].

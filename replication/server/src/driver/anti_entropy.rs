@@ -41,12 +41,16 @@ struct CachedRange {
 /// Runs the anti-entropy jobs, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct RepairWorker {
+    /// The segment repair in progress.
     repair: Option<SegmentRepair>,
     cached: Option<CachedRange>,
+    /// A peer's checkpoint that is being written to disk, because this log needs it and cannot
+    /// rebuild it.
     received_checkpoint: Option<CheckpointRepair>,
     /// The bytes received so far of a peer's checkpoint. A follower with a full disk fetches it to
     /// learn of the deletions that it has no space to receive as records.
     later_checkpoint: Vec<u8>,
+    /// The open checkpoints that peers fetch from this node.
     sent_checkpoints: SnapshotSender,
 }
 
@@ -135,7 +139,8 @@ impl RepairWorker {
             // If no range is missing any more, it does not matter whether these bytes were valid.
             (Ok(()) | Err(SegmentRepairError::Refused(_)), None) => RepairStep::Complete,
             (Ok(()), Some(wanted)) => RepairStep::Wants(wanted),
-            // Another peer may have the range without gaps, which needs no checkpoint.
+            // `NeedsCheckpoint` means that the bytes are compacted, and no local checkpoint covers
+            // them. Treat that as a refusal: another peer may have the range uncompacted.
             (
                 Err(SegmentRepairError::Refused(_) | SegmentRepairError::NeedsCheckpoint(_)),
                 Some(wanted),

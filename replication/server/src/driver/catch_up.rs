@@ -2,9 +2,10 @@
 //! cluster state (the members and what is known about them). The thread reports its results as
 //! events, and exits when the event loop ends.
 //!
-//! The node's throttle limits the rate of segment reads, except for peers that a quorum waits for.
-//! Other lookups run at once. If no other read waits, the thread reads the next slice for a peer
-//! ahead, so that disk and network work at the same time.
+//! The node's throttle limits the rate of segment reads, except for awaited peers: those that a
+//! quorum waits for. Other lookups (requests of the protocol that need the disk) run at once. If no
+//! other read waits, the thread reads ahead a peer's next slice, the bytes of one message, so that
+//! disk and network work at the same time.
 //!
 //! Limits: for each peer that catches up, one open segment and one slice that was read ahead. After
 //! 5 s without requests both are released. Test: `an_idle_thread_closes_its_segments`.
@@ -46,7 +47,7 @@ struct CatchUp {
     reads: VecDeque<ReadRequest>,
     snapshots: SnapshotSender,
     throttle: Arc<SharedThrottle>,
-    /// The next throttled read does not start before this time of the throttle.
+    /// The next throttled read does not start before this time, on the throttle's clock.
     next_read_us: u64,
     /// Writes to the superblock that failed because the disk was full, and will be retried.
     postponed: VecDeque<Lookup>,
@@ -188,7 +189,8 @@ impl CatchUp {
         Ok(())
     }
 
-    /// Reads a slice and reports it. Returns its length.
+    /// Reads a slice and reports it. Returns its length. `lowest_rate`, in bytes per second, is
+    /// passed on to the loop, which may slow the transfer down to it in favor of appends.
     fn read(&mut self, request: ReadRequest, lowest_rate: Option<u64>) -> Result<u64, LoopEnded> {
         let lookup = Lookup::Read(request);
         let mut result = run_lookup(&lookup, &self.storage, &mut self.snapshots, CHUNK_BYTES_MAX);

@@ -21,7 +21,8 @@ use std::collections::VecDeque;
 use cairnlog_protocol::action::{ReadRequest, SentPiece};
 use cairnlog_protocol::segment_offset::SegmentOffset;
 
-/// Lets the leader read and send while the replica writes and flushes.
+/// The smallest window. It is large enough for the leader to read and send while the replica writes
+/// and flushes.
 const WINDOW_BYTES_MIN: u64 = 512 << 10;
 /// The window grows until an acknowledgement takes this multiple of the shortest time.
 const LATENCY_FACTOR: u64 = 2;
@@ -109,6 +110,8 @@ impl CatchUpWindow {
         self.admit(read)
     }
 
+    /// Computes the window from a slice that was just acknowledged: enough bytes to keep the path
+    /// busy, and at least enough for the flow's lowest rate.
     fn measure(&mut self, now_ms: u64, slice: &SentSlice) {
         let latency_ms = now_ms.saturating_sub(slice.sent_ms);
         let shortest_ms = self.shortest_latency_ms.map_or(latency_ms, |ms| ms.min(latency_ms));

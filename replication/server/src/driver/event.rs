@@ -75,9 +75,11 @@ pub(crate) enum Event {
     },
     /// Result of `Lookup::Position` if the offset lies in a gap that compaction has left.
     GapFound { peer: NodeId, number: u64 },
-    /// Result of `Lookup::PositionForSender`.
+    /// Result of `Lookup::PositionForSender`: this log's position at the offset that the sender of
+    /// a flow has asked about, because compaction has removed it from the sender's log.
     OwnPositionFound { peer: NodeId, number: u64, position: Option<LogPosition> },
-    /// Result of `Lookup::HorizonCheckpoint`: the LSN and the size of the checkpoint.
+    /// Result of `Lookup::HorizonCheckpoint`: the LSN and the size of the checkpoint that a peer
+    /// needs before it can receive compacted batches.
     HorizonCheckpointFound { peer: NodeId, flow: u64, lsn: Lsn, bytes: u64 },
     /// Result of `Lookup::Checkpoint`.
     CheckpointFound {

@@ -49,7 +49,8 @@ impl Handle {
         self.log_wakeup.wake();
     }
 
-    /// Reports that a client waits for a follower, so that each one gets new records at once.
+    /// Reports that a client waits for a follower. For a while, the leader then sends new records
+    /// to all followers at once, including those that commits do not need (see `protocol::pacing`).
     pub(crate) fn notify_followers_awaited(&self) {
         let now_ms = self.now_ms();
         if now_ms >= self.next_awaited_ms.load(Ordering::Relaxed) {
@@ -97,12 +98,13 @@ impl Handle {
         progress.is_confirmed(requested_ms, self.now_ms(), self.lease_ms)
     }
 
-    /// See [`NodeStatus::quorum_refusal`].
+    /// Why this leader refuses records, if the full disks of its followers are the cause.
     pub(crate) fn quorum_refusal(&self) -> Option<String> {
         self.status.lock().quorum_refusal()
     }
 
-    /// Whether this leader knows what is committed, but cannot commit its newest records.
+    /// Whether this leader holds records that it cannot commit because followers' disks are full.
+    /// False before the first commit of its epoch, when it does not know yet what is committed.
     pub(crate) fn is_ahead_of_capacity(&self) -> bool {
         let is_ahead = self.status.lock().is_ahead_of_capacity;
         is_ahead && self.ack_progress.borrow().has_committed

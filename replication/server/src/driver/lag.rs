@@ -4,6 +4,10 @@
 //! replica that keeps up follows the appends, and says nothing about its link or disk. So the rate
 //! is measured only since it fell behind: from then on, it has always had records to store.
 //!
+//! There are two estimates. The catch-up time assumes that appends continue. The drain time assumes
+//! that they stop, as they do while commits wait for this replica. A stall is a time in which the
+//! replica lacks records and acknowledges none.
+//!
 //! A flow is one transfer of the log to one peer. Times are milliseconds of the event loop's clock.
 //! Positions are bytes from the start of the log.
 
@@ -11,8 +15,9 @@ use super::node_status::IN_SYNC_MS;
 
 /// A replica whose records wait this long, although it keeps storing some, works at its full rate.
 const SATURATED_MS: u64 = 300;
-/// A link that has just become slower drops packets, and looks like a stall. So each millisecond of
-/// a stall beyond `SATURATED_MS` adds this many to the estimate.
+/// While no rate is known, each millisecond that records wait beyond `SATURATED_MS` adds this many
+/// more to the estimate. The link may have just become slower, which drops packets and looks like a
+/// stall.
 const STALL_FACTOR: u64 = 3;
 /// After a longer stall of one replica, its link may have any rate, so there is no estimate.
 const STALL_MS_MAX: u64 = 500;
@@ -71,6 +76,8 @@ impl Lag {
         }
     }
 
+    /// Adds a sample. If the replica has made progress, advances `target`, the periods over which
+    /// the rate is measured, and the longest stall.
     pub(super) fn update(&mut self, sample: Sample) {
         let previous = std::mem::replace(&mut self.latest, sample);
         if previous.behind_bytes == 0 || sample.behind_bytes == 0 {
@@ -165,9 +172,10 @@ impl Lag {
         self.stalled_ms().max(self.longest_stall_ms)
     }
 
-    /// As [`Lag::drain_ms`], beside the `others` of the same leader. A recent delay that all of
-    /// them share comes from the leader or from the load. It says little about the rate of this
-    /// replica, and commits wait for those records anyway.
+    /// Like [`Lag::drain_ms`], but compares with `others`, the lags of the other replicas. A recent
+    /// delay that all of them share comes from the leader or from the load. It says little about
+    /// the rate of this replica, and commits wait for those records anyway, so it raises the
+    /// estimate less. Also `None` after a stall of this replica alone that exceeds `STALL_MS_MAX`.
     pub(super) fn drain_beside_ms<'a>(&self, others: impl Iterator<Item = &'a Lag>) -> Option<u64> {
         let drain_ms = self.drain_ms()?;
         let least_bytes = others.map(|other| other.latest.behind_bytes).min();
@@ -186,7 +194,8 @@ impl Lag {
         waited_ms + STALL_FACTOR * waited_ms.saturating_sub(SATURATED_MS)
     }
 
-    /// How long the present lag takes, if `bytes` have taken the time since `start`.
+    /// How long the missing bytes take at the rate of `bytes` in the time since `start`. `None` if
+    /// `bytes` is 0.
     fn time_for_lag_ms(&self, start: Sample, bytes: u64) -> Option<u64> {
         let elapsed_ms = self.latest.at_ms.saturating_sub(start.at_ms).max(1);
         let product = self.latest.behind_bytes.saturating_mul(elapsed_ms);

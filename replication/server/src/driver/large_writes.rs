@@ -36,8 +36,9 @@ pub(super) struct LargeWrites {
 }
 
 impl LargeWrites {
-    /// How to compress the write that is `bytes` long and ends at `end`. That position includes the
-    /// checksum of its last batch, so the data of another leader is never taken for the same.
+    /// How to compress the write that is `bytes` long and ends at `end`. Calls for the same write
+    /// share one compressed copy. `end` includes the checksum of the last batch, so another
+    /// leader's data at the same offset never matches.
     pub(super) fn compression_of(&mut self, end: LogPosition, bytes: usize) -> Compression {
         if !LARGE_BYTES.contains(&bytes) {
             return Compression::None;
@@ -50,6 +51,8 @@ impl LargeWrites {
         lz4.map_or(Compression::None, Compression::Fast)
     }
 
+    /// Remembers a new write, and drops the oldest ones beyond `KEPT_BYTES_MAX`. Returns the holder
+    /// of its compressed copy, or `None` if it is skipped because a recent write did not shrink.
     fn add(&mut self, end: LogPosition, bytes: usize) -> Option<SharedLz4> {
         let mut kept_bytes = bytes;
         for write in &mut self.writes {

@@ -79,7 +79,8 @@ pub(crate) fn run_lookup(
             Some(Event::OwnPositionFound { peer, number, position })
         }
         Lookup::InGap { peer, number, at, position } => {
-            // GAPS-2.
+            // The logs diverge in a range that compaction has removed here, so the peer has
+            // supplied the position. Check it against this log (GAPS-2).
             let is_contained = SegmentOffset::of(&position) == at
                 && storage.replica().holds(position).unwrap_or(false);
             let found = Event::PositionFound { peer, number, position: Some(position) };
@@ -105,9 +106,10 @@ fn find_start(
 
 /// Where a flow starts if the logs diverge at `divergence`.
 ///
-/// If that is directly after a segment header, the peer's header may be another leader's, so the
-/// header is sent again. That cannot be so after a batch of the current epoch, and there the peer
-/// would refuse the flow: it never truncates what its current leader has sent.
+/// If that is directly after a segment header, the peer may have that header from another leader,
+/// so the flow starts before the header. Exception: after a batch of the current epoch, the header
+/// is this leader's. The peer would also refuse an earlier start there, because it never truncates
+/// what its current leader has sent.
 fn start_of_flow(replica: &Replica, divergence: LogPosition) -> LogPosition {
     if divergence.epoch == replica.epoch() {
         return divergence;

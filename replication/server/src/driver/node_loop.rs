@@ -82,7 +82,8 @@ pub(crate) struct NodeLoop {
     pub(crate) node: Node,
 
     pub(crate) storage: Arc<Storage>,
-    /// The cached summary of this replica. It is refreshed before the handlers that depend on it.
+    /// The cached summary of this replica: its ids, its promise, and its log's epochs and end. It
+    /// is refreshed before the handlers that depend on it.
     summary: Summary,
     links: BTreeMap<NodeId, Connection>,
     large_writes: LargeWrites,
@@ -142,8 +143,8 @@ impl NodeLoop {
         failover.manual = outputs.register.is_none().then(ManualElection::default);
         let watcher = Watcher::new(&settings, summary.end, now_ms);
         let node = Node::new(settings, &summary, now_ms);
-        // Published before the loop runs: a default would report that the node belongs to no
-        // cluster.
+        // Compute the status now: until the loop runs, a default status would report that the node
+        // belongs to no cluster.
         let status = status_source.status(&node, now_ms, summary.end);
         NodeLoop {
             now_ms,
@@ -280,6 +281,7 @@ impl NodeLoop {
         self.run_actions()
     }
 
+    /// Tells the node that the log is in use, which ends the pause of an idle log's heartbeats.
     fn handle_activity(&mut self) {
         if self.node.leads() && self.node.heartbeat_pause_ms() > 0 {
             // The followers have been up to date until now. Record that before the log grows, so
@@ -358,7 +360,7 @@ impl NodeLoop {
                 self.send(peer, response);
                 self.anti_entropy.handle_range_read(peer);
             }
-            // As an activity, it has ended the pause of the heartbeats.
+            // Nothing is left to do: `handle_activity` has already resumed the heartbeats.
             Event::ConfirmationWanted => {}
             Event::FollowersAwaited => self.node.suspend_pacing(self.now_ms),
             // The caller ends the loop.
@@ -446,6 +448,7 @@ impl NodeLoop {
         Ok(())
     }
 
+    /// Passes the result of a disk operation to the node.
     fn handle_operation_ended(&mut self, done: Done) {
         if !matches!(done, Done::Durable(_)) {
             self.summary = self.storage.summary();
@@ -560,7 +563,8 @@ impl NodeLoop {
 }
 
 impl Drop for NodeLoop {
-    /// Without the loop, the log starts its writes itself, and nothing would end a pause.
+    /// Makes the log independent of the loop: it starts its writes itself again, and appends that
+    /// wait for a handover fail, because nothing would resume them.
     fn drop(&mut self) {
         if *self.storage.intake.borrow() != Intake::Open {
             self.storage.intake.send_replace(Intake::Closed);

@@ -4,7 +4,7 @@
 //! The loop limits its own log to the capacity of a quorum. A leader's report also announces the
 //! number and the file length of its next segment, so that the followers prepare the same length.
 //!
-//! Followers keep the limit up to date too, so that it holds from the start of their epoch.
+//! Followers compute the limit too, so that it applies at once if they become the leader.
 
 use cairnlog_engine::replica::LeaderPlan;
 use cairnlog_protocol::message::Message;
@@ -72,7 +72,8 @@ impl NodeLoop {
         }
     }
 
-    /// Starts or clears the timer `refuses_commit_since_ms`.
+    /// Starts `refuses_commit_since_ms` while this follower refuses records and has all that its
+    /// leader has committed. Clears it otherwise.
     fn track_refusal_of_commit(&mut self, now_ms: u64) {
         let refuses_commit = self.refusal_pause.is_waiting()
             && self.node.leader().is_some()

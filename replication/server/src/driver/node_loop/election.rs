@@ -75,8 +75,9 @@ impl NodeLoop {
         }
     }
 
-    /// Restricts the appends as a planned change of leader requires, and then reports where the log
-    /// ends.
+    /// Publishes the intake: which appends a leader admits during a planned handover. While appends
+    /// are restricted, tells `failover` where the log ends, so that it sees when the successor has
+    /// caught up.
     fn apply_intake(&mut self) {
         let intake = self.failover.intake(self.now_ms, &self.node);
         if *self.storage.intake.borrow() != intake {
@@ -133,6 +134,7 @@ impl NodeLoop {
         }
     }
 
+    /// Why this node cannot become the leader, for the operator who tried to promote it.
     fn explain_ineligibility(&self) -> String {
         if let Some(conflict) = self.node.lineage_conflict() {
             return conflict.to_string();
