@@ -45,7 +45,8 @@ impl RawWrite {
         }
     }
 
-    /// The greatest horizon of a compacted batch in this write; 0 without such a batch.
+    /// The greatest horizon of a compacted batch in this write; 0 without such a batch. The horizon
+    /// is the LSN of the checkpoint by which compaction has removed records.
     pub(crate) fn horizon_lsn(&self) -> Lsn {
         let RawWrite::Batches(headers, _) = self else { return Lsn::NONE };
         headers.iter().map(BatchHeader::horizon_lsn).max().unwrap_or(Lsn::NONE)

@@ -7,6 +7,9 @@
 //! The end of a transaction is its commit or abort. Space for the ends of all open transactions
 //! is kept in addition.
 //!
+//! An election segment is a short extra segment, which a leader begins on a full disk for an epoch
+//! start, or for an append that frees much space.
+//!
 //! The caller of an append states its kind. The WAL does not look into records.
 
 use crate::format::segment_bytes_are_possible;
@@ -14,10 +17,10 @@ use crate::format::segment_bytes_are_possible;
 /// 1/64 of a segment, but at most 256 KiB, is reserved for operations that free space.
 const FREEING_RESERVE_DIVISOR: u64 = 64;
 const FREEING_RESERVE_BYTES_MAX: u64 = 256 << 10;
-/// That reserve is divided into this many shares. Each has at least one block, if that leaves half
-/// of the whole reserve to positions.
+/// That reserve is divided into this many shares. It grows to give each share one block, but at
+/// most to half of the space that ordinary records may not use.
 const SHARES: u64 = 16;
-/// The shares that an epoch start should leave.
+/// The number of shares that should still be free after an epoch start.
 const SHARES_AFTER_ELECTION: u64 = 4;
 /// Ordinary records may not use the last 1/8 of a segment, which is reserved for consumer positions
 /// and for operations that free space. Space is freed only when consumers have processed a whole
@@ -50,8 +53,8 @@ pub(crate) enum SpaceUse {
     Compacts,
 }
 
-/// The length of an election segment in a log with these settings. `None` if its ordinary segments
-/// are no longer.
+/// The length of an election segment in a log with these settings. `None` if that length is
+/// invalid, or is not shorter than an ordinary segment.
 pub(crate) fn election_segment_bytes(segment_bytes: u64, block_bytes: u32) -> Option<u64> {
     let bytes = ELECTION_SEGMENT_BYTES.next_multiple_of(block_bytes.into());
     (bytes < segment_bytes && segment_bytes_are_possible(bytes, block_bytes)).then_some(bytes)
@@ -110,6 +113,8 @@ impl Reserve {
         if leaves_space { self.transaction_bytes } else { 0 }
     }
 
+    /// Whether the unused space suffices to end all open transactions, and still leaves
+    /// `bytes_after_election`.
     fn holds_all_ends(self) -> bool {
         self.unused_bytes >= self.transaction_bytes + self.bytes_after_election()
     }
@@ -119,6 +124,7 @@ impl Reserve {
         SHARES_AFTER_ELECTION * self.share_bytes()
     }
 
+    /// The size of one of the `SHARES` of the space for operations that free the disk.
     fn share_bytes(self) -> u64 {
         let Reserve { segment_bytes, block_bytes, is_election_segment, .. } = self;
         let usual_bytes = FREEING_RESERVE_BYTES_MAX.min(segment_bytes / FREEING_RESERVE_DIVISOR);

@@ -32,7 +32,7 @@ use crate::wal::space_use::SpaceUse;
 use crate::wal::steps::{ActiveSegment, Content, Poll, PreparedSegment, Refused, Start};
 use crate::{AppendError, IoFailure};
 
-/// No single trim or deletion is longer.
+/// The length of a short append. A single trim or deletion never exceeds it.
 const SHORT_APPEND_BYTES: u64 = 4096;
 
 /// Whether the disk is full, and what the writer needs to roll back to the durable end of the log.
@@ -86,6 +86,7 @@ impl DiskFullState {
         }
     }
 
+    /// Drops the file handle that was kept for a rollback.
     pub(super) fn release_segment(&mut self) {
         self.durable_segment = None;
     }

@@ -24,6 +24,8 @@ impl Writer {
         self.segment.as_ref().is_some_and(|active| self.reserve_of(active).is_election_segment)
     }
 
+    /// The calculator of how much space at the end of `active` each kind of append must leave free.
+    /// It is unrelated to the reserve file.
     pub(super) fn reserve_of(&self, active: &ActiveSegment) -> Reserve {
         Reserve {
             segment_bytes: active.bytes,
@@ -34,19 +36,20 @@ impl Writer {
         }
     }
 
-    /// Whether the active segment takes an epoch start, and still has space to free the disk.
+    /// Whether the active segment can hold an epoch start, and after it some appends that free the
+    /// disk.
     pub(crate) fn has_space_for_election(&self) -> bool {
         let Some(active) = &self.segment else {
-            // A new log has no reserve to take a segment from.
+            // Only a new log passes: it has no reserve file yet to make an election segment from.
             return self.end.segment == 0;
         };
         let reserve = self.reserve_of(active);
         active.has_space_for(reserve.block_bytes + reserve.bytes_after_election())
     }
 
-    /// Handles an append for which the active segment has no space. Returns whether it is a remedy,
-    /// and has begun an election segment. The caller must then push it: the header of a segment is
-    /// written only with its first batch.
+    /// Begins an election segment for an append that does not fit into the active segment, if that
+    /// append is a remedy. Returns whether it has begun one. The caller must then push the append,
+    /// because the header of a segment is written only with its first batch.
     #[cold]
     pub(crate) fn roll_for_remedy(
         &mut self,

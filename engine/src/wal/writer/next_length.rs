@@ -37,7 +37,7 @@ pub struct NextSegment {
 /// What bounds the length of the next segment. It is forgotten when that segment begins.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LengthBounds {
-    /// Records that wait for their admission need this length.
+    /// The next segment must be at least this long, to hold records that wait to be accepted.
     needed_bytes: u64,
     /// No quorum can hold a longer file.
     bytes_max: Option<u64>,
@@ -89,8 +89,9 @@ impl Writer {
         shortest(payload_bytes + self.reserved_end_bytes(segment_bytes, space_use))
     }
 
-    /// Whether a first batch with this payload leaves the reserved end of the next segment free. No
-    /// segment is longer than the full length, so [`Writer::segment_bytes_holding`] may not.
+    /// Whether a first batch with this payload leaves the reserved end of the next segment free.
+    /// `segment_bytes_holding` does not guarantee that, because it never returns more than the
+    /// configured segment length.
     pub(super) fn keeps_end_of_next_segment(
         &self,
         payload_bytes: u64,
@@ -102,6 +103,8 @@ impl Writer {
             <= data_end(segment_bytes, self.config.block_bytes)
     }
 
+    /// The space at the end of an empty segment of this length that this kind of append may not
+    /// use.
     fn reserved_end_bytes(&self, segment_bytes: u64, space_use: SpaceUse) -> u64 {
         let reserve = Reserve {
             segment_bytes,
@@ -133,7 +136,7 @@ impl Writer {
         }
         let earlier_bytes = self.next_segment_bytes();
         let shorter_bytes = self.segment_lengths.longest_within(number, bytes_max);
-        // If nothing fits, the segment only loses what a large batch has added.
+        // If no length fits, fall back to the planned one, without extra space for a large batch.
         let bytes = if shorter_bytes <= bytes_max { shorter_bytes } else { self.planned_bytes() };
         if bytes >= earlier_bytes {
             return false;
@@ -142,8 +145,8 @@ impl Writer {
         self.next_segment_bytes() < earlier_bytes
     }
 
-    /// Whether this leader has shortened the next segment, and has no file for that length yet.
-    /// An election segment stands in for it.
+    /// Whether this leader has shortened the next segment, and has prepared neither a file of the
+    /// new length nor an election segment (see `election`).
     pub(crate) fn awaits_shorter_segment(&self) -> bool {
         self.length_bounds.bytes_max.is_some() && !self.can_roll() && !self.has_election_segment()
     }
@@ -171,7 +174,8 @@ impl Writer {
         self.leader_plan.needs_this_replica
     }
 
-    /// Describes the next segment. `lacks_space` is whether the last file has found the disk full.
+    /// Describes the next segment. `lacks_space` is whether the last attempt to prepare its file
+    /// has failed because the disk was full.
     pub(crate) fn describe_next_segment(&self, lacks_space: bool) -> NextSegment {
         let is_chosen = self.can_roll() || (self.awaits_shorter_segment() && !lacks_space);
         NextSegment {

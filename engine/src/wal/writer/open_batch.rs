@@ -1,4 +1,7 @@
 //! The open batch: collects records in the writer's buffer, and encodes the batch when it closes.
+//!
+//! A run (`ProducerRun`) marks consecutive records of a batch as belonging to one producer, stream
+//! or append. The runs are stored after the records.
 
 use std::sync::Arc;
 
@@ -88,6 +91,7 @@ impl OpenBatch {
     }
 }
 
+/// Whether `next` directly follows `earlier`, both in the batch and in its producer's sequence.
 fn is_continued_by(earlier: &ProducerRun, next: &ProducerRun) -> bool {
     earlier.producer_id == next.producer_id
         && earlier.end_sequence() == next.first_sequence

@@ -6,8 +6,9 @@
 //! the background, once for many blocks. But then every block is written twice, which costs more
 //! than it saves if the writes are large. So zeros are written only while the load is light.
 //!
-//! A sync waits for all zeros before it, and each chunk of zeros changes metadata once. So a chunk
-//! lasts for a few dozen writes: the wait for it then takes about as long as one or two of them.
+//! Zeros are written in chunks. A small chunk changes metadata too often, and a large one delays
+//! the next sync, which has to wait for it. So a chunk covers the space of a few dozen writes, and
+//! delays a sync by about as long as one or two writes take.
 //!
 //! Invariant
 //!  PREWRITE-1. Zeros never overwrite a batch. Their range starts after all assigned positions, and
@@ -70,8 +71,9 @@ struct ZerosInFlight {
     end: u64,
 }
 
-/// The load of a write that starts with `in_flight_bytes`, including its own. A replica that gets a
-/// few small batches together may soon get them one by one, so their average size is its load.
+/// The load of a write: the bytes in flight when it starts, including its own. For a follower that
+/// is not catching up, they are divided by the number of batches in the write, because the next
+/// batches may arrive one by one.
 pub(super) fn load_of(content: &Content, in_flight_bytes: usize) -> usize {
     match content {
         Content::Raw(batches) if in_flight_bytes <= JOINED_BYTES_MAX => {
@@ -112,7 +114,7 @@ impl Writer {
         self.prewriting.load_bytes
     }
 
-    /// Whether zeros pay at the current load.
+    /// Whether prewriting is on, and the load is light enough for it to save time.
     pub(crate) fn wants_zeros(&self) -> bool {
         self.config.prewrites_segments && self.prewriting.load_bytes < HEAVY_LOAD_BYTES
     }

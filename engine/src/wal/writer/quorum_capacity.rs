@@ -66,8 +66,8 @@ impl Writer {
         capacity.set_limit(capacity.extended_segment.min(expected_segment).max(allocated_segment));
     }
 
-    /// Counts on one more segment that a quorum has not allocated. Returns false if it has no free
-    /// space for that.
+    /// Raises the limit by one segment that a quorum has not allocated yet (an extension). Returns
+    /// false if the quorum has no free space for that segment.
     pub(crate) fn extend_quorum_room(&mut self) -> bool {
         let capacity = &mut self.quorum_capacity;
         if capacity.last_segment >= capacity.expected_segment {
@@ -131,7 +131,8 @@ impl Writer {
         let needed_bytes = self.segment_bytes_holding(to_u64(payload_bytes), space_use);
         if !self.quorum_can_roll() {
             self.quorum_capacity.is_used_up = true;
-            // A quorum that lacks this file has no use for the announcement of a longer one.
+            // Keep the next segment from shrinking below what these records need. Do not lengthen
+            // it: the quorum cannot even begin it with its present length.
             if needed_bytes <= self.next_segment_bytes() {
                 self.need_next_segment_bytes(needed_bytes);
             }
@@ -142,7 +143,8 @@ impl Writer {
             return true;
         }
         let is_alone = self.buffer.open_bytes() == 0;
-        // The open batch was admitted for the files that the quorum has, and may begin them.
+        // While a batch is open, the length must stay: that batch was accepted for the files that
+        // the quorum has, and may still begin the next segment.
         if is_alone {
             self.need_next_segment_bytes(needed_bytes);
         }
