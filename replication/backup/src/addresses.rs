@@ -1,9 +1,10 @@
 //! Remembers the URLs to which a log has been backed up, in `backups.json` next to the log. Without
 //! this file, an unmounted backup disk would look like a new, empty destination.
 //!
-//! Each entry pairs a URL with a lineage, because a new lineage needs a backup of its own. One
-//! more entry has the [`KnownExtent`] of the present backup. It contains no space, so older
-//! versions do not take it for an address.
+//! Each entry, called an address, pairs a URL with a lineage: the id of the log's history, which a
+//! restore or a recovery changes. A new lineage needs a backup of its own. One more entry has the
+//! [`KnownExtent`] of the present backup. An address contains a space character and that entry does
+//! not, so older versions skip it.
 //!
 //! Invariants
 //!  BACKUPADDRESS-1. A backup begins only at a new address, or in a new lineage.
@@ -49,7 +50,8 @@ impl BackupPlace {
         BackupPlace::new(0, url)
     }
 
-    /// Identifies a backup from before a recovery, of which an erasure has to know.
+    /// Identifies a backup from before a recovery. It is recorded because it may still hold records
+    /// that a later erasure is meant to remove.
     #[must_use]
     pub fn before_recovery(url: &BackupUrl) -> BackupPlace {
         // 1 stands for any earlier lineage.

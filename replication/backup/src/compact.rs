@@ -133,6 +133,7 @@ impl Work {
         }
     }
 
+    /// Leaves an object uncompacted, and records why (COMPACT-6).
     fn skip(&mut self, object: &Object, error: BackupError) {
         self.skipped_segments.insert(object.end.segment);
         self.compacted.skipped_objects += 1;
@@ -163,8 +164,8 @@ impl CheckedRound<'_> {
 }
 
 impl<'a> Round<'a> {
-    /// The round of a prune. `after_cut` is the manifest without what the prune deletes. `None` if
-    /// the checkpoint does not allow compaction.
+    /// Plans the round of a prune. `after_cut` is the manifest without what the prune deletes.
+    /// `None` if the checkpoint does not allow compaction.
     pub(super) fn routine(
         store: &'a SpaceMaker<'a>,
         after_cut: &Outline,
@@ -210,6 +211,7 @@ impl<'a> Round<'a> {
             .measure(after_cut)
     }
 
+    /// Sets `total_bytes` to the size of the objects that the round will read.
     fn measure(mut self, outline: &Outline) -> Result<Round<'a>, BackupError> {
         let mut total_bytes = 0_u64;
         for run in self.objects_after(outline, self.start) {
@@ -344,7 +346,8 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Takes note of what has become of an object, and commits if that is due.
+    /// Records whether an object was rewritten, must wait for space, or is unreadable. Then lists
+    /// the pending objects in the manifest, if space is short or `COMMIT_INTERVAL` has passed.
     fn handle_rewrite(
         &self,
         old: &Object,
@@ -435,7 +438,8 @@ fn is_replaced(store: &dyn Store, error: &BackupError) -> Result<bool, BackupErr
     Ok(is_listed == Some(false))
 }
 
-/// The error to report for a failed read of an object that `outline` lists.
+/// Turns the error of a failed read into `Busy`, if `outline` lists the object and another process
+/// has replaced or removed it since.
 fn busy_if_replaced(store: &dyn Store, outline: &Outline, error: BackupError) -> BackupError {
     let may_be_listed = |name| outline.sparse.lists(name) || outline.sparse.omits(name);
     if !unreadable_name(&error).is_some_and(may_be_listed) {
@@ -464,7 +468,8 @@ fn read_block_bytes(store: &dyn Store, manifest: &Manifest) -> Result<u32, Backu
     first_error.map_or(Ok(Config::default().block_bytes), Err)
 }
 
-/// The first span with a checkpoint. Fails if another prune has deleted `checkpoint` (COMPACT-2).
+/// The first span (a part of the log that the backup has without gaps) with a checkpoint. Fails if
+/// its oldest one is no longer `checkpoint`, because another prune has deleted that (COMPACT-2).
 fn span_of_oldest_checkpoint<'a>(
     manifest: &'a Manifest,
     checkpoint: &Checkpoint,

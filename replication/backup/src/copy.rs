@@ -183,8 +183,8 @@ impl Compression {
     }
 }
 
-/// When to copy the newest checkpoint, to refresh the spare copy of the manifest, and to finish all
-/// deletions.
+/// When a copy does its optional work: copying the newest checkpoint, refreshing the spare copy of
+/// the manifest, and finishing all deletions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ExtrasPolicy {
     Always,
@@ -384,7 +384,8 @@ impl Copier {
                 && *self.manifest() != previous
                 && self.uncovered_horizon().is_none()
             {
-                // Unlisted, the finished uploads would only take space. The first error counts.
+                // List the finished uploads, or they would only waste space. If this save fails
+                // too, the error of the upload is the one to report.
                 let _ = self.save();
             }
             copied_bytes = copied?;
@@ -409,7 +410,8 @@ impl Copier {
         Ok(Copied { bytes: copied_bytes, ..Copied::of(self.manifest()) })
     }
 
-    /// Sets the time until which the backup is complete, and notes records that are dated ahead.
+    /// Sets the time until which the backup is complete. If the newest record has a timestamp in
+    /// the future, notes that in the manifest, because a restore to a time cannot rely on it.
     fn update_times(&mut self, state: &SourceState, now_ms: u64) {
         // The clock of a server on another machine may be ahead of this one.
         let now_ms = now_ms.max(state.complete_ms.unwrap_or(0));
@@ -493,7 +495,8 @@ impl Copier {
         let age_ms = |removed_ms: u64| now_ms.saturating_sub(removed_ms);
         let due = removed.iter().filter(|(_, removed_ms)| age_ms(*removed_ms) > REMOVED_MS);
         let due: Vec<&str> = due.map(|(name, _)| name.as_str()).collect();
-        // A removal list fills all requests by itself.
+        // A removal list is an object with many names to delete. Those are deleted in parallel, so
+        // each list gets a step of its own.
         let is_single = |name: &str| PageId::of_removal_list(name).is_none();
         let runs = due.chunk_by(|one, next| is_single(one) && is_single(next));
 

@@ -54,6 +54,7 @@ impl<'a> Change<'a> {
         Change { lsns, apply: Box::new(apply) }
     }
 
+    /// The change that removes the oldest part of the backup, up to `cut`.
     pub(super) fn of_cut(cut: &'a Cut) -> Change<'a> {
         Change::new(Vec::from_iter(cut.first_lsn), |manifest| manifest.cut(cut))
     }
@@ -193,8 +194,9 @@ impl Unlisted {
     }
 }
 
-/// The removal lists that an edit has stored for each removed page, by their generation. An attempt
-/// that had to read these pages again could never overtake a copier.
+/// The names of the removal lists that an edit has stored for each removed page, by the generation
+/// of the head and the page. A retry reuses them: if it had to read the pages again, a running
+/// copier would always replace the manifest first.
 type FoldedPages = BTreeMap<(u64, PageId), Vec<String>>;
 
 /// Changes both manifests, and deletes the objects that they no longer list.

@@ -136,13 +136,16 @@ pub fn erase_copied(
     Err(BackupError::Busy)
 }
 
+/// One attempt: cuts the backup at the first usable checkpoint after the segment of `end_lsn`, and
+/// compacts by that checkpoint.
 fn erase_once(
     store: &dyn Store,
     end_lsn: Lsn,
     observer: &mut Observer<'_>,
 ) -> Result<BackupErasure, BackupError> {
     let mut outline = read_outline(store)?;
-    // The first pages tell the segment, and the second ones its end.
+    // Load the entries around `end_lsn` to find its segment, and then all entries of that segment
+    // to find where it ends.
     outline.expand(store, |start, end| (start.lsn..=end.lsn).contains(&end_lsn))?;
     let (segment, _) = erasure_bounds(&outline.sparse, end_lsn);
     outline.expand(store, |start, end| (start.segment..=end.segment).contains(&segment))?;
@@ -153,7 +156,8 @@ fn erase_once(
         let lsn = Lsn::new(checkpoint.lsn);
         let Some(live) = read_checkpoint(store, checkpoint, LivingStreams::read)? else {
             if read_checkpoint(store, checkpoint, LivingStreams::are_in)? {
-                // A loss of records was not accepted yet.
+                // The checkpoint has streams, but cannot tell which records live, because a loss of
+                // records was not accepted yet. Try the next one.
                 continue;
             }
             // The log had no streams then, so no record was dead.
@@ -193,6 +197,7 @@ fn erasure_bounds(manifest: &Manifest, end_lsn: Lsn) -> (u64, Lsn) {
     (last_segment, lsn_min)
 }
 
+/// The result of a finished erasure, with the earliest LSN that `manifest` can be restored to.
 fn erased(manifest: &Manifest, checkpoint_lsn: Lsn) -> BackupErasure {
     let restorable = manifest.spans.iter().find_map(|span| manifest.restorable(span));
     BackupErasure::Erased {

@@ -152,7 +152,8 @@ impl Folders {
         Ok(0)
     }
 
-    /// Whether the recovery of this folder has given up records from just before this time.
+    /// Whether the recovery of this folder went back to before `time_ms`, and ran at or after it.
+    /// The records up to that time are then only in an earlier folder.
     #[must_use]
     pub fn has_undone(&self, number: usize, time_ms: Option<u64>) -> bool {
         let folder = number.checked_sub(1).and_then(|index| self.index.folders.get(index));
@@ -160,6 +161,8 @@ impl Folders {
         undone.zip(time_ms).is_some_and(|(undone, ms)| undone.start < ms && ms <= undone.end)
     }
 
+    /// Whether the backup in a folder has caught up: it has all records with which each log began
+    /// its lineage (FOLDERS-2).
     fn is_filled(&self, number: usize, folder: &Folder) -> Result<bool, StoreError> {
         let store = open_store(&self.url_of(number), self.retry_time)?;
         for (log, start) in &folder.logs {
@@ -253,12 +256,13 @@ pub fn url_of_lineage(
     Ok((folders.url_of(number), (0..number).map(|older| folders.name_of(older)).collect()))
 }
 
-/// Without the permission to list, S3 refuses a missing object.
+/// Whether the store refuses even a name that does not exist. S3 does that without the permission
+/// to list, so a refusal may only mean that the object is missing.
 fn refuses_any_name(store: &dyn Store) -> bool {
     store.head(NONEXISTENT_OBJECT).is_err_and(|error| !error.may_pass())
 }
 
-/// `URL` for `URL/recovered/0`.
+/// Strips `/recovered/0` from the end of a URL. `None` if it does not end with that.
 fn without_first_folder(url: &BackupUrl) -> Option<BackupUrl> {
     let first = format!("{RECOVERED}/0");
     match url {

@@ -76,6 +76,8 @@ impl Uploader {
         self.keeps_reserve.store(true, Ordering::Relaxed);
     }
 
+    /// Writes an object, after creating or growing the reserve if it needs one. Fails as on a full
+    /// disk if the object would not leave space for the reserve and the manifests.
     pub(super) fn upload(
         &self,
         store: &dyn Store,
@@ -105,13 +107,15 @@ impl Uploader {
         result
     }
 
+    /// Makes sure that a bucket has a reserve that is large enough for an object of this size.
     fn keep_bucket_reserve(
         &self,
         store: &dyn Store,
         name: &str,
         object_bytes: usize,
     ) -> Result<(), StoreError> {
-        // It doubles, because a bucket may keep each of its versions.
+        // The reserve grows by doubling, so that it is seldom rewritten: a bucket may keep each of
+        // its versions.
         let wanted_bytes = object_bytes.next_power_of_two().min(OBJECT_BYTES) + RESERVE_STEP_BYTES;
         let mut reserve = self.bucket_reserve.lock();
         let is_recent = reserve.seen_at.is_some_and(|at| at.elapsed() < RESERVE_CHECK_INTERVAL);
@@ -239,7 +243,8 @@ impl<'a> SpaceMaker<'a> {
         }
     }
 
-    /// Returns whether to repeat a write that began after this many `steps`.
+    /// Deletes something after a write has found no space, and returns whether to repeat the write.
+    /// `steps` is the value of `State::steps` when that write began.
     fn make_space(&self, name: &str, error: &StoreError, steps: u64) -> Result<bool, BackupError> {
         let mut state = self.state.lock();
         state.was_full = true;
@@ -296,6 +301,8 @@ impl<'a> SpaceMaker<'a> {
         }
     }
 
+    /// One attempt to write, without making space. An object of batches must leave space for the
+    /// manifests.
     fn put_once(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         if !name.starts_with(SEGMENTS) {
             return self.store.put(name, bytes.to_vec());
@@ -402,8 +409,9 @@ fn delete_leftovers(store: &dyn Store, uploads: RunningUploads) -> Result<bool, 
     Ok(has_deleted)
 }
 
-/// Whether no process can add this object to the manifest. A copier adds only what is newer than
-/// the backup, and a prune only what it has compacted by a checkpoint that the backup still has.
+/// Whether an unlisted object is obsolete, because no process can add it to the manifest any more.
+/// A copier adds only what is newer than the backup, and a prune only what it has compacted by a
+/// checkpoint that the backup still has.
 fn is_overtaken(manifest: &Manifest, name: &str) -> bool {
     let mut lsns = manifest.spans.iter().flat_map(|span| &span.checkpoints).map(|known| known.lsn);
     match name.split_once('/') {

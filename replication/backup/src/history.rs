@@ -141,8 +141,8 @@ impl<'a> LogBackup<'a> {
         Ok(earlier.last().map_or(Lsn::NONE, |object| object.end.lsn))
     }
 
-    /// Starts with the newest intact checkpoint before the target. A replay from there is short,
-    /// but does not see earlier deletions.
+    /// Returns the history in the newest intact checkpoint before the target, or else an empty one.
+    /// A replay from a checkpoint is short, but does not see earlier deletions.
     ///
     /// # Errors
     /// The store fails.
@@ -304,7 +304,7 @@ impl Replay<'_> {
         let Replayed { history, damaged, is_whole } = &mut self.replayed;
         match piece {
             Piece::Batch { header, bytes } => return self.add(header, bytes),
-            // Records that the backup never had cannot be meant by the time of the last one before.
+            // The replay has reached the target time, so the absent records count as later than it.
             Piece::Absent { .. } if history.time_ms().saturating_add(1) >= self.end_ms => {
                 return Ok(ControlFlow::Break(()));
             }
@@ -322,6 +322,8 @@ impl Replay<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
+    /// Applies a batch to the history, up to the end of the replay, and passes the checkpoints on
+    /// the way. Stops the replay at the first batch after the target time.
     fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Visited {
         let follows_end = self.replayed.history.time_ms().saturating_add(1) >= self.end_ms;
         let is_late = header.time_ms >= self.end_ms && !header.is_lost_range();
@@ -355,7 +357,8 @@ impl Replay<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Moves past checkpoints, and loads those that know more than the table.
+    /// Moves past the checkpoints up to `lsn`. While the replayed table is not exact, because
+    /// records were skipped, it loads them to correct the table.
     fn load_checkpoints_up_to(&mut self, lsn: Lsn) -> Result<(), RestoreError> {
         let history = &mut self.replayed.history;
         let lsn = lsn.min(history.end_lsn());
@@ -368,7 +371,8 @@ impl Replay<'_> {
     }
 }
 
-/// Returns false if the checkpoint is damaged. The records lead to the same table.
+/// Loads a checkpoint into `history`. Returns false if it is damaged. That is no error, because a
+/// replay of the records leads to the same table.
 fn load(
     store: &dyn Store,
     checkpoint: &Checkpoint,

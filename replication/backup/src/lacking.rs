@@ -41,7 +41,8 @@ pub fn lacking_records(
         Some(plan) if manifest.spans.iter().any(|span| span.start == plan.start) => {
             lacking_in_plan(store, &outline, &plan, end_lsn)
         }
-        // A plan starts later than its span only where the log itself did.
+        // No restore is possible, or it starts inside a span. In that case the log itself had
+        // dropped the earlier records, so the backup lacks none.
         _ => Ok(Vec::new()),
     }
 }
@@ -80,6 +81,7 @@ pub(super) fn dropped_by_cut(
     Ok(dropped)
 }
 
+/// The streams that have live records at `end_lsn` which precede the start of `plan`.
 fn lacking_in_plan(
     store: &dyn Store,
     outline: &Outline,

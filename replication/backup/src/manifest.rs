@@ -230,7 +230,7 @@ impl Checkpoint {
         })
     }
 
-    /// The uncompressed size of the object.
+    /// The uncompressed size of all parts.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|(bytes, _)| bytes).sum()
@@ -333,7 +333,8 @@ impl Manifest {
         }
     }
 
-    /// Whether this is the sparse manifest of an outline, and an abridged page may have the name.
+    /// Whether the name falls into a hole between two listed objects. Only the partial manifest of
+    /// an `Outline` has such holes, and the entries that it leaves out may include the name.
     pub(super) fn omits(&self, name: &str) -> bool {
         let Some((SEGMENTS, rest)) = name.split_once('/') else { return false };
         end_in(rest).is_some_and(|end| self.spans.iter().any(|span| span.omits(end)))

@@ -76,7 +76,8 @@ pub(super) fn load_listing(store: &dyn Store, salvages: bool) -> Result<Listing,
     complete(store, &stored)
 }
 
-/// Adds the objects that `stored` omits.
+/// Returns `stored` with the objects that it omits: those in a newer spare copy, and the unlisted
+/// ones that continue it. Also decides whether `stored` is outdated.
 pub(super) fn complete(store: &dyn Store, stored: &Outline) -> Result<Listing, BackupError> {
     let newer_copy = newer_spare_copy(store)?;
     let mut is_outdated = newer_copy.is_some();
@@ -118,15 +119,16 @@ fn newer_spare_copy(store: &dyn Store) -> Result<Option<Outline>, BackupError> {
     if_usable(salvage_pages(store, MANIFEST_COPY))
 }
 
-/// Grows with each copy that adds objects, and with each prune that removes or compacts some.
+/// A key that tells which of two heads is newer. It grows with each copy that adds objects, and
+/// with each prune that removes or compacts some.
 fn progress_of(head: &Head) -> impl Ord + use<> {
     let end = head.recent.end_place().map(disk_order);
     let start_lsn = head.recent.spans.first().map(|span| span.start_place().lsn);
     (end, start_lsn, head.last_horizon_lsn())
 }
 
-/// Whether `stored` was written after `last`, the newest object that it omits, by something else
-/// than a copier or a prune.
+/// Whether `stored` is an old manifest that someone has put back: it was written after `last`, the
+/// newest object that it omits, and not by a copier or a prune.
 fn was_put_back(store: &dyn Store, stored: &Manifest, last: &Object) -> Result<bool, BackupError> {
     let newest = stored.spans.last().and_then(|span| span.objects.last());
     // A copy sets `complete_ms` only at its end. Until then, it has further uploads in flight.
@@ -259,7 +261,8 @@ fn read_candidate(
     }))
 }
 
-/// Whether all batches of an object are intact, and it does not bypass `listed_end`.
+/// Whether all batches of an object are intact, and it continues the listed ones: it starts at or
+/// after `listed_end`, or one of its batches ends exactly there.
 fn is_intact_from(content: &[u8], start: LogPosition, listed_end: LogPosition) -> bool {
     let mut has_passed_end = disk_order(start) >= disk_order(listed_end);
     let mut cursor = ElementCursor::new(content, start);

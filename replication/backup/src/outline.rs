@@ -265,7 +265,8 @@ impl Outline {
         self.expand(store, |start, end| touches(&segments, start, end))
     }
 
-    /// Expands the pages from `lsn` back to where a log with that record can start.
+    /// Expands the pages from the one with `lsn` back to the nearest segment start at which a
+    /// restored log with that record can begin.
     pub(super) fn expand_start(&mut self, store: &dyn Store, lsn: Lsn) -> Result<(), BackupError> {
         while let Some(place) =
             self.sparse.spans.iter().find_map(|span| self.page_before(span, lsn))
@@ -275,7 +276,8 @@ impl Outline {
         Ok(())
     }
 
-    /// The start of the last abridged page between `lsn` and the start that the span shows for it.
+    /// The start of the next page that `expand_start` has to expand: the last abridged one between
+    /// `lsn` and the segment start that the known objects give for it. `None` if there is none.
     fn page_before(&self, span: &Span, lsn: Lsn) -> Option<LogPosition> {
         if !(span.start_place().lsn..=span.end_place().lsn).contains(&lsn) {
             return None;
@@ -286,7 +288,7 @@ impl Outline {
         (page.end().lsn >= first.start.lsn).then(|| page.start())
     }
 
-    /// Expands the pages that decide where the plan for `end_lsn` starts.
+    /// Expands the pages that decide where a restore up to `end_lsn` starts (see `Manifest::plan`).
     pub(super) fn expand_plan_start(
         &mut self,
         store: &dyn Store,

@@ -60,7 +60,8 @@ pub(super) struct Cut {
     pub(super) first_lsn: Option<Lsn>,
 }
 
-/// The ends of a span, with which the result of a cut is compared.
+/// The ends of a span, with which the result of a cut is compared. It is unrelated to the outline
+/// of a manifest, `crate::Outline`.
 #[derive(Clone, Copy)]
 struct Outline {
     start_lsn: Lsn,
@@ -81,7 +82,8 @@ impl Span {
         let object = &self.objects[index];
         // A log starts with the header of a segment.
         let begins_segment = object.end.segment > object.start.segment;
-        // In an outline, the previous object may be unknown.
+        // A manifest that is loaded only in part may lack the previous object, whose time is
+        // needed.
         if !begins_segment || self.objects[index - 1].end != object.start {
             return None;
         }

@@ -65,7 +65,8 @@ pub struct Pruned {
 pub struct LogPrune {
     /// The number of the log.
     pub log: u32,
-    /// The objects have their names in the whole backup. It has no manifest.
+    /// What was deleted and compacted. The names are relative to the top of the whole backup, and
+    /// `manifest` is `None`.
     pub pruned: Pruned,
     /// The manifest after these objects are removed.
     pub outline: Outline,
@@ -232,6 +233,8 @@ impl LogPrune {
     }
 }
 
+/// Prunes the backup of one log: plans the cut, which removes its oldest part, and checks the
+/// checkpoint if compaction is due. Unless this is a dry run, it then cuts and compacts.
 fn prune_log(
     store: &dyn Store,
     policy: Policy,
@@ -303,7 +306,8 @@ struct PlannedCut {
     is_old_enough: bool,
 }
 
-/// `None` if the backup has no checkpoint.
+/// Chooses the oldest checkpoint and record that `policy` keeps. `None` if the backup has no
+/// checkpoint.
 fn plan_cut(
     store: &dyn Store,
     outline: &Outline,
@@ -337,10 +341,12 @@ fn checked_round<'a>(
     round.map(|round| round.check(outline, observer)).transpose()
 }
 
-/// Whether to apply a cut whose checkpoint could not be checked (PRUNE-4). No later prune can make
-/// up for that check, so the cut has to free batches, or the object that is in the way.
+/// Whether to apply a cut although an unreadable object has prevented the check of its checkpoint
+/// (PRUNE-4). No later prune can make up for that check, so the cut is worth it only if it deletes
+/// batches, or the unreadable object itself.
 fn cuts_without_check(planned: &Edited, cut: &Cut, cause: &BackupError) -> bool {
-    // The earlier checkpoints are then the only way to the start of the kept period.
+    // If the cut's own checkpoint is damaged, a restore to the start of the kept period needs the
+    // earlier ones.
     if let BackupError::Damaged { name, .. } = cause
         && cut.checkpoint.names().any(|part| part == *name)
     {

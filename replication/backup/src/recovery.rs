@@ -33,8 +33,8 @@ pub enum Relation {
     AnotherLog,
 }
 
-/// Lets a directory that was just promoted give up these lineages too, so that their nodes stop
-/// when they meet it.
+/// Records in a directory that was just promoted that these lineages (earlier histories of the log)
+/// are abandoned too. A node that is still in one of them stops when it meets this node.
 ///
 /// # Errors
 /// The lineage file cannot be read or written.
@@ -46,7 +46,7 @@ pub fn give_up_lineages(directory: &Path, lineage_ids: &[u128]) -> io::Result<()
     lineage_file::save(directory, &lineages)
 }
 
-/// A log that is only read.
+/// A log in the directory of a surviving node, opened read-only to compare it with a backup.
 #[derive(Debug)]
 pub struct Survivor {
     reader: DirectoryReader,

@@ -205,7 +205,7 @@ impl Restored {
         Restored { complete_ms: Some(0), ..Restored::of(log, Lsn::FIRST) }
     }
 
-    /// What the backup tells of a log that `job` has built.
+    /// The report on a log that `job` has built, as far as the backup tells it.
     fn of_job(job: Job<'_>, selection: &SelectedLog, is_packed: bool) -> Restored {
         let omitted = selection.omitted.as_ref();
         let unlisted = omitted.map(|omitted| omitted.lsns.start..job.end_lsn);
@@ -316,7 +316,8 @@ fn log_id_in(directory: &Path) -> Result<u128, RestoreError> {
     Ok(DirectoryReader::open(directory).map_err(to_log_error)?.identity().log_id)
 }
 
-/// What the backup tells of a log that an earlier run has built. That run has reported nothing.
+/// Rebuilds from the backup the report on a log that an earlier run has built. That run was
+/// interrupted before it could return its own.
 fn recall(store: &dyn Store, options: RestoreOptions, log: u32) -> Result<Restored, RestoreError> {
     let selected = select_logs(store, options)?;
     let Some(selection) = selected.iter().find(|selection| selection.log == log) else {

@@ -122,6 +122,7 @@ impl<'a> Round<'a> {
         result.and_then(|reading| saved.map(|()| reading))
     }
 
+    /// Runs the listing, the read-back and the pass, as far as each is due.
     fn do_what_is_due(&mut self) -> Result<Reading, BackupError> {
         let now_ms = self.host.now_ms();
         let reads = self.state.interval_ms(self.settings).is_some();
@@ -318,6 +319,7 @@ impl<'a> Round<'a> {
         self.repair(entry, damage).map(|()| Checked::Done)
     }
 
+    /// Whether the state's list of damaged objects has this name, or may still get it.
     fn has_space_for(&self, name: &str) -> bool {
         self.state.damaged.len() < DAMAGED_MAX || self.state.damaged.contains_key(name)
     }
@@ -333,6 +335,7 @@ impl<'a> Round<'a> {
         self.state.damaged.insert(name.to_owned(), damage);
     }
 
+    /// Fails with `Busy` if the host wants the round to stop.
     fn proceed(&self) -> Result<(), BackupError> {
         if self.host.may_continue() { Ok(()) } else { Err(BackupError::Busy) }
     }
@@ -341,7 +344,7 @@ impl<'a> Round<'a> {
         if self.state == self.saved {
             return Ok(());
         }
-        // Nothing is created under a mount point without its disk.
+        // Without a manifest the backup disk may be unmounted, so write nothing there.
         if self.version.is_none() && self.store.head(MANIFEST)?.is_none() {
             return Err(BackupError::Gone);
         }
@@ -352,7 +355,8 @@ impl<'a> Round<'a> {
     }
 }
 
-/// The segment with which a restore to the end begins. Too low if `objects` are not all.
+/// The segment with which a restore to the end begins, given the `newest` checkpoint. If `objects`
+/// is only a part of the backup, the result may be too low.
 fn first_needed_segment(objects: &[Object], newest: Option<&Checkpoint>) -> u64 {
     let Some(newest) = newest else { return 0 };
     let first_lsn = newest.first_lsn.min(newest.lsn);

@@ -26,7 +26,8 @@ pub struct SourceState {
     pub log_id: u128,
     /// The lineage of the log.
     pub lineage_id: u128,
-    /// The cell of an embedder's log. `None` for the log of a server.
+    /// The cell (the metadata that a program stores with its embedded log). `None` for the log of a
+    /// server.
     pub cell: Option<Vec<u8>>,
     /// Where the log starts.
     pub start: SourceStart,
@@ -285,7 +286,8 @@ impl Source for DirectorySource {
         if matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. }) {
             return Err(SourceError::Damaged(verdict.clone()));
         }
-        // The range omits records that a failed sync has left unproven. A read at its end tells.
+        // After a failed sync, `range` omits the records that may not be durable. A read at its end
+        // then fails, so that the backup does not silently lack them.
         reader.records().iter(range.end..)?.next().transpose()?;
         let identity = reader.identity();
         // Without other voters, every record counts as committed.

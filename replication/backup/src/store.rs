@@ -134,7 +134,8 @@ impl StoreError {
         is_full_disk || self.reason.starts_with("No space left on device") || self.is_full_bucket()
     }
 
-    /// Unlike a disk, a bucket may stay full after a deletion.
+    /// Whether the store is a bucket without space. Unlike a disk, it may stay full after a
+    /// deletion.
     pub(super) fn is_full_bucket(&self) -> bool {
         self.reason.starts_with(FULL_BUCKET)
     }

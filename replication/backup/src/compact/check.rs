@@ -1,6 +1,9 @@
 //! Verifies the checkpoint that decides which records a compaction removes from a backup. It
 //! replays the records before the checkpoint, and compares the resulting table of streams with the
 //! one in the checkpoint.
+//!
+//! Compacted objects cannot be replayed. So the replay starts at or after their horizon, the LSN of
+//! the checkpoint by which they were compacted, and not before the last verified checkpoint.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
@@ -29,7 +32,8 @@ pub(super) fn check_checkpoint(
     let span = span.ok_or(BackupError::Busy)?;
     let objects = &span.objects[..span.objects.partition_point(|object| object.start.lsn < lsn)];
     let horizon_lsn = objects.iter().map(Object::horizon_lsn).max().unwrap_or(Lsn::NONE);
-    // The description of the last round has no checksum, so it counts only if the manifest agrees.
+    // `last_round` is stored without a checksum, so trust it only if the manifest lists its
+    // checkpoint.
     let mut candidates = span.checkpoints.iter().filter(|known| known.lsn <= checkpoint.lsn);
     let checked = candidates.find(|known| last_round.has_checked(known));
     let checked_lsn = checked.map_or(Lsn::NONE, |checked| Lsn::new(checked.lsn));

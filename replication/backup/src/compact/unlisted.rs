@@ -63,7 +63,7 @@ pub(crate) fn delete_late_uploads(
         return Ok(());
     }
     let head = read_head(store, MANIFEST)?;
-    // Without a checkpoint, no erasure has run on the backup.
+    // An erasure cleans only the settled part, so later uploads can stay.
     if !may_be_settled(&head.recent, &names) {
         return Ok(());
     }
@@ -125,6 +125,7 @@ impl Settled<'_> {
         Ok(Deleter::new(store, self.manifest).delete_all(&unneeded)?)
     }
 
+    /// Whether the object with this name lies in the settled part.
     fn contains(self, name: &str) -> bool {
         match name.split_once('/') {
             Some((CHECKPOINTS, rest)) => number_in(rest).is_some_and(|lsn| lsn < self.horizon_lsn),

@@ -27,7 +27,9 @@ impl Copier {
         Copier { checkpoint_interval: interval.min(CHECKPOINT_INTERVAL_MAX), ..self }
     }
 
-    /// The horizon of the newest objects, if the backup has no checkpoint to restore them with.
+    /// The greatest horizon in the last span of the backup, if no checkpoint has reached it yet, so
+    /// that the compacted objects cannot be restored. The horizon of an object is the LSN of the
+    /// checkpoint by which it was compacted.
     pub(super) fn uncovered_horizon(&mut self) -> Option<Lsn> {
         let horizon_lsn = self.head().last_horizon_lsn();
         let span = self.manifest().spans.last()?;
@@ -93,7 +95,8 @@ impl Copier {
             return Ok(());
         }
 
-        // Even an idle log gets here. Nothing is created under a mount point without its disk.
+        // If the manifest has vanished, the backup disk may be unmounted, and nothing must be
+        // written under its mount point. For an idle log, no earlier step has noticed that.
         if self.has_stored_manifest() && self.store.head(MANIFEST)?.is_none() {
             return Err(BackupError::Gone);
         }

@@ -86,7 +86,8 @@ impl Copier {
         if let Some((bytes, version)) = self.store.get(MANIFEST)? {
             let head = Head::decode(&bytes)?;
             self.head_bytes = bytes.len() as u64;
-            // A spare copy that has raced with a prune may list deleted pages.
+            // Make the next save refresh the spare copy: if it has raced with a prune, it may list
+            // deleted pages.
             self.manifest_copy_saved_at = None;
             let stored_removed_count = head.recent.removed.len();
             return Ok(CachedManifest { head, version: Some(version), stored_removed_count });
@@ -140,7 +141,8 @@ impl Copier {
 
         let Some(new_version) = new_version else { return Err(BackupError::Busy) };
         if version.is_none() {
-            // After an error, a bucket counts as that of an older version, which the status shows.
+            // An error is ignored. The scrub then treats a bucket like one from an older version,
+            // and by default only lists its objects. The status shows that.
             let _ = ScrubState::create(&*self.store);
             self.notes.push(
                 "there was no backup at this location, so a new backup was started".to_owned(),
@@ -168,7 +170,7 @@ impl Copier {
     }
 }
 
-/// Returns `head` with its finished entries in stored pages.
+/// Stores the older entries of `head` in pages, and returns the smaller head that results.
 fn shrunk(store: &dyn Store, cache: &mut PageCache, head: &Head) -> Result<Head, BackupError> {
     let mut smaller = head.clone();
     PageWriter::new(store, cache).shrink(&mut smaller, now_ms())?;

@@ -31,7 +31,7 @@ const CLOCK_SKEW_MS_MAX: u64 = 300_000;
 /// and when it stops.
 const LATE_CHANGES_MAX: u32 = 2;
 
-/// What a server knows of the other nodes of its cluster.
+/// What a server knows of the other nodes of its cluster. A writer id names a server in a lease.
 #[derive(Debug)]
 pub struct PeerWriters {
     /// The writer ids of the nodes that have connected to this process.
@@ -51,6 +51,7 @@ pub(super) struct Leaseholder {
     watched: Option<Watched>,
 }
 
+/// A foreign lease whose expiry this server waits for.
 #[derive(Debug)]
 struct Watched {
     lease: Lease,
@@ -107,8 +108,8 @@ impl Leaseholder {
         watched.is_some_and(|watched| !watched.is_clone && watched.changes <= LATE_CHANGES_MAX)
     }
 
-    /// Ends the wait of a node that no longer leads. Other nodes replace the lease meanwhile, so
-    /// the next one that it sees would be no sign of life.
+    /// Forgets the watched lease when this node no longer leads, unless it is a clone's. Other
+    /// leaders replace the lease meanwhile, so a later change would not prove that its writer runs.
     pub(super) fn stop_waiting(&mut self) {
         self.watched.take_if(|watched| !watched.is_clone);
     }
@@ -123,6 +124,7 @@ impl Leaseholder {
         *lease = Some(Lease { writer: self.writer.clone(), renewed_ms: now_ms, duration_ms });
     }
 
+    /// Whether another node of this cluster holds the lease.
     fn is_of_peer(&self, lease: Option<&Lease>) -> bool {
         lease.is_some_and(|lease| self.peers.ids.contains(&lease.writer))
     }
@@ -201,6 +203,7 @@ impl Copier {
         Err(BackupError::AnotherWriter)
     }
 
+    /// Whether the manifest must be saved because its lease has the wrong writer or duration.
     pub(super) fn is_lease_outdated(&mut self) -> bool {
         let stored = self.head().lease.clone();
         self.leaseholder.as_ref().is_some_and(|holder| holder.is_outdated(stored.as_ref()))

@@ -1,6 +1,7 @@
-//! Finds the logs that a server had, and of which its backup has no manifest.
+//! Finds the logs that are missing from a server's backup: the server had them, but the backup has
+//! no manifest for them.
 //!
-//! Only the list of logs in the table of streams tells of them.
+//! Their only trace is the server's list of logs, which is stored in the table of streams.
 //!
 //! Bounds: the newest checkpoint of log 1, the objects after it, and one table of streams.
 
@@ -30,7 +31,8 @@ impl LogBackup<'_> {
     /// top of the backup.
     #[must_use]
     pub fn absent_in<'l>(&self, list: &'l LogList, present: &[u32]) -> Vec<&'l LogEntry> {
-        // Every log has a copy of the list, but only log 1 has the others below it.
+        // The list omits log 1. So if it names this log, this is the backup of another single log,
+        // which is not meant to contain the others.
         if list.logs.iter().any(|entry| entry.log_id == self.manifest().log_id) {
             return Vec::new();
         }

@@ -55,7 +55,8 @@ pub(crate) struct SpanPages {
     pub(crate) objects: Vec<PageId>,
     pub(crate) checkpoints: Vec<PageId>,
     pub(crate) epochs: Vec<PageId>,
-    /// The greatest horizon of the objects.
+    /// The greatest horizon of the objects in the pages; 0 if none is compacted. A horizon is the
+    /// LSN of the checkpoint by which an object was compacted.
     pub(crate) horizon_lsn: u64,
     /// A lower bound for the size of the objects after the newest checkpoint.
     pub(crate) bytes_after_checkpoint: u64,

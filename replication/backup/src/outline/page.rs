@@ -15,6 +15,7 @@ use crate::manifest::{CONTRADICTION, Object, PageId, first_object_in, objects_in
 use crate::pages::read_page;
 use crate::store::Store;
 
+/// The summary of a page.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     pub(crate) id: PageId,
@@ -60,7 +61,7 @@ impl Page {
         Some(page)
     }
 
-    /// `None` if the first object cannot begin at `start`.
+    /// A copy whose first object begins at `start`. `None` if that object cannot begin there.
     pub(crate) fn starting_at(&self, start: LogPosition) -> Option<Page> {
         let mut page = self.clone();
         page.landmarks[0].start = start;

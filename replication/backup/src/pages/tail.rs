@@ -122,7 +122,7 @@ impl PageCache {
         }
         let first = self.search_page(store, recent, ids, extent.cursor)?;
         let mut start = (first == 0).then(|| recent.start_place());
-        // Only the listing has no end, and reads many pages.
+        // Only the scrub's listing reads to the end. It needs many pages, so it reads ahead.
         let width = if extent.end == Cursor::END { store.requests_max().max(1) } else { 1 };
         for ids in ids[first..].chunks(width) {
             self.prefetch(store, ids);

@@ -95,6 +95,8 @@ impl<'a> PageWriter<'a> {
         Ok(())
     }
 
+    /// Moves the finished objects of a span into pages, and all but its newest checkpoint and
+    /// epoch.
     fn shrink_span(&mut self, span: &mut Span, pages: &mut SpanPages) -> Result<(), BackupError> {
         let count = count_finished_objects(&span.objects);
         if self.append(&mut pages.objects, object_lines(&span.objects[..count]))? {
@@ -193,7 +195,7 @@ impl<'a> PageWriter<'a> {
     }
 }
 
-/// Updates what the head tells of its pages, which have got these objects of `span`.
+/// Updates the totals in `pages` for these objects of `span`, which have moved into pages.
 fn note_objects(pages: &mut SpanPages, span: &Span, objects: &[Object]) {
     let checkpoint_lsn = span.checkpoints.last().map_or(0, |newest| newest.lsn);
     for object in objects {

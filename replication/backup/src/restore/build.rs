@@ -4,6 +4,9 @@
 //! `plan` selects the objects to read. *Salvaging* marks the records of damaged batches as lost
 //! instead of failing.
 //!
+//! A piece is a part of an object that is either intact or lost. The horizon of compacted batches
+//! is the LSN of the checkpoint that decided which of their records were dead.
+//!
 //! Bounds: the objects of `read_ahead` and one more in memory, and the buffers of a log. While it
 //! packs, three plain segments and one new file on disk.
 //! Threads: objects are read, checked and compacted ahead of the writes. One thread packs a segment
@@ -177,6 +180,7 @@ impl<'a> Builder<'a> {
         )))
     }
 
+    /// Installs a checkpoint as if a leader had sent it.
     fn install_checkpoint(
         &self,
         replica: &Replica,
@@ -222,7 +226,7 @@ impl<'a> Builder<'a> {
         replica: &Replica,
         checkpoint: &Checkpoint,
     ) -> Result<(), RestoreError> {
-        // The log would report an error of the backup as one of its own.
+        // Keep an error of reading the backup apart, or the log would report it as its own.
         let mut written = Ok(());
         let saved = replica.log().checkpoint(Lsn::new(checkpoint.lsn), |out| {
             written = self.write_checkpoint(checkpoint, out);
@@ -339,7 +343,8 @@ impl<'a> Builder<'a> {
         replica.append_lost(piece.end, segment_bytes).map_err(to_log_error)
     }
 
-    /// The LSN from which the log has a usable state.
+    /// The LSN that the log must reach to be usable: that of the checkpoint which replaces its
+    /// compacted or trimmed records. 0 if it needs none.
     fn least_end_lsn(&self, replica: &Replica) -> Lsn {
         let oldest = self.plan.checkpoints.first().filter(|_| self.plan.start.is_some());
         replica.horizon_lsn().max(oldest.map_or(Lsn::NONE, |oldest| Lsn::new(oldest.lsn)))
@@ -395,7 +400,8 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// A replica accepts batches only up to the epoch that it has promised.
+/// Makes the replica promise `epoch` to a made-up leader, because it accepts batches only up to the
+/// epoch that it has promised.
 fn promise(replica: &Replica, epoch: Epoch) -> Result<(), RestoreError> {
     let incarnation = replica.identity().incarnation;
     let leader = LeaderId { node: 1, incarnation, nonce: random()? };

@@ -64,7 +64,8 @@ pub fn backup_extents(
             lineage_id: manifest.lineage_id,
             first_lsn: start_place.lsn,
             end_lsn,
-            // A plan starts later than its span only where the log itself did.
+            // If the restore starts inside a span (a gapless part of the backup), the log itself
+            // had dropped the earlier records.
             is_cut: start.is_some() && manifest.spans.iter().any(|span| span.start == start),
             complete_ms: manifest.complete_ms,
             refused_listing: refusal.as_ref().map(ToString::to_string),

@@ -21,8 +21,8 @@ use crate::store::Store;
 pub(super) struct Job<'a> {
     pub(super) log: u32,
     pub(super) store: LogStore<&'a dyn Store>,
-    /// Has a plan for `end_lsn`, but may lack other objects. It lacks the checkpoints that the
-    /// restore passes over.
+    /// The manifest, with all objects that a restore up to `end_lsn` reads. It may lack other
+    /// objects, and lacks the damaged checkpoints that the restore passes over.
     pub(super) manifest: Manifest,
     /// The log ends before this record.
     pub(super) end_lsn: Lsn,
@@ -53,7 +53,8 @@ pub(super) struct Compaction {
 }
 
 impl<'a> Job<'a> {
-    /// Fails if the backup cannot restore a log that ends before `end_lsn`. `backup` has all logs.
+    /// Plans the restore of log number `log` up to `end_lsn`, or fails if the backup cannot provide
+    /// that. `backup` is the store of the whole backup, not that of this log.
     pub(super) fn new(
         backup: &'a dyn Store,
         log: u32,
@@ -100,8 +101,9 @@ impl<'a> Job<'a> {
         Ok(is_still_listed(&self.store, self.salvages, name)? == Some(false))
     }
 
-    /// Plans with the newest intact checkpoint. The records after an older one lead to the same
-    /// state, if the backup has them all.
+    /// Removes damaged checkpoints from the manifest, newest first, until the plan has an intact
+    /// one or needs none. The records after an older checkpoint lead to the same state, if the
+    /// backup has them all. If none is left, only a job that salvages goes on.
     fn pass_over_damaged_checkpoints(&mut self) -> Result<(), RestoreError> {
         let mut manifest = self.manifest.clone();
         let mut first_error = None;

@@ -48,7 +48,8 @@ fn salvage(job: &Job<'_>, object: &Object) -> Result<Vec<Piece>, BackupError> {
     for (batch, place) in intact_batches(&content, object, job.manifest.log_id) {
         let start = position_before(&batch, at);
         let Ok(end) = end_position(&content[place.clone()], start) else { continue };
-        // The mark of a loss takes the place of a batch, after the header of the segment.
+        // Lost records are marked by a batch of their own. That needs a gap before this batch, and
+        // cannot overwrite the header of the segment.
         let has_space_for_mark =
             disk_order(start) > disk_order(at) && start.offset > u64::from(job.config.block_bytes);
         let is_inside = disk_order(end) < disk_order(object.end) || end.link == object.end.link;
@@ -70,7 +71,8 @@ fn salvage(job: &Job<'_>, object: &Object) -> Result<Vec<Piece>, BackupError> {
     Ok(pieces)
 }
 
-/// The position that a batch continues. A batch does not tell its epoch, so that is from `earlier`.
+/// The position just before a batch. The batch does not store the epoch of its predecessor, so that
+/// is taken from `earlier`.
 fn position_before(batch: &BatchHeader, earlier: LogPosition) -> LogPosition {
     LogPosition {
         segment: batch.segment,

@@ -165,8 +165,9 @@ fn first_usable_batch_since(
     }
 }
 
-/// Fails if records that are dated at or after this time may have arrived before it: by the notes
-/// of the copier, or by the present clock.
+/// Fails if a restore to `time_ms` is ambiguous because a clock was ahead: records with a timestamp
+/// at or after that time may have arrived before it. The evidence is the periods that the copier
+/// has noted in the manifest, and timestamps that are still in the future.
 pub(crate) fn check_time(
     store: &dyn Store,
     log: u32,

@@ -41,7 +41,8 @@ impl Survey {
     /// Takes the next piece of a log that ends before `end_lsn`.
     pub(super) fn add(&mut self, piece: &Piece, end_lsn: Lsn) -> Result<(), Fault> {
         let Some(content) = &piece.content else {
-            // The log may end early, and get another checkpoint.
+            // After a lost piece, the log may end early and get another checkpoint. Forget all
+            // facts, so that they are read from the finished log.
             *self = Survey::default();
             return Ok(());
         };
@@ -89,7 +90,8 @@ impl Survey {
     }
 }
 
-/// Damaged streams are reported when they are used. But after a failed read, the answer is unknown.
+/// Returns the default if the streams are damaged, which is reported when they are used. Fails if
+/// the log cannot be opened or read, because the answer is then unknown.
 fn default_if_damaged<T: Default>(response: Result<T, StreamError>) -> Result<T, RestoreError> {
     match response {
         Err(error @ (StreamError::Open(_) | StreamError::Read(ReadError::Io(_)))) => {

@@ -41,7 +41,8 @@ impl Round<'_> {
             return Ok(());
         }
         if let Some(content) = content {
-            // No listing finds a placeholder that an interrupted repair has left.
+            // Save the damage first. An interrupted repair can leave a placeholder, which a listing
+            // would take for the object.
             let known = self.state.damaged.insert(name.clone(), damage.clone());
             self.save()?;
             let outcome = self.rewrite(entry, content);
@@ -87,7 +88,8 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Returns whether the object is intact afterwards.
+    /// Overwrites a damaged object with `content`, if the manifest still lists it. Returns whether
+    /// the object is intact afterwards.
     fn rewrite(&mut self, entry: &Entry<'_>, content: Vec<u8>) -> Result<bool, BackupError> {
         let name = &entry.stored.name;
         assert_restores_object(&entry.stored, &content);
@@ -101,7 +103,8 @@ impl Round<'_> {
         Ok(matches!(fetch_object(self.store, &entry.stored)?, Fetched::Intact(_)))
     }
 
-    /// `None` if another process has just written the object.
+    /// The version of an object, for a compare-and-swap. If the object is missing, writes a
+    /// placeholder and returns its version; `None` if another process has written the object first.
     fn version_to_replace(&self, name: &str) -> Result<Option<Version>, StoreError> {
         if let Some((_, version)) = self.store.get(name)? {
             return Ok(Some(version));
@@ -151,7 +154,8 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Returns `false` if the manifest needs the page, and both copies are damaged.
+    /// Repairs a damaged copy of a page from the other one. Returns `false` if the manifest needs
+    /// the page, and both copies are damaged.
     fn check_page(&self, id: PageId) -> Result<bool, BackupError> {
         let is_listed = || {
             let head = read_head(self.store, MANIFEST)?;

@@ -85,7 +85,8 @@ pub(super) struct Unnamed {
     end_segment: u64,
     /// None of them belongs to a checkpoint at or after this LSN.
     end_checkpoint_lsn: u64,
-    /// Whether one of them exists, so that a listing does not find its damage again.
+    /// Whether one of them is damaged and not just missing. Only a read finds that again, not a
+    /// listing.
     needs_reading: bool,
 }
 
@@ -208,8 +209,9 @@ impl ScrubState {
         self.cold_pages == 0 && !self.unnamed_damage().needs_reading
     }
 
-    /// Whether the log can be restored to each point from [`Findings::first`] on. A restore passes
-    /// over a damaged checkpoint, so only the one at that point matters.
+    /// Whether the known damage is harmless: the log can still be restored to each point from
+    /// [`Findings::first`] on. A restore passes over a damaged checkpoint, so only the one at that
+    /// point matters.
     pub fn spares_all_points(&self, findings: &Findings) -> bool {
         let is_passed_over = |name: &str| match (folder_and_number_in(name), findings.first) {
             (Some((CHECKPOINTS, lsn)), Some(first)) => lsn != first.lsn,
@@ -261,13 +263,14 @@ impl ScrubState {
     }
 }
 
-/// The number is that of a segment, or the LSN of a checkpoint.
+/// Splits the name of an object into its folder and its segment number or checkpoint LSN.
 fn folder_and_number_in(name: &str) -> Option<(&str, u64)> {
     let (folder, rest) = name.split_once('/')?;
     Some((folder, number_in(rest)?))
 }
 
-/// A time far in the future is from a wrong clock, and must not stop the scrub until then.
+/// Whether `since_ms` is unset, or at least `interval_ms` away from now. A time that far in the
+/// future counts too: it is from a wrong clock, and must not stop the scrub until then.
 fn has_passed(interval_ms: u64, since_ms: Option<u64>, now_ms: u64) -> bool {
     since_ms.is_none_or(|since_ms| now_ms.abs_diff(since_ms) >= interval_ms)
 }
