@@ -50,8 +50,8 @@ impl NodeStreams {
         Ok(found.unwrap_or_default())
     }
 
-    /// False if this node's replica of log 1 has no transactional id. A description of a stream
-    /// brings that replica up to date.
+    /// False if log 1 has no transactional id. Checks only the local replica, which may lag;
+    /// describe a stream first to refresh it.
     #[must_use]
     pub fn may_have_transactions(&self) -> bool {
         let Ok(node) = self.first_log().node() else { return true };

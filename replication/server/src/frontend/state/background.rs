@@ -1,6 +1,6 @@
-//! The task of a replicated state. It applies new records, so that a read has little to catch up
-//! with, takes the checkpoints while this node leads log 1 or the leader does not take them, and
-//! reports each round to the status of the node.
+//! The background task of a `ReplicatedState`. Each round applies new records, so that a read has
+//! little to catch up with, takes a checkpoint if one is due, and reports to the status of the
+//! node. The leader of log 1 takes the checkpoints; a follower steps in if the leader does not.
 //!
 //! Bounds: a checkpoint is due only when the records after the last checkpoint, each with one block
 //! of padding, are at least as large as that checkpoint. So while the state does not grow, each
@@ -25,10 +25,10 @@ use crate::frontend::StreamWatch;
 /// The pause after a failed round doubles between these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The longest wait for records. A new leader then takes the checkpoint that its predecessor owed.
+/// The longest wait for records. It makes a new leader notice a due checkpoint without any append.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The next checkpoint waits for this multiple of the time that the last one took. A node that
-/// restores a checkpoint needs the records after it, which the next checkpoint trims.
+/// The spacing is the pause between two checkpoints: this multiple of the time that the last one
+/// took. It gives other nodes time to restore that checkpoint before the next one replaces it.
 const SPACING_FACTOR: u32 = 9;
 /// Limits the growth of the log after a checkpoint that has stalled.
 const SPACING_MAX: Duration = Duration::from_secs(60);
@@ -42,8 +42,10 @@ pub(super) struct Background<S> {
     checkpoint_bytes: u64,
     /// No checkpoint begins before this time.
     next_checkpoint_at: Instant,
+    /// Whether the state machine has failed to save its state at the last attempt.
     has_save_failed: bool,
     takeover: Takeover,
+    /// Wakes this task when the stream changes.
     watch: Option<StreamWatch>,
 }
 
@@ -132,7 +134,7 @@ impl<S: StateMachine + 'static> Background<S> {
         Ok(())
     }
 
-    /// Zero if this node is to take a checkpoint now.
+    /// How long to wait before checking again. Zero if this node is to take a checkpoint now.
     async fn time_until_checkpoint(
         &mut self,
         records: &StreamInfo,
@@ -177,11 +179,14 @@ impl<S: StateMachine + 'static> Background<S> {
         count > 0 && bytes >= self.checkpoint_every_bytes.max(self.checkpoint_bytes)
     }
 
+    /// Saves the state, writes it as a checkpoint, and calls `tidy`, which trims the records to the
+    /// newest complete checkpoint and deletes all others. `records` describes the state's stream.
     async fn checkpoint(&mut self, records: &StreamInfo) -> Result<(), ClientError> {
         let local = Arc::clone(&self.local);
         let checkpoints = Checkpoints::of(&local.streams, records);
         if self.has_save_failed {
-            // The tidy would delete the checkpoint that another node is writing in its place.
+            // Fail before `tidy` if saving still fails. It would delete the incomplete checkpoint
+            // that another node is writing instead of this one.
             local.save().await?;
         }
         // Another node may have left a checkpoint, complete or not.
@@ -197,7 +202,7 @@ impl<S: StateMachine + 'static> Background<S> {
         self.has_save_failed = saved.is_err();
         let checkpoint = saved?;
         if !has_led && local.describe().await?.sequences.start > tidied_records.sequences.start {
-            // The leader was only slow.
+            // The records were trimmed meanwhile, so another node has taken the checkpoint.
             return Ok(());
         }
         let written = checkpoints.write(&checkpoint).await;

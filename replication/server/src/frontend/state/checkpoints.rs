@@ -24,7 +24,8 @@ use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo, StreamSett
 
 use crate::frontend::{NodeStreams, ReadCursor};
 
-/// The longest record of a checkpoint. Other appends wait behind one such record at most.
+/// A checkpoint is stored as a series of records, its parts, of at most this length. Other appends
+/// wait behind one part at most.
 const PART_BYTES_MAX: usize = 256 << 10;
 /// One call of [`Checkpoints::tidy`] handles this many checkpoints. There are seldom more than two.
 const LISTED_MAX: usize = 100;
@@ -46,7 +47,7 @@ struct Stored {
 pub(super) struct Survey {
     /// The length of the newest complete checkpoint, or 0 if there is none.
     pub(super) complete_bytes: u64,
-    /// The parts of all incomplete checkpoints. It changes while a node writes one.
+    /// The number of parts in all incomplete checkpoints. It changes while a node writes one.
     pub(super) incomplete_parts: u64,
 }
 
@@ -54,7 +55,8 @@ pub(super) struct Survey {
 pub(super) struct Checkpoints<'a> {
     streams: &'a NodeStreams,
     records: &'a StreamInfo,
-    /// It contains the id of the records, because another stream may have had their name before.
+    /// The start of the names of the checkpoints. It contains the id of the stream `records`,
+    /// because another stream may have had the same name before.
     prefix: String,
 }
 

@@ -28,6 +28,7 @@ struct Stall {
     since: Instant,
     /// The offset at which the records begin. A checkpoint raises it.
     first_sequence: u64,
+    /// How many records (parts) the incomplete checkpoints had when they were last counted.
     incomplete_parts: u64,
 }
 
@@ -37,12 +38,13 @@ impl Takeover {
         Takeover { wait_min: WAIT_MIN + WAIT_PER_RANK * rank, spacing_max, stall: None }
     }
 
-    /// No checkpoint is due, or this node has just tried to take it.
+    /// Ends the wait, because no checkpoint is due, or this node now tries to take it.
     pub(super) fn reset(&mut self) {
         self.stall = None;
     }
 
-    /// A checkpoint is due for the records from `first_sequence` on.
+    /// Call this while a checkpoint is due. Starts the wait, or restarts it if the stream's first
+    /// offset has changed, which shows that another node has taken a checkpoint.
     pub(super) fn handle_due(&mut self, first_sequence: u64, now: Instant) {
         if self.stall.as_ref().is_none_or(|stall| stall.first_sequence != first_sequence) {
             self.stall = Some(Stall { since: now, first_sequence, incomplete_parts: 0 });

@@ -1,5 +1,5 @@
-//! The issued tokens that this node has read a moment ago, so that most requests need no round trip
-//! to the leader.
+//! Caches the issued tokens (see `issued`) that this node has read from log 1 a moment ago, so that
+//! most requests need no round trip to the leader.
 //!
 //! Bounds: at most [`TOKENS_MAX`] tokens, each of at most 4 KiB. Secrets that are not in the cache,
 //! which anybody can send, cause at most [`NEW_LOOKUPS_MAX`] concurrent reads.

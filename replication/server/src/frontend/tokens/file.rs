@@ -11,8 +11,9 @@ use serde_json::json;
 
 use super::{Expiry, Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
 
-/// A fingerprint covers only this many digits of each hash, so that it cannot confirm the guess of
-/// a secret that a person has chosen. It misses one in 65,536 changes of nothing but a secret.
+/// `TokenFile::fingerprint` covers only this many digits of each hash, so that it cannot confirm
+/// the guess of a secret that a person has chosen. If only a secret changes, the fingerprint stays
+/// the same in one of 65,536 cases.
 const COVERED_HASH_DIGITS: usize = 4;
 const FINGERPRINT_DIGITS: usize = 16;
 
@@ -142,6 +143,8 @@ impl TokenFile {
     }
 }
 
+/// What one token contributes to the fingerprint: its fields, in a form that does not depend on how
+/// the file spells or orders them.
 fn canonical_text(token: &Token) -> String {
     let prefixes = [&token.read, &token.append, &token.manage]
         .map(|prefixes| prefixes.iter().collect::<BTreeSet<_>>());

@@ -1,4 +1,7 @@
-//! An issued token: what is stored about it, and the form of its secret.
+//! Defines issued tokens: the request for one, what is stored about it, and the form of its secret.
+//!
+//! An issued token is a short-lived token that a client creates with a token of the token file. Its
+//! scope says what it allows. A basin is the part of a stream's name before the first `/`.
 
 use std::time::Duration;
 
