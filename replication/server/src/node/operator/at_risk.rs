@@ -14,8 +14,8 @@ pub(super) struct AtRisk {
 }
 
 impl AtRisk {
-    /// `None` if the node does not lead. `second_copy` is set if it is the only voter of a cluster
-    /// that should have more.
+    /// `None` if the node does not lead. `second_copy` says how much of the log another replica
+    /// has. It is set only if this leader is the only voter of a cluster that should have more.
     pub(super) fn of(status: &Status, second_copy: Option<SecondCopy>) -> Option<AtRisk> {
         if !status.is_leader() {
             return None;

@@ -1,9 +1,12 @@
 //! [`ServerBackup`]: copies the log to a backup continuously.
 //!
-//! Only the leader writes to the backup. The other nodes read the manifest, so that each node knows
-//! how old the backup is, and which records the backup still needs. A new leader continues where
-//! the last one stopped. `pruning` and `erasing` remove old objects meanwhile, and
-//! `verifying` repairs damaged ones, one at a time.
+//! Only the leader writes to the backup's store, which is a directory or a bucket. The other nodes
+//! read the manifest, so that each node knows how old the backup is, and which records the backup
+//! still needs. A new leader continues where the last one stopped. `pruning` and `erasing` remove
+//! old objects meanwhile, and `verifying` repairs damaged ones, one at a time.
+//!
+//! The manifest has a lease that names its writer. The lease keeps out a clone, which is a server
+//! that runs on a copy of a node's disk.
 //!
 //! In each step, a node either copies the new records or reads the manifest. `stalls` notices a
 //! step that hangs, and `stopping` adds a last step to a shutdown. `watching` probes the backup
@@ -101,9 +104,9 @@ struct BackupState {
     manifest_bytes: u64,
     /// When this server began to back up.
     started_ms: u64,
-    /// Until when the backup was complete when this server first read it.
+    /// The time up to which the backup had all records when this server first read it.
     found_complete_ms: Option<u64>,
-    /// The same, as this node knew it before its start.
+    /// The same time, from the note that this node stored before its restart; see `watching`.
     noted_complete_ms: Option<u64>,
     /// Whether there is or was a backup at this address.
     is_expected: bool,
@@ -121,7 +124,8 @@ struct BackupState {
     /// The results of verification. `None` until this node has read them.
     scrub: Option<ScrubState>,
     stalls: Stalls,
-    /// Those of log 1 serve all logs. `None` until the first copier is opened.
+    /// Limits the concurrent uploads. All logs use the slots of log 1. `None` until the first
+    /// copier is opened.
     upload_slots: Option<UploadSlots>,
     /// Whether a shutdown keeps the log readable for a last copy.
     is_stop_planned: bool,
@@ -190,11 +194,12 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     Ok(())
 }
 
+/// The state of the thread that runs the steps, and starts prunes, erasures and verification.
 struct BackupThread {
     url: BackupUrl,
-    /// The same as `url`, or the folder of a recovered lineage below it.
+    /// Where the backup is: at `url`, or in a folder below it if the cluster has been recovered.
     folder: BackupUrl,
-    /// The backups from before a recovery that the directory does not remember yet.
+    /// The backups from before a recovery that are not yet in this node's file of known backups.
     older_backups: Vec<BackupUrl>,
     interval: Duration,
     log_number: u32,
@@ -289,7 +294,8 @@ impl BackupThread {
         }
     }
 
-    /// Whether a step has ended without a copy for a reason that is no fault.
+    /// Whether a step has failed only because it must wait: for the backup to be created, for the
+    /// confirmation that this node still leads, or for another writer's lease to expire.
     fn is_waiting(&self, result: &Result<Copied, BackupError>) -> bool {
         match result {
             // A follower may start before the first copy.
@@ -356,7 +362,8 @@ impl BackupThread {
         let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
         self.source.required_log()?.backup.state.lock().is_expected = expects_backup;
         let result = self.copy_or_look(input, expects_backup);
-        // The list of folders may have been on a disk that was not mounted.
+        // If the backup now turns out to be in another folder, reopen the copier in the next step.
+        // The store's list of folders may have been on a disk that was not mounted.
         if matches!(result, Err(BackupError::Gone | BackupError::AnotherLineage))
             && self.find_folder(expects_backup).is_ok_and(|(folder, _)| folder != self.folder)
         {
@@ -368,7 +375,8 @@ impl BackupThread {
         if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
             log.backup.remember(&address);
         }
-        // Each node remembers them, so that an erasure reports them whichever disk is replaced.
+        // Record the older backups in the log's directory, and keep those for which that fails.
+        // Each node does so, so that an erasure reports them whichever disk is replaced.
         self.older_backups.retain(|url| {
             !has_log(&directory) || BackupPlace::before_recovery(url).note_in(&directory).is_err()
         });
@@ -385,8 +393,9 @@ impl BackupThread {
         result
     }
 
-    /// With `expects_backup`, the backup exists or once existed. A missing one is then an error,
-    /// and no new one is created.
+    /// On the leader, copies the new records. On other nodes, only reads the manifest. With
+    /// `expects_backup`, the backup exists or once existed. A missing one is then an error, and no
+    /// new one is created.
     fn copy_or_look(
         &mut self,
         input: StepInput,
@@ -425,6 +434,7 @@ impl BackupThread {
         }
     }
 
+    /// The folder of this cluster's backup, and those of its backups from before a recovery.
     fn find_folder(
         &self,
         expects_backup: bool,
@@ -476,6 +486,7 @@ fn record_progress(log: &Weak<Log>, job: Job) {
     }
 }
 
+/// The ids under which the other nodes hold the lease, and whether all nodes are connected.
 fn peer_writers(log: &Log) -> PeerWriters {
     let is_complete = log.all_nodes_are_connected();
     PeerWriters { ids: log.context.peers.backup_writers(), is_complete }
@@ -521,6 +532,7 @@ impl ServerBackup {
         self.state.lock().upload_slots.get_or_insert_with(|| UploadSlots::new(UPLOADS_MAX)).clone()
     }
 
+    /// Whether `writer`, the holder of a lease, is this node or one of its peers.
     fn is_writer_of_cluster(&self, writer: &str) -> bool {
         let is_own = self.state.lock().writer == writer;
         is_own || self.context.peers.backup_writers().iter().any(|id| id == writer)

@@ -29,7 +29,9 @@ impl<'a> Compaction<'a> {
         Compaction { log, end_lsn }
     }
 
-    /// On the leader: turns compaction on, and applies the limits of streams that are due.
+    /// On the leader: turns compaction on, and applies the limits of streams that are due. While
+    /// compaction is off, changes nothing until the backup has reached `backup_lsn`, which by
+    /// default is the start of the newest segment.
     pub(crate) async fn start(
         log: &Arc<Log>,
         backup_lsn: Option<Lsn>,
@@ -41,7 +43,8 @@ impl<'a> Compaction<'a> {
             return Err(failure(Outcome::Final, Reason::Invalid, text.to_owned()));
         }
         if !log.compaction_status().is_on {
-            // Once compaction is on, a full disk does not wait for the backup.
+            // Let the backup catch up first: once compaction is on, a node with a full disk removes
+            // records without waiting for the backup.
             let backup_lsn = backup_lsn.unwrap_or_else(|| log.replica().newest_segment_lsn());
             let copied_lsn = log.backup.copied_lsn().unwrap_or(Lsn::MAX);
             if copied_lsn.max(Lsn::FIRST) < backup_lsn {
@@ -114,7 +117,7 @@ impl<'a> Compaction<'a> {
             streams.request_compaction(end_lsn);
         }
         let status = log.compaction_status();
-        // Also on a leader that has finished: other nodes may wait for its copy.
+        // Hurry the backup even if this node has finished: other nodes may wait for it.
         let backup_lags = log.backup.copied_lsn().is_some_and(|lsn| lsn < end_lsn);
         if backup_lags || status.waits_for == Some(CompactionWait::Backup) {
             log.backup.request_step();
@@ -128,7 +131,8 @@ impl<'a> Compaction<'a> {
             ..NodeCompaction::default()
         };
         let is_behind = !status.is_on || log.committed_lsn() < end_lsn;
-        // A full follower compacts before it can catch up.
+        // A follower with a full disk compacts before it can catch up. So report catching up only
+        // if it has no segments to compact.
         if is_behind && status.segments_total == 0 {
             node.reason = Some(reason_while_behind(status.waits_for.as_ref()));
             node.done = log.committed_lsn().min(end_lsn).get();
@@ -145,7 +149,7 @@ impl<'a> Compaction<'a> {
     }
 }
 
-/// A full follower that has no space to compact cannot catch up either.
+/// Why a node that lags has not compacted: it lacks space, or else it is still catching up.
 fn reason_while_behind(waits_for: Option<&CompactionWait>) -> String {
     match waits_for {
         Some(wait @ CompactionWait::Space(_)) => wait.to_string(),

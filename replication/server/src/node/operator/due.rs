@@ -22,8 +22,9 @@ pub(super) struct EnforcedLimits {
     pub(super) search_error: Option<StreamError>,
 }
 
-/// Appends operations that the leader of one epoch has found in its table. Create it before that
-/// search, so that it notices if the log discards records on which the operations rest.
+/// Appends operations that are due, such as the trim of a stream that exceeds its limit. The leader
+/// finds them by searching its table of streams. Create the appender before that search, so that it
+/// notices if the log discards records on which the operations were based.
 pub(super) struct DueAppender<'a> {
     log: &'a Arc<Log>,
     epoch: Epoch,

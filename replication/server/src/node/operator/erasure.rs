@@ -1,4 +1,5 @@
-//! [`Erasure`]: starts an erasure, and collects from the nodes how far they have come.
+//! [`Erasure`]: starts an erasure, and collects from the nodes how far they have come. An erasure
+//! removes dead (deleted, trimmed or expired) records from all files, without the undo window.
 //!
 //! The leader only appends the operation. Each node acts on it when it is committed, also a node
 //! that returns later. Fork files and replaced files, which the log no longer uses, may hold erased
@@ -46,8 +47,9 @@ impl Erasure {
         Erasure { log: Arc::clone(log), end_lsn, copies }
     }
 
-    /// On the leader: appends the operation, and returns its `end_lsn`. That LSN is committed, so
-    /// it means the same under later leaders.
+    /// On the leader: appends the operation that erases what has been dead for `dead_for`, and
+    /// returns its `end_lsn`. That LSN is committed, so it means the same under later leaders.
+    /// `None` if no record is that old. `begin_change` lets the caller log the change.
     pub(crate) async fn start(
         log: &Arc<Log>,
         dead_for: Duration,
@@ -197,7 +199,8 @@ impl Erasure {
     }
 }
 
-/// Fails if records that are dated ahead may have this age.
+/// Fails if a clock that was ahead has dated records in the future, so that the dates cannot tell
+/// which records are older than `age`.
 async fn check_age_is_known(log: &Arc<Log>, age: Duration) -> Result<(), Failure> {
     let now_ms = log.context.peers.clocks.now_ms();
     let time_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));

@@ -1,5 +1,6 @@
-//! Takes the steps that find and remove the records of a key. The client keeps the search, so the
-//! leader holds nothing between two steps, and the next leader can go on.
+//! Finds and removes the records of one key in a stream, one step for each request. The client
+//! keeps the state of the search, so the leader holds nothing between two steps, and the next
+//! leader can go on.
 
 use std::sync::Arc;
 
@@ -25,8 +26,8 @@ impl<'a> KeyErasure<'a> {
         KeyErasure { log, key }
     }
 
-    /// On the leader: takes one step, and returns the new state when all that it rests on is
-    /// committed.
+    /// On the leader: takes one step, and returns the new state of the search once all records that
+    /// the step has seen are committed. `begin_change` lets the caller log a removal.
     pub(crate) async fn step(
         self,
         search: Box<KeySearch>,
@@ -42,6 +43,8 @@ impl<'a> KeyErasure<'a> {
         let before = KeySearch::clone(&search);
         let next = match log.with_streams(move |streams| search.step(streams, &key)).await? {
             KeyStep::Next(next) => next,
+            // The newest record of a stream cannot be removed, and it has the key. Append a record
+            // without effect after it, and let the client repeat the step.
             KeyStep::NeedsMarker => {
                 log.append_operation(before.marker(), Ack::Quorum).await?;
                 before
@@ -59,13 +62,14 @@ impl<'a> KeyErasure<'a> {
         };
 
         log.wait_until_all_committed().await?;
-        // Another leader or a failed write may have taken back the deletion of a branch.
+        // The step may have skipped a deleted branch (a stream that inherits records of this one).
+        // Fail if another leader or a failed write may have undone that deletion.
         appender.check_nothing_discarded()?;
         Ok(next)
     }
 }
 
-/// Returns false if the removal was cancelled.
+/// Runs a removal to its end, and commits its operations. Returns false if it was cancelled.
 async fn remove_records(
     log: &Arc<Log>,
     epoch: Epoch,

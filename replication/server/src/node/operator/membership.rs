@@ -1,4 +1,5 @@
-//! [`Membership`]: adds or removes a voting member, or forgets a standby, for an operator.
+//! [`Membership`]: adds or removes a voting member, or forgets a standby, for an operator. A
+//! standby is a node that copies the log, but is not meant to vote.
 //!
 //! The protocol decides when and how the members change. This file refuses impossible changes at
 //! once, and passes the others to the event loop repeatedly, until they are complete.

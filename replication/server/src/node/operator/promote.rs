@@ -1,8 +1,8 @@
 //! [`Promotion`]: the request `promote`, with which an operator makes this node the leader.
 //!
 //! The protocol decides whether the node leads: it needs a vote quorum, so that no committed record
-//! is lost, and a running leader drains first. This file forwards the request to the event loop.
-//! A dry run tells which records may be lost.
+//! is lost. A running leader drains first: it pauses appends until this node has all its records.
+//! This file forwards the request to the event loop. A dry run tells which records may be lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -241,7 +241,8 @@ impl<'a> Readiness<'a> {
         ))
     }
 
-    /// Whether this learner will become a voter without an operator, and waits only for itself.
+    /// Whether this learner will become a voter without an operator, and needs only to catch up for
+    /// that. False for a standby, which is not meant to vote, and so is ready as a learner.
     fn has_yet_to_join(&self) -> bool {
         let status = self.status;
         let config = &self.context.config;
@@ -255,11 +256,12 @@ impl<'a> Readiness<'a> {
             return false;
         }
         let lacks_log = status.lacks_lsn.is_some();
-        // Its own `peer` does not tell a node whether it is a standby.
+        // The sole member's setting `peer` decides who will vote; this node's own does not.
         let Some(future_voters) = self.context.peers.replicas_configured_on(sole_member) else {
             return lacks_log;
         };
-        // Without a majority, this node waits for others, which must not make it unready.
+        // Until a majority of the future voters runs, a node that has caught up waits only for the
+        // others. It counts as ready then.
         let is_running = |node: &&NodeId| **node == config.node || status.connected.contains(node);
         let running = future_voters.iter().filter(is_running).count();
         let has_majority = running >= commit_quorum(future_voters.len());

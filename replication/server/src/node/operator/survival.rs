@@ -1,5 +1,6 @@
-//! Collects what `crate::survival` needs besides the state of the event loop: the epoch
-//! store, the witness, the connections of the peers, the acknowledgements and the backup.
+//! Fills the part of a leader's status that says which failures the log would survive.
+//! `crate::survival` calculates it. This file collects the inputs: the epoch store, the witness,
+//! the connections of the peers, the acknowledgements and the backup.
 
 use cairnlog_client::status::report::{Status, Survival};
 
@@ -8,7 +9,8 @@ use crate::node::{Log, NodeContext};
 use crate::survival::{Cluster, EpochStore, Records, Witness};
 
 impl Log {
-    /// `None` unless this node leads. `status` has all fields that do not derive from the result.
+    /// Which failures the log survives now. `None` unless this node leads. `status` must already
+    /// have its LSNs, `at_risk_records` and `backup`.
     pub(super) fn survival(&self, protocol: &NodeStatus, status: &Status) -> Option<Survival> {
         let voters = protocol.voters.as_ref()?;
         let witness = self.context.config.witness;
@@ -28,7 +30,8 @@ impl Log {
         let cuts = self.context.peers.cuts();
         let cluster = Cluster { voters, store, witness, cuts: &cuts };
         let critical_zones = cluster.critical_zones(&self.context.peers.zones());
-        // A prune can drop records that the log still has.
+        // Records that a prune has dropped from the backup, but the log still has, would also be
+        // lost with the cluster.
         let start_lsn = self.backup.start_lsn().min(records.backup_lsn.unwrap_or(0));
         let pruned = start_lsn.saturating_sub(status.first_lsn);
         let survival = cluster.survival(records);
@@ -38,6 +41,7 @@ impl Log {
 }
 
 impl NodeContext {
+    /// The state of the epoch store, which decides whether a failover could happen now.
     fn epoch_store(&self, protocol: &NodeStatus) -> EpochStore {
         let latency_ms = match protocol.register_ms {
             Some(latency_ms) => latency_ms,

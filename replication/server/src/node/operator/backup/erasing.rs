@@ -51,6 +51,9 @@ impl ServerBackup {
         Some(wire::BackupErasure { url, progress, restorable_from_lsn })
     }
 
+    /// Returns the stage to report, and requests a new attempt unless one is pending or has already
+    /// erased up to `end_lsn`. An unsuccessful attempt for the same `end_lsn` is reported, and
+    /// repeated.
     fn request_erasure(&self, end_lsn: Lsn) -> Stage {
         let waiting = Stage::Working(Progress::default());
         let last = &mut self.state.lock().erasure;

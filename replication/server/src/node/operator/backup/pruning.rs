@@ -44,6 +44,7 @@ const LATE_REASON: &str = "a prune of the backup takes longer than the period th
 
 /// Decides when the backup of one log is pruned.
 pub(super) struct Pruner {
+    /// `backup_keep_for`: how far back the log must stay restorable.
     period: Duration,
     due: Instant,
     /// When the last prune began.
@@ -92,7 +93,7 @@ impl Pruner {
         }
     }
 
-    /// Shortens the pause, because only a prune lets the copy go on.
+    /// Call this when the store is full. Shortens the pause, because only a prune frees space.
     pub(super) fn handle_full_backup(&mut self) {
         if let Some(ended_at) = self.ended_at {
             self.due = self.due.min(ended_at + RETRY_PAUSE_MAX);

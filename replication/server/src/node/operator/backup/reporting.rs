@@ -23,7 +23,8 @@ impl ServerBackup {
         let scrub = state.scrub.as_ref();
         let Copied { end_lsn, last_ms, .. } = state.copied;
         let assessment = state.assess();
-        // Without a leader, nobody dates the manifest, but nobody appends either.
+        // Only a leader advances the time in the manifest. Without one, nothing is appended either,
+        // so a backup that has all records does not age.
         let is_complete = !has_leader
             && end_lsn >= log_end_lsn
             && assessment.state == Some(Restorability::Restorable);
@@ -57,12 +58,13 @@ impl ServerBackup {
             Some(Restorability::Unreachable) if backup.end_lsn == 0 => {
                 (!self.state.lock().is_expected).then_some(0)
             }
-            // It lacks a checkpoint.
+            // A reason without a state means that the backup has no checkpoint to restore from.
             None if backup.state_because.is_some() => Some(0),
             _ => Some(backup.end_lsn),
         }
     }
 
+    /// A message for operators while a prune takes too long.
     pub(in crate::node::operator) fn falls_behind_because(&self) -> Option<&'static str> {
         self.state.lock().falls_behind_because
     }
@@ -76,6 +78,7 @@ impl ServerBackup {
         Jobs::of(self.storage.replica().log())
     }
 
+    /// Records a step that had to wait, which is no failure; see `BackupThread::is_waiting`.
     pub(super) fn record_wait(&self) {
         self.jobs().record_wait(Job::Backup);
         self.state.lock().error = None;

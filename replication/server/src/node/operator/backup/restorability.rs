@@ -61,6 +61,7 @@ impl Observations {
         }
     }
 
+    /// The name of an object that the manifest lists, but the last probe did not find.
     pub(super) fn missing(&self) -> Option<&str> {
         self.findings.as_ref()?.missing.as_deref()
     }
@@ -70,7 +71,9 @@ impl Observations {
         gaps.map(|gap| BackupGap { first_lsn: gap.start, end_lsn: gap.end }).collect()
     }
 
-    /// `stall` describes a request to the store that hangs.
+    /// Concludes whether the backup is broken, unreachable or restorable, and for which period. The
+    /// state is `None` before the first checks, and while the backup lacks a checkpoint. `stall`
+    /// describes a request to the store that hangs.
     pub(super) fn assess(
         &self,
         copied: Copied,
@@ -94,6 +97,7 @@ impl Observations {
     }
 }
 
+/// The range of LSNs and times to which the log can be restored. `None` if there is none.
 fn period_of(findings: &Findings, scrub: &ScrubState, copied: Copied) -> Option<BackupPeriod> {
     let mut first = findings.first?;
     if !scrub.spares_all_points(findings) {

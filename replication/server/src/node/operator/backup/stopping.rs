@@ -1,4 +1,5 @@
-//! The last copy of a server that shuts down.
+//! Makes one last copy to the backup when a server shuts down, and reports what the backup still
+//! lacks.
 //!
 //! It begins when the server has stopped acknowledging records. A leader that has handed over makes
 //! one too, because its successor may stop before it leads. So does a leader that has stepped down
@@ -43,7 +44,8 @@ struct StoppingLog {
 }
 
 impl LastCopies {
-    /// Must be called before the logs hand over.
+    /// Keeps the logs readable for the last copy, and notes which of them this node leads. Call it
+    /// before the logs hand over.
     pub(crate) fn plan(logs: impl Iterator<Item = Arc<Log>>) -> LastCopies {
         let mut planned = Vec::new();
         for log in logs.filter(|log| log.context.config.backup.is_some()) {
@@ -95,6 +97,7 @@ impl Drop for LastCopies {
 }
 
 impl BackupThread {
+    /// Runs a last step as the leader, with retries, and sends its result to `request`.
     pub(super) fn make_last_copy(mut self, request: LastCopyRequest) {
         self.is_stopping = true;
         if let Some(log) = self.source.open_log() {
@@ -103,7 +106,8 @@ impl BackupThread {
         let input = StepInput { leads: true, with_checkpoint: false };
         let mut result = self.step(input);
         for _ in 1..ATTEMPTS_MAX {
-            // The backup of log 1, next to which the others begin, may just be created.
+            // These errors may be temporary. `Missing` is, if this log waits for the backup of log
+            // 1, which another thread is just creating.
             let may_pass = matches!(
                 result,
                 Err(BackupError::Store(_) | BackupError::Busy | BackupError::Missing)
@@ -124,7 +128,8 @@ impl BackupThread {
         let _ = request.send(result.map_err(|error| self.describe_failure(&error)));
     }
 
-    /// The text of the error, unless that would blame a clone without evidence.
+    /// The text of the error. Rewords two errors whose usual text would blame another server on a
+    /// copy of this disk, if a lease that has not expired or a change of leader explains them.
     fn describe_failure(&self, error: &BackupError) -> String {
         let awaits_expiry = self.copier.as_ref().is_some_and(Copier::awaits_expiry);
         let is_deposed = self.source.open_log().is_some_and(|log| !log.replica().leads());
@@ -165,7 +170,8 @@ impl ServerBackup {
         }
     }
 
-    /// Only committed records are copied, but weaker ack levels acknowledge others too.
+    /// A message if the backup lacks records although the last copy has succeeded. Only committed
+    /// records are copied, but weaker ack levels acknowledge others too.
     fn lack_after_last_copy(&self, copied: Copied) -> Option<String> {
         let end_lsn = self.storage.replica().log().end_lsn();
         (end_lsn > copied.end_lsn && self.has_begun_newest_epoch()).then(|| {
@@ -178,6 +184,7 @@ impl ServerBackup {
         })
     }
 
+    /// A message if the backup may lack records because the last copy has failed.
     fn lack_after_failed_copy(&self, failure: &str) -> Option<String> {
         let copied_lsn = self.state.lock().copied.end_lsn;
         let first_lsn = copied_lsn.max(self.storage.replica().log().first_lsn());

@@ -2,7 +2,8 @@
 //! erasures.
 //!
 //! The scrub works in rounds. A round may begin with a listing, which compares the names in the
-//! store with the manifest. A probe is the quicker check between the rounds: see `watching`.
+//! store with the manifest. It reads back the new objects, and may continue a pass, which reads all
+//! objects. A probe is the quicker check between the rounds: see `watching`.
 //!
 //! Threads: at most one verifying thread for each log, with a low priority. It stops early if the
 //! node no longer leads, or if an erasure is requested.
@@ -41,7 +42,8 @@ pub(super) struct Verifier {
     has_listed: bool,
     /// Whether a probe has found damage since the last round began.
     is_listing_requested: bool,
-    /// The newest segment of the backup when the last round began. `None` if that has left work.
+    /// The segment that the backup needed next when the last round began. Once that changes, there
+    /// are new objects to read back. `None` if the round has left work.
     segment: Option<u64>,
     failed_at: Option<Instant>,
     /// When this node last read the results of another leader.
@@ -170,6 +172,8 @@ impl Verifier {
 }
 
 impl ServerBackup {
+    /// A message for operators if the scrub has to omit objects, because the pages of the manifest
+    /// that list them are in cold storage.
     fn omission(&self) -> Option<String> {
         self.state.lock().scrub.as_ref().and_then(ScrubState::omission)
     }
@@ -188,6 +192,7 @@ fn may_verify(log: &Log) -> bool {
     log.leads() && !log.context.is_shutting_down() && !log.backup.is_erasing()
 }
 
+/// Stores the results of the scrub for the status.
 fn publish(log: &Weak<Log>, state: &ScrubState) {
     if let Some(log) = log.upgrade() {
         log.backup.state.lock().scrub = Some(state.clone());

@@ -75,7 +75,8 @@ impl Watcher {
         self.place = Some(place);
     }
 
-    /// Makes a probe follow the prune or the erasure, which may give up restore points.
+    /// Call this when a prune or an erasure runs. It may remove restore points, so a probe becomes
+    /// due when it has ended.
     pub(super) fn await_edit(&mut self) {
         self.awaits_edit = true;
     }
@@ -103,7 +104,8 @@ impl Watcher {
 }
 
 impl BackupThread {
-    /// Learns from the result of a step. Only a probe tells a failed write from an outage.
+    /// Records the outcome of a step, and probes at once if it differs from the previous one. A
+    /// step that fails does not show whether the store is still readable; only a probe does.
     pub(super) fn observe_step(&mut self, leads: bool, result: &Result<Copied, BackupError>) {
         let step = match result {
             Ok(_) => Step::Succeeded { leads },
@@ -163,7 +165,8 @@ impl BackupThread {
             return false;
         }
         let state = log.backup.state.lock();
-        // The objects at both ends may be repaired before the others.
+        // Wait while the scrub repairs missing objects. It may repair those at both ends first, and
+        // a probe would then report an intact backup too early.
         if state.observations.missing().is_some() && self.verifier.is_listing() {
             return false;
         }
@@ -190,14 +193,17 @@ impl BackupThread {
         Ok(findings)
     }
 
+    /// Stores the result of a probe. If an object is missing that the scrub does not know of, a
+    /// leader also makes the scrub list the store.
     fn record_findings(&mut self, log: &Log, findings: Findings) {
         let leads = log.leads();
         let mut state = log.backup.state.lock();
-        // A copy that cannot write has still made sure that these records are the log's own.
+        // If the copy has failed, but has confirmed that the backup is this log's own, take the end
+        // of the backup from the probe.
         let is_own = leads
             && self.watcher.last_step == Step::Failed
             && self.copier.as_ref().is_some_and(Copier::may_edit);
-        // An older version of the backup may have been put back.
+        // Also do so if the end has moved back: someone may have put back an older backup.
         if is_own || findings.copied.end_lsn < state.copied.end_lsn {
             state.copied.end_lsn = findings.copied.end_lsn;
             state.copied.last_ms = findings.copied.last_ms;
@@ -214,7 +220,8 @@ impl BackupThread {
 }
 
 impl ServerBackup {
-    /// A follower goes on naming a leader that has stopped, so only its heartbeats count.
+    /// Whether this node leads, or has a recent heartbeat of the leader. The leader in a follower's
+    /// status does not tell, because it stays there after that leader has stopped.
     pub(super) fn has_leader(&self) -> bool {
         self.handle.led().is_some() || self.context.has_recent_heartbeat(&self.handle.status())
     }
