@@ -1,5 +1,6 @@
-//! Pauses the server's `retain_seconds` while the expiry of streams is paused, so that a restored
-//! log keeps its old records. The limits of further logs come from the list of logs instead.
+//! Pauses the log's age limit (the server's `retain_seconds`) after a restore, so that retention
+//! does not delete the restored records at once. The limit stays paused while the expiry of streams
+//! is paused. Logs other than log 1 get their limits from the list of logs instead.
 //!
 //! In a log without streams, the limit is never paused: resuming would append an operation, which
 //! would raise the log's format level.
@@ -24,13 +25,15 @@ impl AgeLimit {
         }
     }
 
-    /// Call this before the table is saved in a checkpoint, which lets retention drop segments.
+    /// Pauses or resumes the limit according to the table of streams. Call this before the table is
+    /// saved in a checkpoint, which lets retention drop segments.
     pub(super) fn update(&mut self, replica: &Replica, config: &Config, streams: &ReplicaStreams) {
         if self.is_final || config.retain_seconds.is_none() {
             return;
         }
         let is_decided = streams.has_decided_expiry();
-        // Restored records wait for the decision of the leader.
+        // Undecided means that no leader has enabled or paused expiry yet. Until one does, pause
+        // the limit if the log was restored or rolled back recently (`lineage_start`).
         let is_paused =
             if is_decided { !streams.expires().0 } else { streams.lineage_start().is_some() };
         self.is_final = is_decided && !is_paused;

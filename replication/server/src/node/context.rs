@@ -53,7 +53,7 @@ pub(crate) struct NodeContext {
     pub(crate) logs: watch::Sender<CommittedLogs>,
     /// Becomes true when the node shuts down.
     pub(crate) ending: watch::Sender<bool>,
-    /// Empty except in log 1.
+    /// The health of the program's `ReplicatedState`s, for the status. Empty except in log 1.
     pub(crate) states: States,
     /// Why the server does not use some files of certificates or names. Empty except in log 1.
     pub(crate) refused_files: Mutex<Vec<String>>,
@@ -108,7 +108,8 @@ impl NodeContext {
         (self.siblings)(log)
     }
 
-    /// The one permit for a pass of the cleaner. All logs of the process use that of log 1.
+    /// The one permit for a pass of the cleaner, which compacts streams by key. All logs of the
+    /// process use that of log 1.
     pub(super) fn cleaning_permits(&self) -> Arc<Semaphore> {
         match self.sibling(1) {
             Some(first) => Arc::clone(&first.context.cleaning_permits),
@@ -116,14 +117,15 @@ impl NodeContext {
         }
     }
 
-    /// All logs of the process use the throttle of log 1.
+    /// Limits the rate at which old records are sent to nodes that catch up. All logs of the
+    /// process use the throttle of log 1.
     pub(super) fn catch_up_throttle(&self) -> Arc<SharedThrottle> {
         let Some(first) = self.sibling(1) else { return Arc::clone(&self.catch_up_throttle) };
         Arc::clone(&first.context.catch_up_throttle)
     }
 
-    /// This node's voter for the register. `None` before it has started, and without
-    /// [`Coordination::Quorum`](super::config::Coordination::Quorum).
+    /// This node's voter for the register (the epoch store). `None` before it has started, and
+    /// without [`Coordination::Quorum`](super::config::Coordination::Quorum).
     pub(crate) fn quorum_store(&self) -> Option<&Arc<QuorumStore>> {
         self.quorum_store.get()
     }

@@ -82,7 +82,8 @@ impl LocalNode {
             outcome: Outcome::Retryable,
             text: format!("the node's status is invalid: {error}"),
         })?;
-        // On a short disk, the copy waits for packing, which is a job of the scrub.
+        // If this node packs (compresses) segments, the packed size is enough: when space is short,
+        // copying waits for packing. Packing runs only if the scrub does.
         let engine = &self.context.config.engine;
         let packs = (engine.pack || engine.packs_by_default) && engine.scrub_bytes_per_second > 0;
         let bytes = if packs { status.file_bytes() } else { status.unpacked_file_bytes() };

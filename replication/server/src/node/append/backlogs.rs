@@ -1,5 +1,6 @@
-//! Measures the backlogs of a log for [`Backpressure`], delays appends as it decides, and describes
-//! both for operators.
+//! Slows appends while background work falls behind them. A backlog is the bytes that wait for
+//! parity, for packing, or to be sent to a follower. This file measures the backlogs for
+//! [`Backpressure`], delays appends as that decides, and describes both for operators.
 //!
 //! The backup has no part in this, so a slow store never delays an append.
 
@@ -82,7 +83,8 @@ impl Backlogs {
     fn sample(&self, log: &Log) {
         let jobs = log.engine().backlogs();
         let config = &log.context.config;
-        // An operator who limits a rate has accepted its backlog.
+        // `is_risk` means that appends may be slowed for the backlog. They are not if the operator
+        // has limited the rate of the job, and so has accepted its backlog.
         let of_job = |work, job: JobBacklog, tolerated_bytes: u64, is_risk: bool| Backlog {
             work,
             waiting_bytes: job.waiting_bytes,
@@ -130,7 +132,7 @@ impl Backlogs {
         self.backpressure.lock().limit_bytes_per_second()
     }
 
-    /// Names the backlogs that have grown.
+    /// A message for operators that names the work that does not keep up. `None` if all work does.
     pub(in crate::node) fn falls_behind_because(&self) -> Option<String> {
         let backpressure = self.backpressure.lock();
         let grown: Vec<String> = backpressure.grown().map(describe).collect();

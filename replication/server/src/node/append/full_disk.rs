@@ -37,8 +37,10 @@ impl Log {
         Err(self.with_way_out(refusal))
     }
 
-    /// Makes the refusal final, unless another leader could accept the change. A client would
-    /// otherwise repeat it until its timeout.
+    /// Replaces the refusal with a final one that has the advice `WAY_OUT`, if retrying is useless:
+    /// no other node with free space could lead, the log is down to the space reserved for
+    /// deletions, and the leader is not just waiting for full followers to store its newest
+    /// records. A client would otherwise retry until its timeout.
     fn with_way_out(&self, refusal: Failure) -> Failure {
         let has_no_successor = !self.handle.has_successor_with_capacity();
         if has_no_successor

@@ -200,7 +200,7 @@ impl Log {
         &self.appends.responder
     }
 
-    /// A handle that keeps the order of the appends of one client, for [`Log::submit`].
+    /// A lane: a handle that keeps the order of the appends of one client, for [`Log::submit`].
     pub(crate) fn new_lane(&self) -> OrderedAppender {
         self.engine().in_order()
     }
@@ -330,6 +330,8 @@ impl Log {
                     deadline = Instant::now() + WAIT_MAX;
                 }
                 Admission::Unprepared(prerequisite) => Box::pin(self.fulfill(prerequisite)).await?,
+                // The segments that a quorum has allocated are full. An append below `quorum` may
+                // go one segment further, if a quorum has free space for it.
                 Admission::WaitForCapacity if self.replica().is_quorum_room_used_up() => {
                     let awaits_followers = matches!(append.ack, Ack::Quorum | Ack::All);
                     if awaits_followers || !self.replica().extend_quorum_room() {
@@ -352,8 +354,9 @@ impl Log {
         }
     }
 
-    /// Pauses an append until the leader admits all appends again, or has handed over. The drain
-    /// has its own time limits.
+    /// Pauses an append that the leader holds back while it prepares to hand over its leadership.
+    /// `Intake` says which appends the leader admits meanwhile. Returns when the caller should try
+    /// again, and fails if the node is shutting down. The handover has its own time limits.
     async fn wait_for_handover(&self, epoch: Epoch) -> Result<(), Failure> {
         let mut intake = self.storage.intake.subscribe();
         let current = *intake.borrow_and_update();
@@ -363,7 +366,8 @@ impl Log {
                 return Err(failure(Outcome::Retryable, Reason::ShuttingDown, text));
             }
             Intake::Open | Intake::Closed => {}
-            // The append may have met a stricter intake a moment ago.
+            // Wait only briefly: the intake may have been relaxed since it held the append back,
+            // and then no further change is needed.
             Intake::QuorumOnly | Intake::Paused => {
                 drop(timeout(INTAKE_RECHECK, intake.changed()).await);
             }
@@ -371,7 +375,8 @@ impl Log {
         Ok(())
     }
 
-    /// Pauses an append for which no quorum has reported capacity. Fails if their disks are full.
+    /// Pauses an append that needs a segment which no quorum has allocated yet. Fails if the disks
+    /// of the followers are full, or after `deadline`.
     pub(super) async fn wait_for_quorum_capacity(&self, deadline: Instant) -> Result<(), Failure> {
         if let Some(reason) = self.handle.quorum_refusal() {
             return Err(failure(Outcome::Retryable, Reason::Storage, reason));
@@ -380,7 +385,8 @@ impl Log {
             let text = "the followers have little free space, and must catch up first. Try again";
             return Err(failure(Outcome::Retryable, Reason::Busy, text));
         }
-        // The loop announces the next segment, and counts the followers that hold it.
+        // Wake the event loop. It tells the followers to allocate the next segment, and counts
+        // those that have done so.
         self.handle.notify_appended();
         sleep(CAPACITY_PAUSE).await;
         Ok(())

@@ -3,7 +3,8 @@
 //! node with `ServerConfig::adopts` checks whether an operator has recovered the cluster without
 //! it, and if so *adopts* the new lineage.
 //!
-//! This file only exchanges the messages. The decisions are in `protocol::bootstrap` and `lineage`.
+//! A lineage is one history of a log; a recovery or a rollback starts a new one. This file only
+//! exchanges the messages. The decisions are in `protocol::bootstrap` and `lineage`.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -55,6 +56,8 @@ impl Opening {
         events
     }
 
+    /// Exchanges messages with the peers until this node founds a new log, or learns which log to
+    /// join. Returns the ids of that log.
     async fn agree_on_log(
         &self,
         events: &mut UnboundedReceiver<PeerEvent>,

@@ -25,6 +25,7 @@ impl Peers {
         }
     }
 
+    /// The digest of this node's certificate, as a pair of name and value to send; see `facts`.
     pub(super) fn certificate_fact(&self) -> Option<(String, String)> {
         let digest = self.certificates.borrow().get(&self.node)?.clone();
         Some((CERTIFICATE.to_owned(), digest))
@@ -34,7 +35,7 @@ impl Peers {
         self.set_certificate(peer, value_of(facts, CERTIFICATE));
     }
 
-    /// Returns whether that has changed anything.
+    /// Stores or forgets the digest of a node's certificate. Returns whether it has changed.
     fn set_certificate(&self, node: NodeId, digest: Option<&str>) -> bool {
         self.certificates.send_if_modified(|certificates| {
             let previous = match digest {
@@ -45,7 +46,8 @@ impl Peers {
         })
     }
 
-    /// The certificates that the connected nodes are known to use at present.
+    /// The access (`Grant`) of each open connection whose peer still has the certificate with which
+    /// it connected. Connections from before a renewal are left out.
     pub(crate) fn present_grants(&self) -> Vec<Arc<Grant>> {
         let certificates = self.certificates.borrow().clone();
         let is_present = |connection: &&PeerConnection| {

@@ -51,7 +51,8 @@ pub(crate) struct Clocks {
     /// A copy of [`ClockOffsets::agreed`], which each batch reads without the lock.
     agreed: AtomicI64,
     offsets: Mutex<ClockOffsets>,
-    /// A copy of the file in the log's directory.
+    /// The periods in which records had timestamps in the future, because a clock was ahead. A copy
+    /// of the file in the log's directory.
     noted_dates: Mutex<NotedDates>,
 }
 
@@ -268,6 +269,7 @@ impl Clocks {
         noted.save(directory)
     }
 
+    /// A warning for operators while the newest record has a timestamp in the future.
     pub(in crate::node) fn dates_ahead_because(
         &self,
         log: &cairnlog_engine::Log,
