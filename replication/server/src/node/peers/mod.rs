@@ -105,7 +105,7 @@ struct PeersState {
     configured_replicas: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// The zone of this node, and the [`facts::ZONE`] in the last facts of each peer.
     zones: BTreeMap<NodeId, String>,
-    /// The connections of each connected peer.
+    /// For each connected peer, the nodes to which it reports a connection.
     reach: BTreeMap<NodeId, Reach>,
     /// The digests of the backups that any node knows. See [`BACKUP`].
     backups: BTreeSet<String>,
@@ -258,7 +258,8 @@ impl Peers {
         }
     }
 
-    /// Remembers the settings, the roster and the backups among the facts of a peer.
+    /// Stores what a peer reports in its facts (pairs of a name and a value): its settings,
+    /// connections, certificate, roster, configured replicas, zone and backups.
     fn remember_facts(&self, state: &mut PeersState, peer: NodeId, facts: Facts) {
         state.settings.remember(peer, &facts);
         state.remember_reach(peer, &facts);

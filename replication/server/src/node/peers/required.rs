@@ -1,7 +1,8 @@
 //! Decides which nodes a new log or an erasure has to wait for, and finds their lowest version.
 //!
-//! A removed node may stay in the setting `peer`, where it looks like a standby. The roster
-//! distinguishes the two. Tests: cli/tests/cluster/absent.rs.
+//! A removed node may stay in the setting `peer`, where it looks like a standby: a node that copies
+//! the log without being a member. The roster, which remembers all former members, distinguishes
+//! the two. Tests: cli/tests/cluster/absent.rs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,8 @@ impl Log {
         let config = &self.context.config;
         let members = self.protocol_status().members;
         let mut peers = config.peers.clone();
-        // A single member is about to add all configured nodes, also former members.
+        // A cluster with a single member is about to add all configured nodes, even former members,
+        // so none counts as removed.
         if members.len() < 2 {
             return peers;
         }
@@ -48,7 +50,8 @@ impl Log {
         self.context.peers.roster.borrow().standbys().filter(|node| !is_voter(node)).collect()
     }
 
-    /// Whether these members would all choose themselves as the nodes of a new log.
+    /// Whether these members can create a new log together. They must be exactly the nodes that a
+    /// new log starts with: the configured replicas, or `current_peers`.
     pub(crate) fn can_found_log_with(&self, members: &[NodeId]) -> bool {
         self.context.config.replicas().eq(members.iter().copied())
             || self.current_peers().keys().eq(members)

@@ -1,11 +1,12 @@
 //! The *roster*: what a cluster remembers about its nodes, so that it can decide without a node
 //! that is down. No I/O: `storing` keeps the roster in a file.
 //!
-//! The roster consists of the former and present members, and of the `standbys`. The nodes exchange
-//! them as facts, and merge them. So a node learns what happened while it was down, and recovers a
-//! lost file.
+//! The roster lists the former and present members, and the standbys, which copy the log without
+//! being members. The nodes send it to each other as facts (pairs of a name and a value), and merge
+//! what they receive. So a node learns what happened while it was down, and recovers a lost file.
 //!
-//! Bounds: [`NODES_MAX`] nodes in each set. The cluster waits for a node that does not fit.
+//! Bounds: [`NODES_MAX`] nodes in each set. A node that does not fit is never known as removed, so
+//! the cluster still waits for it.
 
 mod standbys;
 pub(in crate::node) mod storing;
@@ -76,6 +77,7 @@ impl Roster {
     }
 }
 
+/// Adds nodes until the set has `NODES_MAX`, and ignores the rest.
 fn add(set: &mut BTreeSet<NodeId>, nodes: impl IntoIterator<Item = NodeId>) {
     for node in nodes {
         if set.len() < NODES_MAX {

@@ -73,7 +73,7 @@ impl Peers {
             self.close(&connection);
             return false;
         };
-        // The facts list the connections.
+        // The facts of this node list its connections, which have just changed.
         self.broadcast_facts();
         let age_max = lifetime(self.connection_lifetime);
         let _expired = timeout(age_max, self.receive_messages(&connection, &session)).await;
@@ -99,7 +99,8 @@ impl Peers {
         let mut is_first = true;
         let mut is_accepted = false;
         while let Ok(message) = connection.receive().await {
-            // The introduction ends with a clock. The peer sends it before it decides.
+            // The peer's introduction ends with a `Clock` message, which it sends before it decides
+            // whether to admit this node. Any later message shows that it has.
             let is_introduction = is_first && matches!(message, Message::Clock { .. });
             is_first = false;
             if !is_introduction && !is_accepted {
@@ -185,7 +186,7 @@ impl Peers {
         Some(Session { handler, number })
     }
 
-    /// Returns the facts that it has sent.
+    /// Sends this node's facts, log id, address and clock to a new peer. Returns these facts.
     fn introduce(&self, connection: &PeerConnection) -> Facts {
         let (log_id, facts) = {
             let state = self.state.lock();

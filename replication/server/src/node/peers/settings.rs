@@ -20,7 +20,8 @@ use crate::node::config::{Coordination, ServerConfig, in_ms};
 
 /// A message cuts a longer value off.
 const VALUE_BYTES_MAX: usize = 256;
-/// This many characters of a longer value are kept. With a checksum, they fit in any script.
+/// This many characters of a longer value are kept. Even at 4 bytes each, they leave room for a
+/// checksum.
 const KEPT_CHARACTERS: usize = 60;
 
 /// The shared settings of this node and of its peers.
@@ -36,7 +37,8 @@ pub(super) struct KnownSettings {
 #[derive(Default)]
 struct Values {
     by_name: BTreeMap<String, String>,
-    /// When this process has learned the present value of [`SharedSettings::TOKENS`].
+    /// When this process has learned the present value of [`SharedSettings::TOKENS`]. A new token
+    /// file takes time to reach all nodes, so the comparison needs its age.
     tokens_since: Option<Instant>,
 }
 
@@ -102,8 +104,9 @@ impl Peers {
         self.log_setting_differences(&mut self.state.lock());
     }
 
-    /// The settings in which connected nodes differ from this one. `members` and `awaited` are
-    /// those of the status.
+    /// The settings in which connected nodes differ from this one. A replica that is neither in
+    /// `members` nor `awaited` as a future member cannot lead, so only its settings for access are
+    /// compared.
     pub(crate) fn setting_differences(
         &self,
         members: &[u64],

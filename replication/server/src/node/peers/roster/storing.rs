@@ -24,7 +24,8 @@ use crate::driver::node_status::NodeStatus;
 use crate::node::Log;
 
 const FILE: CheckedFile = CheckedFile { name: "roster", magic: *b"CLro" };
-/// The event loop publishes new members up to 10 ms after their leader.
+/// The wait after a change of leader, before the members are read. The event loop publishes them up
+/// to 10 ms after the leader.
 const MEMBERS_DELAY: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A node that does not know yet whether it is a standby checks that at this interval.
@@ -44,8 +45,9 @@ layout! {
     }
 }
 
-/// The place where releases up to 0.1.5 note which nodes ran which version. It is skipped when it
-/// is read, and written as empty sets, with which 0.1.5 vouches for no node that is down.
+/// Fields in which releases up to 0.1.5 note which nodes ran which version. This release skips
+/// them, and writes empty sets, so that 0.1.5 assumes nothing about the version of a node that is
+/// down.
 struct UnusedSets;
 
 impl Layout for UnusedSets {
@@ -88,11 +90,13 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) {
     });
 }
 
+/// Updates the roster from the status of the log. After each change of the roster, sends it to the
+/// other nodes and saves it. Retries a failed save.
 async fn keep_stored(log: Weak<Log>) {
     let mut stored = None;
     let mut knows_own_role = false;
     while let Some(log) = log.upgrade() {
-        // Each change of the members begins an epoch.
+        // Each change of the members begins an epoch, so a watch of the leaders notices it.
         let mut leaders = log.leaders();
         leaders.mark_unchanged();
         let status = log.protocol_status();
@@ -123,7 +127,8 @@ async fn keep_stored(log: Weak<Log>) {
     }
 }
 
-/// Enters this node in the roster if it is a standby (ROSTER-3). Returns whether that is decided.
+/// Enters this node in the roster if it is a standby (ROSTER-3). Returns false while the node
+/// cannot tell yet whether it is one.
 fn enter_if_standby(log: &Log, status: &NodeStatus) -> bool {
     let own = log.context.config.node;
     if status.members.contains(&own) {
