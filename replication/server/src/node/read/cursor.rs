@@ -1,6 +1,11 @@
 //! Reads the records of the log, or of one stream, in steps: each step passes records to a callback
 //! (the *visitor*), and the cursor remembers where the next step resumes.
 //!
+//! A replay is a long read far behind the end of the log. Replays take turns by means of permits
+//! (see `replays`). The stable end of a stream is its first record in an open Kafka transaction, or
+//! else its end. A stable cursor stops there. A hole is a range of offsets whose records were
+//! removed.
+//!
 //! Invariants
 //!  CURSOR-1. The records before a corrupt record can be read. Test:
 //!      `records_before_the_damage_can_be_read` in tests/reading.rs.
@@ -71,14 +76,16 @@ pub(crate) enum ReadAttempt<T> {
 pub(crate) struct RecordCursor {
     position: CursorPosition,
     source: Option<RecordSource>,
-    /// Whether the next read needs a permit.
+    /// Whether the last read was a replay, so that the next one first waits for a replay permit.
     is_replay: bool,
 }
 
-/// How one stretch of a read has ended.
+/// How one stretch of a read has ended. A stretch is the part that runs in one blocking call, with
+/// at most one replay permit.
 enum Stretch {
     Ended(ReadEnd),
-    /// The read goes on with a new permit.
+    /// The read is a replay that has no permit, or whose turn is over. It goes on with a new
+    /// permit.
     NeedsPermit,
 }
 
@@ -233,7 +240,9 @@ impl RecordCursor {
             let (sequence, record) = match source.next(&mut buffer) {
                 Ok(Some(next)) => next,
                 Ok(None) => {
-                    // Records after an outdated stable end may have superseded skipped ones.
+                    // The stable end may have advanced during the read. If so, read on: the records
+                    // beyond the old end may replace ones that compaction by key has removed before
+                    // it.
                     let present_end = self.position.set_end_of(&mut source);
                     if present_end > end_sequence {
                         end_sequence = present_end;
@@ -414,6 +423,8 @@ impl Log {
         }
     }
 
+    /// Waits until the table of streams is loaded. Redirects the reader if this replica is stuck
+    /// while its leader is alive (FOLLOWING-1).
     async fn wait_until_streams_are_readable(&self) -> Result<(), Failure> {
         // A node without a leader serves the records that it has.
         if self.cannot_follow() && self.context.has_recent_heartbeat(&self.protocol_status()) {

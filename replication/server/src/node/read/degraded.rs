@@ -54,8 +54,9 @@ impl Log {
     }
 }
 
-/// Whether a linearizable read needs no confirmation of a degraded leader: the only other member
-/// cannot commit a record without it.
+/// Whether this degraded leader is sure to have all committed records, so that a linearizable read
+/// need not confirm its leadership. That holds with two members, because the other one cannot
+/// commit a record alone.
 pub(crate) fn has_every_commit(progress: &AckProgress, replica: &Replica, members: usize) -> bool {
     progress.degraded
         && !progress.awaits_members
@@ -63,8 +64,8 @@ pub(crate) fn has_every_commit(progress: &AckProgress, replica: &Replica, member
         && knows_commit_lsn(progress, replica)
 }
 
-/// False for a leader that has begun without a quorum, and has records that an earlier leader may
-/// have committed.
+/// Whether the commit LSN of this node covers all that earlier leaders have committed. False for a
+/// leader that has begun without a quorum, and has records that they may have committed.
 fn knows_commit_lsn(progress: &AckProgress, replica: &Replica) -> bool {
     let Some(led_epoch) = progress.led else { return true };
     if progress.has_committed {

@@ -23,8 +23,8 @@ use crate::node::Log;
 
 /// A replica that lacks committed records is stuck if it gets none of them for this long.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// A replica lags if it still lacks records that were committed this long ago. A leader takes it
-/// for out of sync earlier, and so does not send back the readers that have left it.
+/// A replica lags if it still lacks records that were committed this long ago. By then its leader
+/// counts it as out of sync, so readers that move to the leader are not sent back.
 const LAGS_AFTER: Duration = Duration::from_secs(2);
 
 /// Watches how the replica of one log keeps up with the commits of its leader.
@@ -37,10 +37,13 @@ pub(crate) struct Following {
 /// The decisions of [`Following`], without a clock.
 #[derive(Debug, Default)]
 struct Progress {
-    /// The last commit LSN that a leader has reported to the readers of this node. The protocol
-    /// ignores a new leader if the disk cannot store the promise to follow it.
+    /// The last commit LSN that a leader has reported to the readers of this node. It can be newer
+    /// than the event loop's, which ignores a new leader if the disk cannot store the promise to
+    /// follow it.
     reported_lsn: Lsn,
+    /// For `is_stuck`: where the replica stands still, and since when.
     lag: Option<Lag>,
+    /// For `lags`: the commit that the replica has to reach next, and since when.
     awaited: Option<AwaitedCommit>,
 }
 

@@ -26,6 +26,8 @@ impl Log {
         after: Option<String>,
         max: usize,
     ) -> Result<StreamPage, Failure> {
+        // If full followers cannot store the newest records, a wait for their commit would not end.
+        // Then list the streams as of the commit LSN.
         let is_ahead = self.handle.is_ahead_of_capacity();
         let max = max.min(LISTED_MAX);
         let listed_prefix = prefix.clone();

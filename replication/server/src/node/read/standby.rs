@@ -1,4 +1,5 @@
-//! Describes streams on a standby that has lost its leader, so that readers can find them there.
+//! Describes streams on a standby that has lost its leader, so that readers can find them there. A
+//! standby is a node that copies the log without being a member.
 //!
 //! Invariants
 //!  STANDBY-1. Only a node that is no member, and has heard no leader for [`SILENCE_MS`], describes
@@ -19,7 +20,7 @@ use crate::node::error::RequestError;
 const SILENCE_MS: u64 = 5000;
 
 impl Log {
-    /// STANDBY-1.
+    /// Whether this node is no member, and has heard no leader for `SILENCE_MS` (STANDBY-1).
     pub(crate) fn is_standby_without_leader(&self) -> bool {
         let status = self.protocol_status();
         let silent_ms = status.heard_ms.unwrap_or_else(|| self.handle.now_ms());
@@ -51,8 +52,8 @@ impl Log {
         Ok(StandbyPage { page, logs: Arc::unwrap_or_clone(self.logs().unwrap_or_default()) })
     }
 
-    /// On a standby without a leader: the redirect to the next log that may have the stream which
-    /// this log has refused.
+    /// On a standby without a leader: turns the refusal of a stream that this log lacks into a
+    /// redirect to the next log that may have it. `None` in all other cases, or if no log is left.
     pub(super) fn redirect_at_standby(&self, refusal: &StreamError) -> Option<StreamError> {
         use StreamError::{Deleted, Expired, Unknown};
         let (Unknown(name) | Deleted(name) | Expired(name) | StreamError::InLog { name, .. }) =

@@ -4,9 +4,10 @@
 //! for their commit before it responds. A follower may lack a stream or a record that the leader
 //! has, so only the leader returns refusals. Other nodes redirect the client to the leader.
 //!
-//! If full followers cannot store the newest records, the leader does not wait, but leaves them
-//! out. No client has an acknowledgement at `quorum` for them. A leader in degraded mode leaves out
-//! records too: see `degraded`.
+//! If followers with full disks cannot store the newest records (`is_ahead_of_capacity`), the
+//! leader does not wait, but leaves these records out. No client has an acknowledgement at `quorum`
+//! for them. A leader in degraded mode, which acknowledges without a quorum, leaves out records
+//! too: see `degraded`.
 //!
 //! Invariants
 //!  VIEW-1. A response is based on committed records only. See `Log::leader_view`.
@@ -38,8 +39,9 @@ enum Extent {
 }
 
 impl Log {
-    /// On the leader: describes a stream, and records the use. For [`StreamUse::Append`], the
-    /// description includes the records that were acknowledged in degraded mode.
+    /// On the leader: describes a stream, and records this use of it, which postpones the expiry of
+    /// an idle stream. For [`StreamUse::Append`], the description includes the records that were
+    /// acknowledged in degraded mode.
     pub(crate) fn describe_stream<'a>(
         self: &'a Arc<Self>,
         stream: &'a str,
@@ -51,7 +53,8 @@ impl Log {
         self.describe_up_to(extent, stream, kind, consumers)
     }
 
-    /// On the leader: describes a stream as a condition or a deletion would find it.
+    /// On the leader: describes a stream with all acknowledged records, even uncommitted ones. That
+    /// is the state on which a conditional append or a deletion acts.
     pub(crate) fn describe_acknowledged<'a>(
         self: &'a Arc<Self>,
         stream: &'a str,
@@ -220,7 +223,8 @@ impl Log {
         self.wait_until_all_committed().await
     }
 
-    /// Like [`Log::leader_view`], for a `view` that depends only on the metadata of the table.
+    /// Like [`Log::leader_view`], for a `view` that depends only on the metadata of the table: the
+    /// list of logs, and whether expiry is paused.
     pub(crate) async fn metadata_view<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> T + Send + 'static,
@@ -233,7 +237,8 @@ impl Log {
         viewed.await
     }
 
-    /// Like [`Log::committed_view`], for a `view` that returns only committed records.
+    /// Like [`Log::committed_view`], for a `view` that itself returns only committed records. So it
+    /// also works on a leader that cannot commit, where it waits only for deletions and trims.
     pub(super) async fn records_view<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
@@ -245,8 +250,9 @@ impl Log {
         viewed.await?.transpose().map_err(|error| self.request_error(error))
     }
 
-    /// Like [`Log::committed_view`], for a `view` that leaves out the changes from a given LSN on,
-    /// except deletions and trims.
+    /// Like [`Log::committed_view`], but also works on a leader that cannot commit. There `view`
+    /// gets the commit LSN, and must leave out the changes from that LSN on, except deletions and
+    /// trims. Elsewhere it gets `Lsn::MAX`.
     pub(crate) async fn view_before<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams, Lsn) -> Result<T, StreamError> + Send + 'static,

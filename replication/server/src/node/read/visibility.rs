@@ -8,9 +8,9 @@
 //!      `a_tail_leaves_a_partitioned_node` in tests/reading.rs.
 //!  VISIBLE-3. A reader of records that the log has lost gets an error, and so does a reader that
 //!      starts after the end. Test: `a_reader_of_lost_records_gets_an_error` in tests/reading.rs.
-//!  VISIBLE-4. A read of a stream does not end on a node that has its holes, but lacks the records
-//!      that replace the removed ones. Test: `a_node_that_lacks_last_values_returns_no_state` in
-//!      cli/tests/gaps/catching_up.rs.
+//!  VISIBLE-4. A read of a stream does not end on a node where compaction by key has removed
+//!      records, but the records that replace them have not arrived. Test:
+//!      `a_node_that_lacks_last_values_returns_no_state` in cli/tests/gaps/catching_up.rs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -128,13 +128,15 @@ impl Log {
         Ok(())
     }
 
-    /// Checks that a read of a stream may end with the records before `visible_lsn` (VISIBLE-4). A
-    /// node that catches up across compacted segments has the table of a later checkpoint.
+    /// Fails if a read of a stream that ends at `visible_lsn` could lack the last value of a key
+    /// (VISIBLE-4). A node that catches up may receive compacted segments before the later records
+    /// that replace the removed ones.
     pub(crate) async fn check_has_last_values(
         self: &Arc<Self>,
         stream: &str,
         visible_lsn: Lsn,
     ) -> Result<(), RequestError> {
+        // Compaction has removed records only because of changes before the horizon LSN.
         if self.replica().horizon_lsn() <= visible_lsn {
             return Ok(());
         }

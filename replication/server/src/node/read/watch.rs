@@ -88,7 +88,8 @@ impl PrefixWatch {
         }
     }
 
-    /// Where a reader at `lsn` can continue without missing a record (WATCHED-PREFIXES-1).
+    /// Advances a reader at `lsn` past the records that this watch has examined and found to be
+    /// outside its prefix (WATCHED-PREFIXES-1). Returns the LSN at which the reader continues.
     pub(crate) fn skip_unrelated(&self, lsn: Lsn) -> Lsn {
         let Some(first_change) = &self.first_change else { return lsn };
         if self.start_lsn == Lsn::NONE || lsn < self.start_lsn {
