@@ -1,6 +1,10 @@
 //! Tracks which workers hold which records. This state machine runs on the leader, and uses no I/O,
 //! clock or randomness.
 //!
+//! A consumer has a committed position in each stream, and its workers share the records after it.
+//! A claim leases the next records of one stream to one worker, until that worker commits or
+//! releases them, or the lease expires.
+//!
 //! Each consumer has queues of streams that may have work: one for each prefix or stream that its
 //! workers request. A queue is only a hint that speeds up the search for work: the table of streams
 //! is authoritative. A commit checks the position of the consumer, so losing state here can cause
@@ -129,8 +133,9 @@ impl LastClaim {
         self.is_held() && (self.claim.from..self.claim.to).contains(&sequence)
     }
 
-    /// Sets `attempt` and `has_failed_alone` in `next`, the claim that follows this one in the
-    /// stream.
+    /// Sets two fields in `next`, the claim that follows this one in the stream: `attempt`, how
+    /// often its first record has been delivered, and `has_failed_alone`, whether that record was
+    /// the only one in an expired claim.
     fn set_attempt_count_in(&self, next: &mut Claim) {
         let has_same_start = next.from == self.claim.from && next.first == self.claim.first;
         next.attempt = if has_same_start {
@@ -178,7 +183,7 @@ impl ConsumerWork {
 pub(super) enum Found {
     Nothing,
     Records(Claim),
-    /// Only commands, which no worker gets.
+    /// Only commands (records that fence or trim the stream), which no worker gets.
     Commands(Claim),
 }
 
@@ -369,8 +374,9 @@ impl Claims {
                 if next > last.claim.from {
                     last.claim.from = next;
                     last.claim.first = last.claim.first.max(next);
-                    // It is unknown where the holes are. If the rest counted as too few records,
-                    // one of them could be blamed for the failure of another.
+                    // `omitted` counts the sequence numbers without a record, and it is unknown how
+                    // many of them remain. Assume none: if several records were counted as one, an
+                    // expiry would blame the first for the failure of another.
                     last.claim.omitted = 0;
                     last.claim.attempt = 1;
                     last.claim.has_failed_alone = false;

@@ -1,8 +1,9 @@
-//! Lets workers sleep until their streams may have work. One of them examines the commits for all,
-//! and the next one takes over when it leaves.
+//! Lets workers sleep until their streams may have work. One of the waiting workers examines the
+//! new commits for all of them, and the next one takes over when it leaves.
 //!
-//! Invariant IDLE-WORKERS-1. Each round checks the queues of the claims, not their changes, so no
-//! worker misses work. Test: `an_idle_worker_learns_of_records_and_expired_claims`.
+//! Invariant IDLE-WORKERS-1. Each round checks whether streams are queued for a worker now, not
+//! what has changed since the last round, so no worker misses work. Test:
+//! `an_idle_worker_learns_of_records_and_expired_claims`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,8 @@ struct IdleWorker {
 }
 
 impl WorkQueues {
-    /// Returns when another attempt to claim records may succeed, or fail.
+    /// Sleeps until this worker should try again: its streams may have work, or this node can no
+    /// longer grant claims, which the attempt then reports.
     pub(super) async fn wait_for_work(
         self: &Arc<Self>,
         log: &Arc<Log>,

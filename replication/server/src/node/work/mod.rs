@@ -1,8 +1,12 @@
 //! [`WorkQueues`]: distributes the records of streams among the workers of a consumer. Only the
 //! leader does this, and it measures the leases with its own clock.
 //!
-//! `claims` decides which worker gets which records. This file reports the committed changes to
-//! that state machine. `idle` waits for work. `passing` moves the claims to the next leader.
+//! A claim leases the next records of one stream to one worker. `claims` decides which worker gets
+//! which records. This file reports the committed changes to that state machine. `idle` waits for
+//! work. `passing` moves the claims to the next leader.
+//!
+//! A hole is a range of sequence numbers whose records were removed. A marker ends a Kafka
+//! transaction, and is stored as the command `Trim(0)`.
 //!
 //! Invariants
 //!  WORK-1. A claim covers only committed records. See [`next_records`].
@@ -265,7 +269,8 @@ impl WorkQueues {
                 return Ok(granted);
             }
             if Instant::now() >= deadline || self.context.is_shutting_down() {
-                // Full followers keep records uncommitted that nobody has an acknowledgement for.
+                // WORK-4: wait once for the uncommitted records, unless followers with full disks
+                // cannot store them. Nobody has an acknowledgement for those.
                 if table_lsn <= seen_lsn || has_awaited_commit || self.handle.is_ahead_of_capacity()
                 {
                     return Ok(None);
@@ -519,8 +524,9 @@ fn next_records(
         return Ok(NextRecords::without_copies(Found::Nothing));
     }
     if claim.omitted > 0 {
-        // An abort or a pass can follow the last record. A replica that lacks it would return the
-        // removed records.
+        // The worker may read from any replica that has `last_lsn`. The aborted transaction or the
+        // pass of the key cleaner that made a hole can come after the last record, and a replica
+        // that lacks it would return the removed records.
         claim.last_lsn = Lsn::new(streams.committed_lsn().get().saturating_sub(1));
     }
     Ok(NextRecords { found: Found::Records(claim), records })

@@ -1,4 +1,4 @@
-//! Hands the claims over from one leader to the next.
+//! Hands the claims, which are the workers' leases on records, over from one leader to the next.
 //!
 //! Claims exist only in the leader's memory. A new leader fetches them from its predecessor,
 //! and grants no claim until it has them. This covers every change of leader that the old leader
