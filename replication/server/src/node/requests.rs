@@ -31,13 +31,15 @@ impl Log {
         Ok(consumers.unwrap_or_default())
     }
 
-    /// Whether streams and their records expire. True for a log without streams.
+    /// Whether expiry is in effect. A restore or a truncation pauses it until an operator resumes
+    /// it. True for a log without streams.
     pub(crate) async fn streams_expire(self: &Arc<Self>) -> Result<bool, Failure> {
         let expires = self.metadata_view(|streams| streams.expires().0).await?;
         Ok(expires.unwrap_or(true))
     }
 
-    /// The sequence number of the first record with at least this stream time.
+    /// The sequence number of the first record of a stream whose timestamp is at least `timestamp`.
+    /// Fails unless the stream has this `id`.
     pub(crate) async fn search_stream_time(
         self: &Arc<Self>,
         stream: String,
@@ -58,7 +60,9 @@ impl Log {
         }
     }
 
-    /// On the leader: the branches that keep this deleted stream, or any deleted stream.
+    /// On the leader: the names of the branches that still use records of this deleted stream, or
+    /// with `None` of any deleted stream. A branch is a stream that begins with another one's
+    /// records.
     pub(crate) async fn branches_keeping(
         self: &Arc<Self>,
         stream: Option<String>,

@@ -1,7 +1,9 @@
-//! What a node knows of the replicated states that its program has started, so that its status
-//! shows their failures. `frontend::state` runs them.
+//! Tracks the health of the replicated states in this process, so that the status of the node shows
+//! their failures. A replicated state is a state machine of the embedding program, which
+//! `frontend::state` builds from the records of a stream.
 //!
-//! All states of a process register with log 1, and report to it as one job.
+//! All states of a process register with log 1, whose status shows them together as one background
+//! job.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

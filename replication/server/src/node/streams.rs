@@ -1,6 +1,10 @@
 //! Gives appends, reads and workers access to the table of streams, and redirects a request whose
 //! stream belongs to another log.
 //!
+//! A cluster can have several logs, numbered in the order in which they were added. The list of
+//! logs says which of them creates the streams of each prefix. An existing stream stays in its log,
+//! even if a newer log has taken over its prefix.
+//!
 //! Invariants
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
@@ -76,8 +80,8 @@ impl Log {
         Some(self.streams.get()?.with_changed_start_or_mode(infos))
     }
 
-    /// Appends an operation that retention, the cleaner or an erasure has found as the leader of
-    /// `epoch`.
+    /// Appends a trim, deletion or removal that retention, the key cleaner or an erasure has found
+    /// to be due while this node led `epoch`. Does not wait for capacity or for the commit.
     pub(super) fn append_due(
         &self,
         streams: &ReplicaStreams,
@@ -287,9 +291,9 @@ impl Log {
         Ok(self.redirect_to_other_log(name).await?.unwrap_or(refusal))
     }
 
-    /// A client looks for the log of the first stream of its append, and gives up if that log
-    /// refuses another stream. So such a refusal becomes a redirect if the first stream is not here
-    /// either: all streams may be together in another log.
+    /// Replaces the refusal of an append to several streams by a redirect for its first stream, if
+    /// that stream is in another log. A client routes an append by its first stream, and gives up
+    /// on a refusal of any other, although all of them may be together in that other log.
     pub(super) async fn redirect_by_first_stream(
         self: &Arc<Self>,
         content: Content<'_>,

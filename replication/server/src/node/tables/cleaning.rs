@@ -54,6 +54,8 @@ fn should_run(log: &Log, is_needed: &AtomicBool) -> bool {
     is_needed.load(Ordering::Relaxed) && log.leads() && !log.context.is_shutting_down()
 }
 
+/// Steps the cleaner while this node leads and has such streams. Holds the permit of the node for
+/// the whole of each pass.
 async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
     let mut permit = None;
     let mut driver = Box::<Driver>::default();
@@ -78,7 +80,8 @@ async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
     log.jobs().turn_off(Job::KeyCleaning);
 }
 
-/// The logs get their permits in the order in which they have asked.
+/// Waits for this log's turn to run a pass. Logs get it in the order in which they have asked.
+/// Reports progress meanwhile, so that the job does not look stuck.
 async fn wait_for_permit(log: &Log) -> Option<OwnedSemaphorePermit> {
     let mut permit = pin!(log.context.cleaning_permits().acquire_owned());
     loop {

@@ -1,5 +1,5 @@
-//! Reports that the tables cannot be loaded or updated. Such a node is not ready, and leaves the
-//! leadership to other nodes.
+//! Reports that the tables of producers and of streams cannot be loaded or updated. Such a node is
+//! not ready, and leaves the leadership to other nodes.
 
 use std::time::{Duration, Instant};
 
@@ -60,7 +60,7 @@ pub(super) fn report_damaged_checkpoints(log: &Log) {
     }
 }
 
-/// The error with the next step, for operators and clients.
+/// The message for operators and clients: the error, and what to do about it.
 fn explain(log: &Log, error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(StreamError::Newer { lsn, .. }) = error.downcast_ref::<StreamError>() {
         // The reason may quote names from the operation, and `/readyz` needs no token.

@@ -258,7 +258,8 @@ impl Task {
     }
 }
 
-/// `None` unless this node leads, or hears a leader. A stored epoch may be that of a snapshot.
+/// The epoch that this node leads, or whose leader it has heard recently. Otherwise `None`: the
+/// stored epoch alone proves no leader, because the disk may have been restored from a snapshot.
 fn epoch_of_running_leader(log: &Log) -> Option<Epoch> {
     log.led().or_else(|| {
         let status = log.protocol_status();

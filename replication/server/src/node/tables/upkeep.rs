@@ -48,6 +48,8 @@ impl Upkeep {
         }
     }
 
+    /// Starts each of these that is not running: a round of earlier checkpoints and indexing, and
+    /// on a leader the retention of streams and the key cleaner.
     pub(super) fn start_unless_running(&mut self, log: &Arc<Log>) {
         // This is not part of the round, so that it also happens while a round hangs.
         if log.leads() && log.streams.get().is_some() {
@@ -69,7 +71,8 @@ impl Upkeep {
             share_disk_space(&log);
             log.jobs().set_pause(Job::RetentionCheckpoint, 0);
             earlier_checkpoints.lock().take_if_needed(&node_state(&log, clock), || clock.now_ms());
-            // An idle log without streams and retention has no further round.
+            // Announce an endless pause, so that the job does not look stuck: an idle log without
+            // streams and retention has no further round.
             log.jobs().set_pause(Job::RetentionCheckpoint, u64::MAX);
             maintain_index(&log);
         }));
@@ -92,7 +95,9 @@ impl Upkeep {
     }
 }
 
-/// A replicated state trims its stream in order to free the disk, which needs an undo window.
+/// Turns on the default undo window once the program has started a replicated state. Such a state
+/// trims its stream to free the disk, but without an undo window the log drops no trimmed segments.
+/// Also ends the states' background job when the last one is gone.
 fn follow_states(log: &Log) {
     let first = log.context.sibling(1);
     let states = first.as_ref().map_or(&log.context.states, |first| &first.context.states);
@@ -120,7 +125,8 @@ impl CompactionWarnings {
         else {
             return;
         };
-        // Each new attempt clears the reason for a moment, so only time ends the silence.
+        // The reason vanishes briefly at each new attempt of compaction. So its absence does not
+        // allow a new warning; only the interval or another reason does.
         let is_repeated = self.last.as_ref().is_some_and(|(name, since)| {
             *name == wait.name() && since.now_ms() < COMPACTION_WARNING_INTERVAL_MS
         });
@@ -135,7 +141,8 @@ impl CompactionWarnings {
 /// On a full disk, asks the other logs of the node for the space of their next segments.
 ///
 /// On a new disk, the logs that are copied first could take space that this one needs for its
-/// records. Only a learner asks, because the others withdraw space that they have reported.
+/// records. Only a learner (a replica that does not vote yet) asks, because the other logs then
+/// have to withdraw space that they have already reported.
 fn share_disk_space(log: &Log) {
     log.replica().claim_missing_segment(log.protocol_status().role == RoleKind::Learner);
 }
