@@ -22,6 +22,7 @@ pub(crate) type Handler =
     Box<dyn Fn(String, SocketAddr, Option<String>) -> JoinHandle<String> + Send + Sync>;
 
 impl Process {
+    /// Passes an operator's request to the handler of the program, and returns its JSON response.
     pub(super) async fn administer(
         &self,
         log: &Log,

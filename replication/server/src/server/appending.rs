@@ -1,5 +1,5 @@
-//! Serves a lane that carries appends. The appends are submitted in order, and get their responses
-//! in order.
+//! Serves a lane (a QUIC stream of a client) that carries appends. The appends are submitted in
+//! order, and get their responses in order.
 //!
 //! One task receives the appends and submits them to the log, in groups (`group`). A second task
 //! sends the responses, so that many appends can be in flight.
@@ -50,7 +50,8 @@ struct Received {
     /// `None` if the request is not an append.
     group: Option<Group>,
     budget: RequestBudget,
-    /// The length of the frame, unless that is already counted.
+    /// The length of the frame, for the traffic counters. 0 for the first request of the lane,
+    /// which `session` has counted.
     bytes: usize,
 }
 
@@ -69,7 +70,8 @@ enum PendingResponse {
 struct QueuedResponse {
     pending: PendingResponse,
     _budget: RequestBudget,
-    /// The appends of a group, with its last response.
+    /// Set in the last response of a group: its appends, which the traffic counters then count as
+    /// finished.
     started: Option<StartedRequests>,
 }
 
@@ -251,7 +253,8 @@ impl<'a> Lane<'a> {
         PendingResponse::Refused(failure)
     }
 
-    /// Also returns the changes that are to be logged when the group has its response.
+    /// Submits a group to the log as one append. Also returns its trims, deletions and new limits,
+    /// which become events for operators when the group has its response.
     async fn submit_group(
         &self,
         group: &Group,
@@ -288,6 +291,8 @@ impl<'a> Lane<'a> {
     }
 }
 
+/// Parses what an append does to one stream, and shows it to `inspect`. Refuses a change of the
+/// list of logs.
 fn parse_part(
     part: &StreamPart,
     inspect: impl FnOnce(&StreamAppend<'_>),

@@ -35,6 +35,7 @@ impl Process {
         client: &Client,
         wanted: MembershipChange,
     ) -> Response {
+        // `counts` is whether the node is to count as a member.
         let action = if wanted.counts { Action::AddMember } else { Action::RemoveMember };
         let change = Change::of_log(action, log.context.log_number()).with_node(wanted.node);
         let pending = self.begin_change(client, change);

@@ -20,7 +20,8 @@ use crate::traffic::StartedRequests;
 /// contains a long record.
 const RESPONSE_BYTES: usize = 2 << 20;
 
-/// Sends the requested `part` of the log to a client that supports the levels up to `level_max`.
+/// Sends the requested `part` of the log. Refuses a client that cannot read the log's format on
+/// disk: `level_max` is the highest format level that it supports.
 pub(super) async fn serve(
     log: &Arc<Log>,
     client: &Arc<Client>,

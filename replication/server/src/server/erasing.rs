@@ -15,6 +15,7 @@ use crate::node::{Compaction, Erasure, KeyErasure, Log};
 use crate::traffic::changes::{Action, Change, PendingChanges};
 
 impl Process {
+    /// Starts a compaction of the log. Logs the request only if it has, or may have, started one.
     pub(super) async fn start_compaction(
         &self,
         log: &Arc<Log>,
@@ -43,7 +44,8 @@ impl Process {
         Erasure::start(log, dead_for, || self.begin_change(client, change)).await
     }
 
-    /// The event omits the key, which may be the very data that has to be erased.
+    /// Runs one step of the search for the records of a key that is to be erased. The logged event
+    /// omits the key, which may be the very data that has to be erased.
     pub(super) async fn search_key(
         &self,
         log: &Arc<Log>,
@@ -55,6 +57,8 @@ impl Process {
         KeyErasure::new(log, key).step(search, || self.begin_change(client, change)).await
     }
 
+    /// Prepares the event that names `client` as the author of a change. Call it before the change,
+    /// and report the outcome to the result.
     pub(super) fn begin_change(&self, client: &Client, change: Change) -> PendingChanges {
         self.change_log.begin(client.meter.requester().as_ref(), vec![change])
     }

@@ -4,7 +4,7 @@
 //! is listed without its prefix (`folder`) while it is being created.
 //!
 //! A server runs one node per log, with its own directory `logs/N`, storage, event loop and
-//! register. `changing_logs` changes the list.
+//! register (the store that grants epochs). `changing_logs` changes the list.
 //!
 //! Invariants
 //!  SERVER-LOGS-1. A log is created only while log 1 lists it without a prefix. Later it is only
@@ -361,7 +361,8 @@ async fn delays_readiness(node: &Arc<LocalNode>, started: Instant) -> bool {
     if !is_leaderless {
         return true;
     }
-    // A node without a replica does not know the leader, even if there is one.
+    // A node without a replica does not know the leader, even if there is one. So ask for the list
+    // of logs, which only a leader returns.
     node.log().is_none() && node.newest_logs().await.is_some()
 }
 
@@ -453,7 +454,8 @@ impl Process {
         slot
     }
 
-    /// An operator who sets `retain_disk_bytes` expects it to keep the disk from filling.
+    /// Warns that `retain_disk_bytes`, if it is set, limits only log 1. An operator who sets it
+    /// expects it to keep the whole disk from filling.
     fn warn_about_disk_limit(&self) {
         let context = &self.node.context;
         let Some(limit_bytes) = context.config.engine.retain_disk_bytes else { return };
@@ -560,6 +562,8 @@ impl Process {
         }
     }
 
+    /// Gives the engine of a log the retention limits in its `entry`. Sets none while this node's
+    /// list may be outdated, and no age limit while expiry is paused.
     async fn apply_retention(&self, log: &Arc<Log>, entry: &LogEntry) {
         let has_limits = entry.retain_bytes.is_some() || entry.retain_seconds.is_some();
         let mut retain_bytes = None;
@@ -579,7 +583,8 @@ impl Process {
         let _ = log.engine().set_retention(retain_bytes, retain_seconds);
     }
 
-    /// SERVER-LOGS-3. A node that was offline, or is still copying log 1, may have an old list.
+    /// Whether this node's list of logs is up to date (SERVER-LOGS-3). A node that was offline, or
+    /// is still copying log 1, may have an old one.
     fn has_current_list(&self) -> bool {
         let first = self.node.status();
         let is_member = matches!(first.role, Role::Leader | Role::Follower);

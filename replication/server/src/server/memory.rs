@@ -156,6 +156,8 @@ fn read_bytes(record_bytes_max: usize) -> usize {
     2 * (record_bytes_max + USUAL_BATCH_BYTES)
 }
 
+/// The size of one of the `PARTS` into which the limit is divided. Unrelated to `PART_BYTES`, the
+/// size of a piece of a transfer.
 fn part_bytes(bytes_max: u64) -> usize {
     usize::try_from(bytes_max / PARTS as u64).unwrap_or(usize::MAX).min(usize::MAX / PARTS)
 }
@@ -187,7 +189,7 @@ pub(super) struct ClientMemory {
     connections: Share,
     /// Larger windows, and the third and later lanes of connections.
     extra: Share,
-    /// Like `extra`, but not for clients.
+    /// Like `extra`, but only for other nodes and for the commands of operators.
     privileged: Share,
     requests: Requests,
     /// If there are several logs, limits each of them to half of `requests`.
@@ -292,6 +294,8 @@ impl ClientMemory {
         })
     }
 
+    /// Reserves the fixed memory of a connection, and a larger flow-control window if memory is
+    /// free.
     async fn reserve_connection(&self, caller: Caller) -> ConnectionReservation {
         let base = match caller {
             Caller::Node => None,
@@ -348,6 +352,7 @@ pub(super) struct Client {
     pub(super) connection: ClientConnection,
     pub(super) meter: ConnectionMeter,
     event_sink: Arc<EventSink>,
+    /// This and the next two are the connection's own reserve.
     requests: Share,
     responses: Share,
     lanes: Share,
@@ -434,6 +439,8 @@ impl Client {
         Arc::strong_count(&self.receiving) > 1
     }
 
+    /// The shares for requests that this client has in common with all others, as opposed to the
+    /// reserve of its connection.
     fn common_shares(&self) -> impl Iterator<Item = &Requests> {
         let is_only_log = self.memory.logs.borrow().list.logs.is_empty();
         let logs = if is_only_log { LogCount::One } else { LogCount::Several };

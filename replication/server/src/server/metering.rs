@@ -12,7 +12,8 @@ use super::Process;
 use crate::traffic::{CERTIFICATE_PREFIX, ConnectionMeter, Frontend, RequestKind};
 
 impl Process {
-    /// Nodes are not listed as clients: each has counted the requests that it forwards.
+    /// Creates the meter that counts the traffic of a connection. Another node is not listed as a
+    /// client, because it has already counted the requests that it forwards.
     pub(super) fn meter_for(&self, connection: &ClientConnection) -> ConnectionMeter {
         let traffic = Arc::clone(&self.traffic);
         let address = connection.remote_addr().ip();
@@ -24,8 +25,9 @@ impl Process {
         meter
     }
 
-    /// A node sends from the socket on which it listens. It may do so before it has connected as a
-    /// peer, so the configured addresses count too.
+    /// Whether a client connection comes from a node of this cluster. A node sends from the socket
+    /// on which it listens. It may do so before it has connected as a peer, so the configured
+    /// addresses count too.
     pub(super) fn is_node(&self, connection: &ClientConnection) -> bool {
         let context = &self.node.context;
         let address = connection.remote_addr();
@@ -36,7 +38,8 @@ impl Process {
     }
 }
 
-/// What identifies a client with a certificate, in the place of the name of a token.
+/// `cert:` and the name in the client's certificate, if it has one. Reports show this where they
+/// would show the name of a token.
 pub(super) fn certificate_of(connection: &ClientConnection) -> Option<String> {
     connection.certificate_name().map(|name| format!("{CERTIFICATE_PREFIX}{name}"))
 }

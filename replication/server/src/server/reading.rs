@@ -287,14 +287,15 @@ async fn check_last_record(log: &Arc<Log>, wanted: &StreamRead) -> Result<(), Re
     // The reader does not need that record, so a failed lookup does not end the read.
     let lookup = log.with_streams(move |streams| streams.lsn_before(&stream, from));
     let Ok(Some(lsn)) = lookup.await else { return Ok(()) };
-    // A node that reads for its front end sends the end of the stream as `min_lsn`. It never
-    // follows.
+    // A reader that follows sends the LSN after its last record as `min_lsn`. A node that reads for
+    // its front end never follows, and sends the end of the stream, which is only an upper bound.
     let is_same_record = if wanted.follows { lsn.next() == min_lsn } else { lsn < min_lsn };
     if is_same_record { Ok(()) } else { Err(history_changed(log, &wanted.stream).await) }
 }
 
-/// The error for a reader from another history, which it has not named. So only the start of the
-/// stream is a safe place to resume. A node that does not lead directs the reader to the leader.
+/// The error for a reader whose last record this log has lost or replaced, as after a restore. It
+/// is unknown where the two histories diverge, so the error names the start of the stream as the
+/// place to resume. A node that does not lead directs the reader to the leader.
 async fn history_changed(log: &Arc<Log>, stream: &str) -> RequestError {
     match log.describe_stream(stream, StreamUse::Look, ConsumerFilter::None).await {
         Ok(info) => {

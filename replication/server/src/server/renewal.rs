@@ -1,4 +1,5 @@
-//! Loads renewed certificates and permitted names while the server runs, and warns of their faults.
+//! Reloads the certificates, and the names that may connect (`names.toml`), while the server runs.
+//! Warns if these files are invalid, or a certificate is about to expire.
 //!
 //! A background task rereads the files periodically. `transport` decides which of them to use, and
 //! ends the connections that they no longer permit.
@@ -24,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two warnings about the same certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// The cause may quote the file, and the status needs no token.
+/// A fixed text, because the real error may quote the token file, and anyone can read the status.
 const TOKEN_FILE_REFUSED: &str = "the token file is invalid or cannot be read, so the previous \
                                   tokens stay in use, also those that it revokes";
 
@@ -125,7 +126,8 @@ pub(super) fn refused_files(process: &Process) -> Vec<String> {
     reasons
 }
 
-/// Set if Kafka's clients refuse the certificate in use at an advertised host.
+/// A warning if the certificate in use lacks a host that is advertised to Kafka's clients, which
+/// would then refuse it.
 pub(super) fn missing_host(context: &NodeContext) -> Option<String> {
     context.config.listener_tls.as_ref()?.missing_host(kafka_addresses(context))
 }
@@ -144,7 +146,7 @@ fn warnings_about_files(context: &NodeContext) -> Vec<String> {
 /// Turns the reloads of some files into events.
 #[derive(Default)]
 struct ReloadReports {
-    /// Why the last reload has failed.
+    /// Why the last reload has failed, without digits, so that repeats compare equal.
     failure: Option<String>,
     is_failure_reported: bool,
     /// The reason in the last event, until a reload succeeds.
@@ -152,8 +154,8 @@ struct ReloadReports {
 }
 
 impl ReloadReports {
-    /// A failure is reported once, when it repeats. A single one may come from the middle of a
-    /// renewal, and must not raise an alert.
+    /// The events for one reload. A failure is reported once, when it occurs for the second time in
+    /// a row. A single one may come from the middle of a renewal, and must not raise an alert.
     fn events_for(&mut self, has_changed: bool, failure: Option<TransportError>) -> Vec<Event> {
         let mut events = Vec::new();
         if has_changed {

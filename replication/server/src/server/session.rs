@@ -1,4 +1,5 @@
-//! Accepts connections, and dispatches the requests of clients to their handlers.
+//! Accepts connections, and dispatches the requests of clients to their handlers. A client sends
+//! each request, or a series of appends, on a QUIC stream of its own, called a lane.
 //!
 //! Client input never causes a panic: the server either responds or closes the connection.
 //!

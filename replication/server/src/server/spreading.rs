@@ -1,8 +1,9 @@
 //! Moves the leader of each log to the node that the log prefers.
 //!
-//! A log prefers nodes with a higher priority. Among equals, several logs balance their leaders:
-//! log `k` starts with the `k`-th of them and wraps around. A leader hands over to the most
-//! preferred node that ranks above it and has been caught up for `spreads_after` (60 s).
+//! A log prefers nodes with a higher priority. Nodes with equal priority form a circle, and log `k`
+//! ranks them from the `k`-th on, so that several logs get different leaders. A leader hands over
+//! to the most preferred node that ranks above it and has been caught up for `spreads_after` (60
+//! s).
 //!
 //! The wait doubles, up to [`WAIT_MAX`], in two cases. The successor gives the leadership back
 //! while it is still running, so its disk was full or slow. Or successors with a higher priority
@@ -54,7 +55,8 @@ pub(super) struct Spreading {
     caught_up_since: BTreeMap<NodeId, Instant>,
     /// The node that this node last handed the leadership to. Reset when that node disconnects.
     handed_to: Option<Successor>,
-    /// The nodes that were asked in this epoch, and so have declined.
+    /// The nodes that were offered the leadership in this epoch. This node still leads, so they
+    /// have declined.
     asked: BTreeSet<NodeId>,
     /// When successors with a higher priority have failed early, within the last [`WAIT_MAX`].
     early_failures: Vec<Instant>,
