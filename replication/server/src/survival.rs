@@ -20,10 +20,11 @@ use cairnlog_protocol::node_id::NodeId;
 
 use crate::driver::voters::{Voter, VoterState, Voters};
 
-/// The round trips from an election timeout to the first commit: PreVote, vote, the start of the
-/// flow, and its first batch.
+/// The round trips from an election timeout to the first commit: PreVote, vote, the start of
+/// replication to a follower, and its first batch.
 const ELECTION_ROUND_TRIPS: u64 = 4;
-/// A store that responds to its checks grants an epoch within this time, plus these round trips.
+/// An epoch store that is known to respond grants an epoch within this time, plus
+/// `STORE_ROUND_TRIPS`.
 const STORE_MS_MAX: u64 = 500;
 const STORE_ROUND_TRIPS: u64 = 4;
 /// A follower that is late causes a warning only after this time.
@@ -90,6 +91,8 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
+    /// Finds how many nodes may fail at once (`spare_nodes`), the longest pause of appends that
+    /// this causes, and the records that would be lost with the leader or with all nodes.
     pub(crate) fn survival(&self, records: Records) -> Survival {
         let mut nodes = vec![self.voters.leader];
         nodes.extend(self.voters.others.keys());
@@ -166,7 +169,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// `degrade_after_ms` ends no pause: what the leader then acknowledges is not committed.
+    /// The pause if the leader survives: until a quorum has caught up, or else until the leader
+    /// continues alone in a new epoch. Degraded mode (`degrade_after_ms`) does not end the pause,
+    /// because what the leader then acknowledges is not committed.
     fn pause_with_leader_ms(&self, failed: &[NodeId]) -> Option<u64> {
         let followers_needed = commit_quorum(self.voters.member_count) - 1;
         self.wait_for_followers_ms(followers_needed, 0, failed).or_else(|| {
@@ -175,7 +180,8 @@ impl Cluster<'_> {
         })
     }
 
-    /// A successor has to do without the nodes that it cannot reach.
+    /// The pause if the leader fails: the shortest failover to any possible successor. The nodes
+    /// that a successor cannot reach count as failed too.
     fn pause_without_leader_ms(&self, failed: &[NodeId]) -> Option<u64> {
         if self.cuts.is_empty() {
             return self.failover_ms(failed);
@@ -198,8 +204,8 @@ impl Cluster<'_> {
         pauses_ms.into_iter().min()
     }
 
-    /// The lagging followers get their records from the new leader. Their links to that node are
-    /// taken to be as fast as those to this one.
+    /// The time to notice the leader's failure, get a new epoch, and bring enough followers up to
+    /// date. Their links to the new leader are assumed to be as fast as those to this one.
     fn failover_ms(&self, failed: &[NodeId]) -> Option<u64> {
         let followers_needed = match self.voters.alone_after_ms {
             Some(_) => 1,

@@ -9,8 +9,9 @@
 //! the start of that segment, and a second one after it. The engine requests a checkpoint when
 //! retention is blocked on one.
 //!
-//! While the log cannot afford another checkpoint of large tables (SPACING-1 of the engine), only
-//! those are taken that the engine requests, or that were skipped on a full disk.
+//! A checkpoint of large tables is affordable only when the log has grown enough since the last one
+//! (SPACING-1 of the engine). Until then, only those are taken that the engine requests, or that
+//! were skipped on a full disk.
 //!
 //! Invariant SAVED-TABLES-1. A checkpoint contains only committed records: compaction destroys the
 //! records that a checkpoint calls dead. See `Tables::save_once_committed`. Test:
@@ -129,8 +130,9 @@ enum Outcome {
     Postponed,
     /// The disk has refused the checkpoint, for example because it is full.
     Refused,
-    /// The disk is full, and the log keeps its reserve for compaction. The attempt is retried. A
-    /// checkpoint that frees space does not wait for that retry.
+    /// The disk is full, and its reserve (a file that holds space for freeing the disk) is kept for
+    /// compaction. The attempt is retried. A checkpoint that frees space does not wait for that
+    /// retry.
     Skipped,
     /// Another error has occurred. The attempt is not retried: the next checkpoint replaces it.
     Failed,
@@ -153,7 +155,8 @@ impl Tables {
         checkpoints.is_requested = log.needs_checkpoint();
         checkpoints.is_affordable = log.can_afford_checkpoint();
         checkpoints.schedule.set_bytes(checkpoints.is_affordable.then_some(pacing.every_bytes));
-        // SAVED-TABLES-2.
+        // SAVED-TABLES-2: on a full disk (`is_in_last_segment`), shorten the pause before the next
+        // checkpoint, unless that is large and frees nothing.
         let is_worthwhile = || match node.streams {
             Some(streams) => streams.is_checkpoint_worthwhile(),
             None => checkpoints.is_affordable || checkpoints.is_requested,

@@ -30,6 +30,7 @@ impl EarlierCheckpoints {
         node: &NodeState<'_>,
         ended_ms: impl FnOnce() -> u64,
     ) -> Option<Lsn> {
+        // The disk has no space for another segment, so freeing one is urgent.
         if node.replica.is_in_last_segment() {
             self.schedule.shorten_pause(node.now_ms);
         }

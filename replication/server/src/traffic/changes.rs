@@ -1,4 +1,5 @@
-//! Logs each change by a client that sets a limit, trims or deletes, or changes the cluster.
+//! Emits an event that names the client for each request that sets a limit, trims or deletes, or
+//! changes the cluster. To log means here to emit such an event, not to append a record.
 //!
 //! The node that the client is connected to logs the change, because only that node knows the
 //! client. Appends enter at two places: `NodeStreams::append` for all front ends, and
@@ -294,7 +295,8 @@ impl ChangeLog {
         ChangeLog { event_sink, budget: Mutex::new(Budget::new(Instant::now())) }
     }
 
-    /// Call this before the changes are submitted. Without a requester, they are not logged.
+    /// Holds `changes` until their outcome is known. Call this before they are submitted. Without a
+    /// requester, they are not logged.
     pub(crate) fn begin(
         self: &Arc<Self>,
         requester: Option<&Requester>,

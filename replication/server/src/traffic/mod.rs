@@ -35,7 +35,7 @@ pub use self::handshakes::{FailedHandshakes, ListenerKind};
 pub use self::report::{ClientList, ClientReport};
 use crate::events::queue::EventSink;
 
-/// How many clients without a connection survive a sweep.
+/// How many clients without a connection survive a sweep, which removes old clients from the table.
 const DEPARTED_MAX: usize = 1000;
 /// A client without a connection is forgotten after this time.
 const DEPARTED_MS_MAX: u64 = 600_000;
@@ -47,7 +47,8 @@ pub(crate) const CERTIFICATE_PREFIX: &str = "cert:";
 /// The traffic of one server.
 #[derive(Debug)]
 pub struct Traffic {
-    /// For each front end, the account of the connections that belong to no client.
+    /// For each front end, the account of the connections that belong to no client. Its `counters`
+    /// are the totals of the front end, which the accounts of all its clients share.
     unlisted: [Arc<ClientAccount>; Frontend::ALL.len()],
     table: Mutex<Table>,
     /// The connections that have failed before they had a client.
@@ -93,7 +94,7 @@ impl Traffic {
         self.unlisted[frontend as usize].counters.read()
     }
 
-    /// The `max` noisiest clients of this node.
+    /// The `max` noisiest clients of this node: those with the most bytes and requests.
     pub(crate) fn clients(&self, node_id: u64, max: usize) -> ClientList {
         let now = Instant::now();
         let accounts = self.table.lock().accounts.clone();

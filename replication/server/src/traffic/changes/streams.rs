@@ -55,7 +55,8 @@ impl StreamChanges {
         part: &StreamAppend<'_>,
         describe: impl FnOnce(&str) -> Option<StreamInfo>,
     ) {
-        // A plain append ends here.
+        // Every change of interest frees space or needs a lookup. A plain append does neither, and
+        // is spared the parsing.
         if !part.frees_space() && !part.needs_preparation() {
             return;
         }
