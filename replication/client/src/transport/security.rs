@@ -190,6 +190,7 @@ impl Security {
         self.roots.is_none()
     }
 
+    /// Whether both have the same certificate, authority and permitted names.
     pub(super) fn is_same_as(&self, other: &Security) -> bool {
         self.has_same_certificates(other) && self.names == other.names
     }
@@ -204,7 +205,7 @@ impl Security {
             == other.roots.as_ref().map(|store| &store.roots)
     }
 
-    /// `None` if the other side is not verified.
+    /// The CAs and names against which the other side is checked. `None` if it is not verified.
     pub(super) fn trust(&self) -> Option<Trust> {
         Some(Trust { roots: Arc::clone(self.roots.as_ref()?), names: Arc::clone(&self.names) })
     }
@@ -228,7 +229,8 @@ impl Security {
         self.names.why_no_node(&self.subject())
     }
 
-    /// Whether some certificate can be that of `node`.
+    /// Whether `names.toml` gives `node` a certificate name. True without a list of nodes, when
+    /// every node has its default name.
     pub fn lists(&self, node: NodeId) -> bool {
         self.names.lists(node)
     }
@@ -238,8 +240,9 @@ impl Security {
         self.names.digest()
     }
 
-    /// Whether a CA that may sign for others can make administrators or nodes. A file with only
-    /// `[nodes]` has no administrator.
+    /// Whether a certificate that was not made for this cluster could pass for that of a node or an
+    /// administrator: a CA may sign for others, and no `names.toml` lists the nodes. A list of
+    /// nodes suffices, because certificates that the file does not list are refused.
     pub(super) fn admits_strangers(&self) -> bool {
         self.has_foreign_authority && !self.names.has_nodes()
     }
@@ -354,7 +357,8 @@ impl Security {
     }
 }
 
-/// Nodes of different versions compare this digest, so its input must not change.
+/// A short hash of a certificate and its intermediate CAs. Nodes of different versions compare it,
+/// so its input must not change.
 pub(super) fn digest_of_chain(chain: &[CertificateDer<'_>]) -> String {
     let bytes: Vec<u8> = chain.iter().flat_map(|one| one.iter().copied()).collect();
     short_digest(&bytes)
@@ -411,7 +415,8 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// This also checks the extended key usage, so a client certificate is rejected.
+/// Verifies that a server's certificate was signed by one of `roots`. This also checks the extended
+/// key usage, so a client certificate is rejected.
 fn verify_server(
     provider: &CryptoProvider,
     roots: &RootCertStore,

@@ -15,8 +15,9 @@ use super::slots::{Caller, NODE_SLOTS, OPERATOR_SLOTS};
 
 /// Peer connections of one log. Each peer needs two while a new connection replaces an old one.
 pub(super) const NODE_CONNECTIONS_MAX: usize = 64;
-/// Connections beyond the limit for clients. 256 of them are for handshakes, so that refused
-/// clients that keep trying leave capacity for others.
+/// How many connections an endpoint allows in addition to `Limits::connections_max`: those of
+/// peers, the reserved slots, and 256 for handshakes, so that refused clients that keep trying
+/// leave capacity for others.
 pub(super) const FURTHER_CONNECTIONS_MAX: usize =
     NODE_CONNECTIONS_MAX + NODE_SLOTS + OPERATOR_SLOTS + 256;
 
@@ -24,10 +25,14 @@ pub(super) const FURTHER_CONNECTIONS_MAX: usize =
 #[derive(Clone, Debug)]
 pub(super) struct OutgoingSettings {
     pub(super) security: Security,
+    /// For a connection with the protocol between nodes.
     pub(super) peers: ClientConfig,
+    /// For a connection with the client protocol.
     pub(super) servers: ClientConfig,
 }
 
+/// The settings for accepting connections. `gate` is set if clients must log in with the server's
+/// secret (see `login`).
 pub(super) fn incoming_settings(
     security: &Security,
     limits: &Limits,
@@ -36,7 +41,8 @@ pub(super) fn incoming_settings(
 ) -> Result<ServerConfig, TransportError> {
     let mut tls = security.server_config()?;
     if gate.is_some() {
-        // Of the protocols that a caller offers, the node chooses the first in this list.
+        // The login protocols go first, because the node chooses the first protocol in this list
+        // that the caller offers.
         let logins = (1..=LOG_MAX).map(|log| protocol_of(LOGIN_PROTOCOL, log));
         tls.alpn_protocols = logins.chain(tls.alpn_protocols).collect();
     }
@@ -49,6 +55,8 @@ pub(super) fn incoming_settings(
     Ok(config)
 }
 
+/// The settings for connecting to the log with the number `log` on another node. `caller` is who
+/// this side says it is in the client protocol.
 pub(super) fn outgoing_settings(
     security: &Security,
     limits: &Limits,

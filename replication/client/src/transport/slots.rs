@@ -18,9 +18,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::security::{CLIENT_PROTOCOL, LOGIN_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL};
 
-/// Enough for a command that connects to every log, and some others beside it.
+/// The slots that are reserved for operators: enough for a command that connects to every log, and
+/// some others beside it.
 pub const OPERATOR_SLOTS: usize = 16;
-/// Each of 12 nodes has a connection for each of 12 logs. The others replace ended connections.
+/// The slots that are reserved for other nodes: 12 nodes with 12 logs need 144. The rest is for new
+/// connections that replace ended ones.
 pub(super) const NODE_SLOTS: usize = 256;
 
 /// Who speaks the client protocol.
@@ -109,7 +111,8 @@ impl ConnectionSlots {
         let as_node = || take_from(&self.nodes, Caller::Node);
         match (claimed, certified) {
             (Caller::Node, Certified::Node | Certified::Nothing) => as_node().or_else(as_client),
-            // The reserve comes last, so that it is free when clients have taken everything else.
+            // An operator tries the clients' slots first, so that the operators' slots are still
+            // free when clients have taken everything else.
             (Caller::Operator, _) => {
                 take_from(&self.clients, claimed).or_else(|| take_from(&self.operators, claimed))
             }

@@ -1,5 +1,5 @@
-//! Finds the Unix user to whom a UDP socket of this machine belongs, in the tables of Linux. It is
-//! the equivalent of `SO_PEERCRED`, which UDP lacks.
+//! Finds the Unix user to whom a UDP socket of this machine belongs, by reading `/proc/net/udp` and
+//! `/proc/net/udp6` on Linux. It is the equivalent of `SO_PEERCRED`, which UDP lacks.
 
 use std::fs;
 use std::io;
@@ -29,7 +29,7 @@ impl SocketUsers {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             result => result?,
         };
-        // The headers do not parse.
+        // `parse_line` rejects the header line of each file, which skips it.
         let sockets = ipv4.lines().chain(ipv6.lines()).filter_map(parse_line).collect();
         Ok(SocketUsers { sockets })
     }
@@ -52,7 +52,8 @@ impl SocketUsers {
         user.is_some_and(|user| user == ROOT || self.user_of_node(own) == Some(user))
     }
 
-    /// `None` if no such socket exists, or if several users have one.
+    /// The user who owns the sockets on `port` whose address satisfies `has_ip`. `None` if no such
+    /// socket exists, or if several users have one.
     fn only_user(&self, port: u16, has_ip: impl Fn(IpAddr) -> bool) -> Option<u32> {
         let mut found = self.sockets.iter().filter(|one| one.port == port && has_ip(one.ip));
         let user = found.next()?.user;

@@ -16,7 +16,7 @@ use x509_cert::name::Name as DistinguishedName;
 
 const COMMON_NAME_PREFIX: &str = "cn:";
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-/// A message has at most this many names of a certificate.
+/// An error message shows at most this many names of a certificate.
 const SHOWN_NAMES_MAX: usize = 4;
 const SHOWN_CHARACTERS_MAX: usize = 128;
 
@@ -32,7 +32,8 @@ pub enum CertificateName {
 }
 
 impl CertificateName {
-    /// Such a name is on every web server of a company, so it identifies nobody.
+    /// Whether this is a name such as `*.example.com`. Every web server of a company may have it,
+    /// so it identifies nobody.
     pub fn is_wildcard(&self) -> bool {
         match self {
             CertificateName::Dns(name) | CertificateName::Common(name) => name.starts_with('*'),
@@ -52,7 +53,8 @@ impl FromStr for CertificateName {
             )
         };
         if let Some((scheme, rest)) = text.split_once(':') {
-            // openssl prints alternative names with these labels.
+            // openssl prints names as `DNS:name`. Refuse a copy of that, which would otherwise pass
+            // for a URI.
             let is_label = ["dns", "uri", "ip"].contains(&scheme.to_ascii_lowercase().as_str());
             if scheme.is_empty() || rest.is_empty() || is_label {
                 return Err(invalid());
@@ -87,7 +89,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// A malformed certificate has no names.
+    /// Reads the names in a certificate. A malformed certificate has none.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Subject {
         let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Subject::default() };
         let mut names = Vec::new();
@@ -106,7 +108,8 @@ impl Subject {
         self.names.iter().filter(|name| !name.is_wildcard())
     }
 
-    /// The name by which events identify the certificate if no list has one of its names.
+    /// The first name, or an empty string. Events identify the certificate by it if none of its
+    /// names is configured.
     pub(super) fn first_name(&self) -> String {
         self.names.first().map(CertificateName::to_string).unwrap_or_default()
     }

@@ -22,8 +22,8 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 const WARNING_MS: u64 = 30 * DAY_MS;
 /// The same for the public certificate, which certbot and cert-manager renew with 30 days left.
 const PUBLIC_WARNING_MS: u64 = 14 * DAY_MS;
-/// Warnings begin only in the last of this many parts of a lifetime. certbot and cert-manager renew
-/// with at least a third left. `alerts.yaml` has the same rule.
+/// Warnings begin only in the last sixth of a lifetime, when a renewal is overdue: certbot and
+/// cert-manager renew with at least a third left. `alerts.yaml` has the same rule.
 const LIFETIME_PARTS: u64 = 6;
 
 /// A certificate and its validity period.
@@ -39,7 +39,8 @@ pub struct CertificateStatus {
 }
 
 impl CertificateStatus {
-    /// `None` if the certificate is malformed.
+    /// Reads the validity period of a certificate, and labels it with `name`. `None` if the
+    /// certificate is malformed.
     pub(super) fn of(
         name: impl Into<String>,
         certificate: &CertificateDer<'_>,
@@ -54,8 +55,9 @@ impl CertificateStatus {
         })
     }
 
-    /// The period of the first certificate and its issuer, for a chain whose root is unknown. Above
-    /// the issuer, clients may have another path than that through an expired CA.
+    /// The period in which the first certificate and its direct issuer are both valid, for a chain
+    /// that is not verified against a root. Higher CAs are ignored: if one has expired, a client
+    /// may still reach its root by another path.
     pub(super) fn of_chain(name: &str, chain: &[CertificateDer<'_>]) -> Option<CertificateStatus> {
         let own = CertificateStatus::of(name, chain.first()?)?;
         let issuers = issuers_in(chain).into_iter();
@@ -142,7 +144,8 @@ pub(super) fn issuers_in<'a, 'c>(chain: &'a [CertificateDer<'c>]) -> Vec<&'a Cer
     chain.iter().filter(is_issuer).collect()
 }
 
-/// Fails unless the certificate in `file` is currently valid. Nobody checks the dates of a CA.
+/// Fails if a certificate that this side presents (`own` or `public`) is not currently valid. The
+/// error names `file`. The authority is skipped, because TLS ignores its dates.
 pub(super) fn check_dates(
     certificates: &[CertificateStatus],
     file: &Path,

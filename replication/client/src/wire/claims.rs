@@ -23,8 +23,8 @@ pub struct TakeClaim {
     /// [`ClaimOptions::spans_holes`], which the JSON of the options leaves out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spans_holes: bool,
-    /// The count of [`ClaimOptions::of_partitions`]. A leader that ignores it selects by the
-    /// prefix.
+    /// The number of partitions given to [`ClaimOptions::of_partitions`], which the JSON of the
+    /// options leaves out. A leader that does not know this field selects by the prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partitions: Option<u32>,
 }
@@ -51,16 +51,17 @@ pub struct RenewClaim {
     pub seconds: u64,
 }
 
-/// The epoch of a new leader, and how many claims it has already fetched.
+/// A new leader's request for the next page of a former leader's claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassClaims {
     /// The epoch of the new leader.
     pub epoch: u64,
-    /// How many claims it has.
+    /// How many claims it has already fetched.
     pub skip: usize,
 }
 
-/// A claim with the fields that its own JSON leaves out.
+/// A `Claim` as it is sent between client and node: its own JSON, and beside it the fields that
+/// this JSON leaves out. `Claim` describes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldClaim {
     claim: Claim,

@@ -1,4 +1,7 @@
 //! The responses to the requests of `cairnlog compact --server`. All are JSON in their frames.
+//!
+//! Compaction rewrites segments without their dead records: those that were deleted, expired,
+//! trimmed, or removed by key.
 
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
@@ -9,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub enum CompactionStart {
     /// Compaction is on.
     Started {
-        /// What was dead at this LSN is to be freed.
+        /// The nodes are to remove the records that were dead when the log ended at this LSN.
         end_lsn: Lsn,
     },
     /// Nothing has changed, because the backup lacks records that could be removed.
@@ -44,7 +47,7 @@ pub enum CompactionState {
 pub struct NodeCompaction {
     /// The number of the node.
     pub node_id: u64,
-    /// The summary.
+    /// Whether the node has finished, works or waits.
     pub state: CompactionState,
     /// What the node waits for.
     pub reason: Option<String>,

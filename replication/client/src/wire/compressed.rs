@@ -1,8 +1,9 @@
 //! Compresses the log data that a node sends to another one.
 //!
 //! The data is a sequence of *blocks*. Each has a codec (1 byte), its plain length and its stored
-//! length (4 bytes each), and its stored bytes. So the frames of a packed segment are sent as they
-//! are, and a write that was compressed for one follower is also sent to the others.
+//! length (4 bytes each), and its stored bytes. Blocks are independent, so compressed bytes can be
+//! reused: the zstd frames of a packed segment (one that is compressed on disk) are sent as they
+//! are, and a write is compressed once for all followers.
 //!
 //! Invariants
 //!  COMPRESSED-1. Data decompresses to the bytes that were sent. Test: `data_comes_back`.
@@ -22,7 +23,7 @@ const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
 const ZSTD: u8 = 2;
 const BLOCK_HEAD_BYTES: usize = 9;
-/// The level of packed segments.
+/// The same level as in packed segments.
 const ZSTD_LEVEL: i32 = 1;
 
 /// Segment headers and whole batches, and how they may be compressed.
@@ -41,11 +42,13 @@ pub enum Compression {
     None,
     /// With lz4, where that costs less than the packets that it saves.
     Fast(SharedLz4),
-    /// With zstd. The bytes are from a packed segment, which has these parts of them ready.
+    /// With zstd. The bytes are from a packed segment, and the list has the ranges for which that
+    /// segment already stores a zstd frame.
     Packed(Vec<PackedPart>),
 }
 
-/// The lz4 form of a part, which its first sender makes. It is `None` if it saves too little.
+/// Caches the lz4 form of a `Part` for all peers that get it. The first sender fills it, with
+/// `None` if lz4 saves less than a third.
 #[derive(Clone, Debug, Default)]
 pub struct SharedLz4(Arc<OnceLock<Option<Bytes>>>);
 
@@ -55,6 +58,7 @@ impl SharedLz4 {
         matches!(self.0.get(), Some(None))
     }
 
+    /// The lz4 form of `plain`, which only the first call computes. `None` if it saves too little.
     fn of(&self, plain: &[u8]) -> Option<Bytes> {
         let compress = || {
             let mut stored = lz4_flex::block::compress(plain);
@@ -65,7 +69,8 @@ impl SharedLz4 {
     }
 }
 
-/// The blocks for these parts, in buffers that share their bytes.
+/// Encodes the parts as blocks. The buffers are to be sent in order; they refer to the bytes of the
+/// parts instead of copying them.
 pub fn compress(parts: Vec<Part>) -> Vec<Bytes> {
     let mut blocks = Blocks::default();
     for Part { bytes, compression } in parts {

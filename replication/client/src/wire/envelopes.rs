@@ -1,6 +1,8 @@
-//! How envelopes (keys, headers and timestamps) travel between clients and nodes.
+//! Joins and splits a record's envelope (its key, headers and timestamp) and its body, for the
+//! messages between clients and nodes.
 //!
-//! The bytes of a record have one of two [forms](RecordForm):
+//! The bytes of a record have one of two [forms](RecordForm): only the body, or the whole record,
+//! which is the envelope and then the body. The request decides:
 //!
 //! - In an append, a part whose description has `"envelopes": true` has whole records.
 //! - `Request::Read` gets bodies. All other reads get whole records.

@@ -1,7 +1,12 @@
 //! The responses to requests about an erasure, which removes everything that was dead at one LSN,
 //! its `end_lsn`, from the files of all nodes and the backup. All are JSON in their frames.
 //!
-//! Bounds: a response lists at most [`NAMES_MAX`] copies of each node, or branches.
+//! A record is dead once it is deleted, expired, trimmed, or removed by key. A node may also have
+//! copies of it outside the log: in replaced files, and in forks, which hold the records that a
+//! truncation has removed.
+//!
+//! Bounds: a response lists at most [`NAMES_MAX`] names of such copies for each node, or as many
+//! names of branches (streams that begin with the records of another one).
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{CompactionWait, Erasure};
@@ -39,7 +44,7 @@ pub enum ErasureState {
 /// How far a node or a backup has come with an erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasureProgress {
-    /// The summary.
+    /// Whether the erasure has finished, works or waits.
     pub state: ErasureState,
     /// What the erasure waits for.
     pub reason: Option<String>,
@@ -73,7 +78,7 @@ impl From<Erasure> for ErasureProgress {
         let status = &erasure.status;
         let mut progress = match &status.waits_for {
             _ if erasure.is_complete() => ErasureProgress::new(ErasureState::Erased),
-            // Only the copies are left.
+            // The log is erased, but copies remain, which an operator must delete.
             _ if status.erased_lsn >= erasure.end_lsn => {
                 ErasureProgress::new(ErasureState::Blocked)
             }

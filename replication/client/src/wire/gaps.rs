@@ -6,9 +6,9 @@
 //! A marker is a record without any bytes, which no whole record is. Its LSN is the start of the
 //! gap, and its time field holds the end. The client decides whether a gap is an error.
 //!
-//! A reader of a stream sends a [`ReadWithHoles`]. Its markers have offsets in these two
-//! fields: the read continues at the offset in the time field. A marker is a part of a frame of
-//! records, because a cleaned stream can have a hole before each record.
+//! A reader of a stream sends a [`ReadWithHoles`]. Its markers have offsets instead: the start of
+//! the hole in the LSN field, and the end in the time field. Markers travel among the records, not
+//! in frames of their own, because compaction by key can leave a hole before each record.
 //!
 //! A `Request::Read` ends at the first gap, as if the log began after it.
 
@@ -30,7 +30,7 @@ pub struct ReadWithHoles {
     pub read: StreamRead,
     /// The offset to stop before.
     pub to: Option<u64>,
-    /// Whether the stable end counts as the end of the stream.
+    /// Whether the stream counts as ending before its first record in an open transaction.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stable: bool,
 }

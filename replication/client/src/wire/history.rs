@@ -1,8 +1,10 @@
-//! What clients and nodes exchange about the history of a log, and the message for a reader whose
-//! position belongs to another history.
+//! Tells a reader that records which it has read may be gone, and where to resume. A restore, a
+//! rollback or a forced promotion changes the history of a log: new records get the LSNs of lost
+//! ones. A failover does the same to uncommitted records.
 //!
-//! The beginning of the message identifies that error, and its last word is where to resume.
-//! Released clients could not decode a [`Reason`](super::request::Reason) of its own.
+//! This error has no [`Reason`](super::request::Reason) of its own, because released clients could
+//! not decode a new one. Instead, a client recognizes it by the beginning of its message, whose
+//! last word is where to resume.
 
 use cairnlog_engine::Lsn;
 use cairnlog_protocol::history::History;
@@ -26,14 +28,14 @@ pub struct ReadOpening {
     pub next_lsn: Lsn,
 }
 
-/// Asks where the reader of a stream resumes, if its history ends at an LSN.
+/// Asks at which offset the reader of a stream resumes after the history has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResumeOffset {
     /// The name of the stream.
     pub stream: String,
     /// The id of the stream in the reader's history.
     pub id: Lsn,
-    /// The LSN at which the reader's history ends.
+    /// The LSN from which on the log may differ from what the reader has seen.
     pub divergence_lsn: Lsn,
 }
 

@@ -23,7 +23,8 @@ use super::version::{is_retired_json, old_client_refusal};
 pub(crate) const UNSUPPORTED_PREFIX: &str = "this version does not know the request: ";
 
 /// A request about streams, claims, logs or erasures. All but `TakeClaim` and `Administer` are
-/// idempotent. Each description includes the type of the response.
+/// idempotent. A type after a colon is that of the response. Dead records are those that were
+/// deleted, expired, trimmed, or removed by key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[allow(missing_docs, reason = "the description of a variant explains its fields")]
@@ -43,16 +44,18 @@ pub enum JsonRequest {
     /// How far the leader has committed: a `Committed` that covers everything acknowledged at
     /// `quorum` so far.
     CommitLsn {
-        /// The streams that are being read.
+        /// The streams that clients of the asking follower have used, and how, so that the leader
+        /// does not expire them as idle.
         uses: Vec<(String, StreamUse)>,
     },
     /// Send a `Committed` at once, and another one whenever the leader has committed more.
     WatchCommits,
     /// The consumers of the whole log: `ConsumerInfo`s.
     LogConsumers,
-    /// Whether streams and their records expire.
+    /// Whether expiry of streams and their records is in effect for this log: a `bool`.
     Expires,
-    /// The list of logs, and whether the responding log knows that its list is the newest one.
+    /// The server's logs: a pair of a `LogList`, and whether the responding node knows that this
+    /// list is the newest one.
     Logs,
     /// Create logs for a prefix of streams: a `LogChange`.
     AddLogs(NewLogs),
@@ -160,7 +163,7 @@ impl JsonBody {
     }
 }
 
-/// JSON-REQUEST-1.
+/// The response to JSON that does not parse as a request of this version (JSON-REQUEST-1).
 fn refusal_of(text: &str, error: &serde_json::Error) -> Failure {
     if is_retired_json(text) {
         return old_client_refusal();

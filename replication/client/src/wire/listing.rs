@@ -1,7 +1,8 @@
-//! Lists of streams in pages.
+//! The page of streams that a standby returns when it has lost its leader. A standby is a node that
+//! stores the log, but does not vote.
 //!
-//! With its notes and consumers, the description of one stream can exceed 1 MiB. So a limit on the
-//! number of streams does not keep a list within a frame.
+//! A page is limited by its size, not only by the number of streams: the description of one stream
+//! can exceed 1 MiB, and the page must fit in a frame.
 
 use cairnlog_engine::streams::LogList;
 use cairnlog_engine::streams::server::StreamPage;

@@ -36,8 +36,8 @@ pub struct Scanned<R> {
     pub next: Lsn,
     /// Whether the scan has passed all records that were committed when it began.
     pub is_at_end: bool,
-    /// The record at `next`, if a stable scan has stopped before it. The node that reads for a
-    /// client finds it, so it is never sent.
+    /// The record at `next`, if a scan with `Isolation::Stable` has stopped before it. Never sent:
+    /// the node that serves the client sets it after the scan.
     #[serde(skip)]
     pub unstable: Option<Located>,
 }
@@ -45,7 +45,8 @@ pub struct Scanned<R> {
 /// Which records a scan returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// The scan stops before the first record at or after the stable end of its stream.
+    /// The scan stops before the first record that is in an open transaction, or follows such a
+    /// record in its stream.
     Stable,
     /// The scan includes the records of open transactions.
     Unstable,

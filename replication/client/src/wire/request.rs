@@ -72,8 +72,9 @@ layout! {
         2 => Checkpoint,
         /// Up to 1 MiB of the bytes of [`CopyPart::Checkpoint`].
         3 => CheckpointPart {
-            /// The checkpoint whose copy has begun. In the first request, 0 for the newest
-            /// checkpoint, or 1 for that at the horizon of compaction.
+            /// The LSN of the checkpoint that is being copied. The first request does not know it,
+            /// and sends 0 for the newest checkpoint, or 1 for the checkpoint that covers the
+            /// records which compaction has removed.
             lsn: Lsn,
             /// The offset of the first byte.
             from: u64,

@@ -1,5 +1,9 @@
 //! The fields of requests about streams, their responses, and their errors. All but the records are
 //! JSON in their frames, so that they can gain fields.
+//!
+//! A claim reserves records of a stream for one worker, for a limited time. A hole is a range of
+//! sequence numbers whose records were removed by key, or aborted. In a claim, a marker is the
+//! record that ends a Kafka transaction.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -27,6 +31,7 @@ layout! {
 }
 
 impl StreamPart {
+    /// Copies an append into the form in which it is sent.
     pub(crate) fn of(append: &StreamAppend<'_>) -> StreamPart {
         let form = form_of(append);
         let bodies = append.record_bytes().iter().enumerate();
@@ -208,7 +213,7 @@ pub struct Claim {
     /// renew or release those. It is not serialized.
     #[serde(skip_serializing)]
     pub holder: Option<String>,
-    /// A replica needs this LSN to return the records, and no others.
+    /// A replica must have reached this LSN before it can serve the claimed records.
     pub last_lsn: Lsn,
 }
 
@@ -331,8 +336,8 @@ pub enum StreamStart {
 pub struct StreamReadBegins {
     /// The id of the stream.
     pub id: Lsn,
-    /// The sequence number at which the read begins. Records are consecutive, except at the
-    /// marker of a hole.
+    /// The sequence number at which the read begins. Records are consecutive, except where the
+    /// response reports a hole (see `gaps`).
     pub first_sequence: u64,
 }
 

@@ -18,9 +18,9 @@ pub struct ReplicaUsage {
 /// What fills the disks of one or more nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskUsage {
-    /// The streams in all logs of one node.
+    /// The largest streams, ranked over all logs of one node.
     pub largest: Largest,
-    /// The sum of the commit LSNs of these logs.
+    /// The sum of the commit LSNs of that node's logs. It shows which node's ranking is the newest.
     pub progress: u64,
     /// Sorted by node and log.
     pub replicas: Vec<ReplicaUsage>,
