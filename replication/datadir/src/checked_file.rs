@@ -1,4 +1,5 @@
-//! Small files that a server keeps next to its log, and whose content its peers know too.
+//! Reads and atomically replaces the small files with a checksum that a server keeps next to its
+//! log. A damaged file counts as missing.
 //!
 //! Format: magic (4 bytes), the content in its wire encoding, and a CRC-32 of the preceding bytes.
 //!

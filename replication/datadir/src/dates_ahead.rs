@@ -1,14 +1,17 @@
 //! Detects records that a wrong clock has dated in the future, and decides whether a restore or a
 //! rollback to a time can still find the right position.
 //!
-//! The dates of records never decrease. After a clock was ahead, all records get its last date
-//! until that date has come. They seem to be later than any time in between, whenever they arrived.
+//! A record's date is the time at which it was appended, and dates never decrease. If a clock jumps
+//! from 9:00 to 15:00 and is then corrected, all records until 15:00 get that date. A search for
+//! 12:00 cannot tell which of them arrived earlier, so that time is doubtful.
 //!
-//! A clock that is behind for a moment looks the same. So a time is doubtful only if it lies in the
-//! gap before the first such record, or if records were seen to be ahead at that time.
+//! Correct dates also seem to be ahead while a clock is behind for a moment. So a time is doubtful
+//! only in two cases: records were seen to be ahead at that time or later, or it lies between the
+//! last such sighting and the date of the next record.
 //!
 //! Once the wrong date has come, the log no longer shows the jump. So a server notes what it has
-//! seen in a file next to the log, and a copier in the manifest of its backup.
+//! seen in a file next to the log, and the process that writes a backup (the copier) notes it in
+//! the manifest.
 //!
 //! Invariants
 //!  DATES-1. Only times between the last correct date and the last wrong one are refused.
@@ -98,6 +101,7 @@ pub fn is_dated_ahead(date_ms: u64) -> bool {
     DatesAhead::of_clock(now_ms()).covers(date_ms)
 }
 
+/// The earliest date that counts as ahead of a clock that shows `clock_ms`.
 fn first_date_ahead(clock_ms: u64) -> u64 {
     clock_ms.saturating_add(SKEW_MS_MAX + 1)
 }
@@ -187,7 +191,7 @@ impl NotedDates {
 }
 
 impl DoubtfulTime {
-    /// The message for a command that also takes an LSN.
+    /// The error message, with the range of LSNs that the user can pass instead of the time.
     pub fn with_candidates(self) -> String {
         let DoubtfulTime { first_lsn, end_lsn, .. } = self;
         format!(

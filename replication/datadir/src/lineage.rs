@@ -1,10 +1,10 @@
 //! Disaster recovery for a cluster that has permanently lost most of its nodes, and rollback to an
 //! earlier record (`rollback`).
 //!
-//! Both operations make one node the start of a new cluster in a new lineage, which has a random
-//! id, and mark the old lineage as given up. Replicas of different lineages never exchange records
-//! (`protocol::node`). An old node that returns can join the new lineage (`adoption`) after its
-//! directory has been moved aside (`directories`).
+//! A lineage is one history of a log, with a random id. Both operations make one node the start of
+//! a new cluster in a new lineage, and mark the old lineage as given up. Replicas of different
+//! lineages never exchange records (`protocol::node`). An old node that returns can join the new
+//! lineage (`adoption`) after its directory has been moved aside (`directories`).
 //!
 //! Crash: the directory belongs to the old cluster or to the new one, never to both. After a crash,
 //! run the command again.
@@ -49,7 +49,8 @@ pub use undo::undo;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LineageError {
-    /// Records that are dated ahead may have arrived before the time. The text has the candidates.
+    /// The target time cannot be mapped to an LSN, because a wrong clock has dated records in the
+    /// future. The text names the possible LSNs.
     #[error("{0}")]
     DoubtfulTime(String),
     /// The log cannot be opened: its server is running, or the log needs a repair.
@@ -141,8 +142,9 @@ pub struct Left {
 
 /// Makes the directory of a surviving node the first node of a new cluster. With `dry_run`, only
 /// reports what the directory contains. `node` is required if the directory did not belong to a
-/// voting member. A node that was catching up through compacted segments goes back to where it
-/// stood before, and the later records go to a fork.
+/// voting member. A node that was still catching up through compacted segments cannot rebuild its
+/// state at the end of its log. That log is cut back to before the catch-up, and the removed
+/// records are saved in a fork file.
 ///
 /// # Errors
 /// [`LineageError`].
@@ -198,8 +200,8 @@ pub fn go_on_with_members(
 }
 
 /// Starts a new lineage with `node` as its only member, and gives up all lineages that the
-/// directory knows, as well as `given_up`. `change` stores the new ids and the cell in the
-/// superblock.
+/// directory knows, as well as `given_up`. `change` stores the new ids and the encoded members (the
+/// cell) in the superblock.
 fn start_lineage<T>(
     replica: &Replica,
     directory: &Path,
@@ -334,26 +336,28 @@ fn describe_survivor(
     })
 }
 
-/// The last 32 bits of the lineage of a log that a server of 0.1.3 or later has created. All
-/// replicas store the lineage, so they agree on this without a further file or message.
+/// Marks a log's first lineage, as opposed to one from a restore, a recovery or a rollback. Servers
+/// of 0.1.3 or later put it in the last 32 bits of the id when they create a log. All replicas
+/// store the id, so they agree on this without a further file or message.
 const FOUNDING_MARK: u128 = 0xca17_0103;
 /// Replaces [`FOUNDING_MARK`] in a log that a server of 0.1.3 to 0.1.5 has created with
 /// `compact_new`. That server has also turned compaction on.
 const EARLIER_FOUNDING_MARK: u128 = 0xc09b_ac7e_ca17_c103;
 
-/// The lineage for a log that this server creates.
+/// A random id for the first lineage of a log that this server creates.
 pub fn founding_id() -> io::Result<u128> {
     Ok((random()? << 32) | FOUNDING_MARK)
 }
 
-/// Whether a server has created a log with this lineage.
+/// Whether this id is marked as the first lineage of a log that a server has created.
 pub fn is_founding_id(lineage_id: u128) -> bool {
     lineage_id & u128::from(u32::MAX) == FOUNDING_MARK
         || lineage_id & u128::from(u64::MAX) == EARLIER_FOUNDING_MARK
 }
 
-/// The id of the lineage in which a log continues after a restore, a recovery or a rollback. The
-/// log has the same readers as before, so it compacts by default only if it did so before.
+/// The id of the lineage in which a log continues after a restore, a recovery or a rollback. It is
+/// random, except that it inherits the mark that makes a log compact by default: the log has the
+/// same readers as before.
 pub fn next_lineage_id(previous_id: u128) -> io::Result<u128> {
     let lineage_id = random()?;
     let compacts = has_compaction_mark(previous_id);

@@ -2,6 +2,9 @@
 //! logs live inside that directory and must stay in use, so they are moved out first and back
 //! afterwards.
 //!
+//! A server hosts several logs, numbered from 1. A lineage is one history of a log: a restore, a
+//! rollback or a forced promotion starts a new one.
+//!
 //! Crash: the additional logs may be left outside. [`move_logs_back`] moves them back.
 
 use std::io;

@@ -1,7 +1,7 @@
 //! Finds the first record that a rollback removes.
 //!
-//! A dry run asks a reader. The rollback asks the log that it has locked, so that it decides and
-//! acts on one view.
+//! A dry run looks the target up with a `LogReader`. The rollback itself looks it up in the `Log`
+//! that it has locked, so that the log cannot change between the lookup and the truncation.
 
 use std::path::Path;
 
@@ -72,11 +72,13 @@ impl RollbackTarget {
         self.find(directory, &reader.range(), |ms| reader.lsn_at_time(ms), || reader.checkpoints())
     }
 
+    /// Like `find_in`, for a log that is open for writing.
     pub(super) fn find_in_open(self, directory: &Path, log: &Log) -> Result<Lsn, LineageError> {
         let lsns = log.first_lsn()..log.durable_lsn();
         self.find(directory, &lsns, |ms| log.lsn_at_time(ms), || Ok(log.checkpoints()))
     }
 
+    /// Resolves the target in a log that has the records `lsns`.
     fn find(
         self,
         directory: &Path,

@@ -1,7 +1,7 @@
-//! The files of a log that no server runs, for a rollback and its undo.
+//! Opens and inspects a log whose server is stopped, for a rollback and its undo.
 //!
-//! These operations destroy records. So a failed read of what they decide by is an error, and never
-//! an empty result.
+//! These operations destroy records. So if something that they depend on, such as the members,
+//! cannot be read, that is an error, and never an empty result.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -23,14 +23,14 @@ use crate::cluster_state;
 pub struct StoppedLog {
     directory: PathBuf,
     disk: Arc<dyn Disk>,
-    /// Whether `disk` is the directory.
+    /// False in tests, where `disk` is simulated, and `directory` has only the server's own files.
     is_in_directory: bool,
 }
 
 /// The voting members that a log's superblock names.
 pub(super) struct StoredMembers {
     pub(super) members: Members,
-    /// The incarnation of the log's own directory.
+    /// The random id of this log's own directory, by which `members` names it.
     pub(super) incarnation: u128,
 }
 
@@ -139,7 +139,9 @@ impl StoppedLog {
             let EntryKind::File(file_bytes) = entry.kind else { continue };
             let mut block = [0; HEADER_BYTES];
             let file = self.disk.open(&entry.name, Access::Read);
-            // Only the size of new segments depends on this, and the open reports damage.
+            // A packed (compressed) segment has its uncompressed length in its header. An
+            // unreadable file is skipped: only the size of new segments depends on the result, and
+            // opening the log reports the damage.
             let header = match file.and_then(|file| file.read_at(&mut block, 0)) {
                 Ok(_) => PackedHeader::decode(&block).ok(),
                 Err(_) => continue,

@@ -2,6 +2,9 @@
 //!
 //! That table recognizes retried appends. Compaction may remove what it is built from, so a replay
 //! cannot begin before the horizon: the LSN of the checkpoint by which the log was compacted.
+//!
+//! The table is built from runs: a batch lists, for each series of records from one producer, that
+//! producer's id and the first sequence number.
 
 use std::io::{BufReader, Read};
 use std::sync::Arc;
