@@ -1,6 +1,12 @@
 //! What a node requests from its driver, and the events that it reports.
 //!
-//! The driver carries out actions in order, and reports their results to the node.
+//! The driver is the event loop that connects the node to disk and network. It carries out actions
+//! in order, and reports their results to the node.
+//!
+//! A promise is a replica's stored vote for the leader of an epoch. A flow is the transfer of one
+//! node's log to a peer. A gap is a range of batches that compaction has removed, and the horizon
+//! is the LSN of the checkpoint that covers them (see `gaps`). A lineage is one history of a log. A
+//! fork file saves records that are truncated.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
@@ -71,8 +77,9 @@ pub enum Operation {
         /// The LSN of the checkpoint.
         state_lsn: Lsn,
     },
-    /// Reports the horizon of compaction, after installing a received checkpoint. The log is kept.
-    /// Result: [`Node::handle_own_horizon`](super::node::Node::handle_own_horizon).
+    /// Installs the received checkpoint, if there is one, and then reports this log's horizon.
+    /// Unlike `InstallSnapshot`, it keeps the log's records. Result:
+    /// [`Node::handle_own_horizon`](super::node::Node::handle_own_horizon).
     Horizon {
         /// Number of the operation, returned with its result.
         number: u64,
@@ -127,7 +134,8 @@ pub enum Lookup {
         /// Where the peer's log diverges from this one.
         at: SegmentOffset,
     },
-    /// Looks up a position for a sender that has a gap there. Result:
+    /// Looks up this log's position at `at` for a peer that cannot, because `at` lies in a gap of
+    /// the peer's log. Result:
     /// [`Node::handle_own_position`](super::node::Node::handle_own_position).
     PositionForSender {
         /// The replica that is about to send its log.
@@ -242,7 +250,8 @@ pub enum Reason {
     NotBegun,
     /// This replica is not a member, or its directory has lost data.
     NoMember,
-    /// A voter knows a newer set of members than the register that granted the epoch.
+    /// A voter knows a newer set of members than the epoch store (the register) did when it granted
+    /// the epoch.
     OldMembers,
     /// Another lineage continues this log.
     Lineage,

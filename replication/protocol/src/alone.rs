@@ -40,8 +40,8 @@ impl Node {
         self.settings.partner.is_some() && self.set().len() == 1 && self.leads()
     }
 
-    /// Whether the leader's set consists of this node and the other replica, so that the leader may
-    /// continue without that replica.
+    /// Whether the leader's membership consists of this node and the other replica, so that the
+    /// leader may continue without that replica.
     pub(super) fn may_continue_alone(&self, leader: &Leader) -> bool {
         let Some(partner) = self.settings.partner else { return false };
         let directories = &leader.members.directories;
@@ -70,8 +70,9 @@ impl Node {
     pub(crate) fn own_directory(&self) -> BTreeMap<NodeId, u128> {
         let node = self.settings.node;
         let incarnation = self.settings.leader.incarnation;
-        // Prefer the name from the current set: it is the incarnation plus a counter of how often
-        // the directory was readmitted after a rollback, and that counter must not be reset.
+        // Prefer the directory's name in the current membership: it is the directory's random id
+        // (its incarnation) plus a counter of how often the directory was readmitted after a
+        // rollback, and that counter must not be reset.
         let name = match self.settings.members.directories.get(&node) {
             Some(name) if is_same_directory(*name, incarnation) => *name,
             _ => incarnation,

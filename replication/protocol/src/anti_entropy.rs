@@ -102,7 +102,8 @@ pub enum Job {
     WriteCheckpoint { offset: u64, part: CheckpointPart },
     /// Removes the parts that were written. It has no result.
     DiscardCheckpoint,
-    /// Like [`Job::WriteCheckpoint`], for the checkpoint that a full log keeps in memory.
+    /// Like [`Job::WriteCheckpoint`], but the checkpoint is only kept in memory. It is ahead of
+    /// this log, whose disk is full, and shows which records can be removed to free space.
     CollectLaterCheckpoint { offset: u64, part: CheckpointPart },
 }
 
@@ -128,7 +129,8 @@ pub enum OwnDigest {
     NotYet,
     /// The segment was trimmed.
     Trimmed,
-    /// Compaction has removed records from the segment, so its digest is this replica's own.
+    /// Compaction has removed records from the segment, so its digest cannot be compared with that
+    /// of a peer.
     Compacted,
 }
 
@@ -257,6 +259,7 @@ impl AntiEntropy {
         }
     }
 
+    /// Starts the read that the peer `from` has requested, or queues it behind the current one.
     fn read_for(&mut self, from: NodeId, job: Job) {
         if let Some(queued_request) = self.range_reads.get_mut(&from) {
             // A read for this peer is in progress, so queue the request. It replaces any request

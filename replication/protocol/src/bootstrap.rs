@@ -10,6 +10,9 @@
 //! log before. That node is then the only member, and adds the others when they have these records
 //! (see `growth`).
 //!
+//! A summary is what a node with a log reports about itself in `Message::Hello`: the ids of its log
+//! and its directory, where the log ends, and the members that it knows.
+//!
 //! Invariants
 //!
 //! - BOOTSTRAP-1. A node with an empty directory creates a log with a new id only together with all

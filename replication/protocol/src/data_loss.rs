@@ -10,6 +10,9 @@
 //! connected, and the last acknowledgement that the leader remembers. Records beyond these were
 //! never committed.
 //!
+//! A promise is a replica's stored vote: the newest epoch that it accepts, and that epoch's leader.
+//! A summary is what a replica reports to its peers about itself and its log.
+//!
 //! Invariants
 //!
 //! - LOSS-1. A replica with data loss does not count. Tests: `data_loss_*`. `Node::begin` asserts

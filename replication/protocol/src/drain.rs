@@ -1,5 +1,6 @@
 //! Drains a leader before a planned change of leader: pauses its appends, and waits until the
-//! successor has its records. Part of `failover`.
+//! successor has its records. Part of `failover`. A handover is either planned, or caused by a
+//! fault of the leader, such as a full disk.
 //!
 //! An election keeps only what a quorum has. So without a drain, the successor could discard the
 //! newest records that were acknowledged at `local` or `buffered`.
@@ -54,8 +55,8 @@ pub enum Intake {
 pub(super) enum Cause {
     /// An operator, the priorities, the spreading of logs or a shutdown.
     Planned,
-    /// The disk is full or slow, or the node is impaired. The leader retries every few seconds, so
-    /// appends at `quorum` continue.
+    /// The disk is full or slow, or the node cannot serve clients. The leader may retry every few
+    /// seconds, so these attempts do not pause appends at `quorum`.
     Fault,
 }
 
@@ -89,7 +90,7 @@ enum Step {
     Asked {
         /// A successor usually leads by this time.
         expected_ms: u64,
-        /// By this time, it has its epoch from the register, or has given up.
+        /// By this time, it has been granted an epoch, or has given up.
         until_ms: u64,
     },
 }
@@ -99,9 +100,11 @@ enum Step {
 struct Stop {
     /// The drain ends at this time, unless a follower makes progress.
     until_ms: u64,
+    /// `until_ms` is never extended beyond this time.
     latest_ms: u64,
     /// The sum of the LSNs that the voters have acknowledged.
     progress: u64,
+    /// Whether the whole log is committed, or all connected voters have it.
     is_drained: bool,
 }
 
@@ -157,7 +160,7 @@ impl Drain {
         }
     }
 
-    /// Whether the appends have had their time since the last attempt (DRAIN-5).
+    /// Whether no attempt is in progress, and the last one ended at least `REST_MS` ago (DRAIN-5).
     pub(super) fn has_rested(&self, now_ms: u64) -> bool {
         self.attempt.is_none() && self.last_attempt_ms.is_none_or(|ms| now_ms >= ms + REST_MS)
     }
@@ -176,7 +179,8 @@ impl Drain {
         }
     }
 
-    /// Ends an attempt whose successor has taken over, or has had its time.
+    /// Ends the attempt if this node no longer leads, or the successor was asked and has not taken
+    /// over in time.
     pub(super) fn expire(&mut self, now_ms: u64, node: &Node) {
         // A leader that changes the members is a candidate for a moment, and then leads again.
         let is_deposed = !matches!(node.role(), RoleKind::Leader | RoleKind::Candidate);
@@ -238,6 +242,7 @@ impl Drain {
 }
 
 impl Stop {
+    /// Notes whether the followers have the log, and extends the wait while they make progress.
     fn advance(&mut self, now_ms: u64, log: LogEnd, node: &Node) {
         let mut progress: u64 = 0;
         let mut all_have_log = true;

@@ -2,7 +2,9 @@
 //! lacks, and starts the epoch. The `failover` module or an operator decides when a node campaigns.
 //!
 //! To promise an epoch is to vote for its leader, and to refuse all earlier epochs. A set is one
-//! version of the membership. After a change of members, several sets may have to vote.
+//! version of the membership. After a change of members, several sets may have to vote. A vote
+//! carries a summary, which describes the voter's log. A lease is a period in which a leader is
+//! sure that no other node leads, so a candidate waits for it to end.
 //!
 //! Invariant ELECTION-1: an epoch starts only after two conditions hold. A vote quorum of each set
 //! that may have committed records has promised the epoch. And this log contains, on disk, every
@@ -119,8 +121,8 @@ impl Candidate {
         self.sets.is_elected_by(&votes)
     }
 
-    /// At the end of a fetch: a late voter whose log continues the fetched one by a few records,
-    /// and the end of that log.
+    /// The voter to fetch from next, and the end of its log: one whose vote arrived during the
+    /// fetch, and who has a few more records of the same epoch than the voter just fetched from.
     fn voter_with_last_records(&self) -> Option<(NodeId, LogPosition)> {
         let Step::Fetching { voter: source, .. } = self.step else { return None };
         let fetched = self.votes.get(&source)?;
@@ -145,8 +147,8 @@ impl Candidate {
 }
 
 impl Node {
-    /// Campaigns for a new epoch. Does nothing if the node leads, is a candidate, lacks data, or
-    /// does not count.
+    /// Campaigns for a new epoch. Does nothing if the node leads, is a candidate, lacks data, or is
+    /// not a voter.
     pub fn campaign(&mut self, now_ms: u64) {
         if !self.leads() {
             self.campaign_for(now_ms, self.next_epoch(), Sets::of(self.settings.members.clone()));
@@ -265,6 +267,8 @@ impl Node {
         }
     }
 
+    /// Handles a response to a vote request. Counts it, or aborts the campaign if the voter knows
+    /// newer members, or has promised this epoch to another node, or a later epoch.
     pub(super) fn handle_vote(
         &mut self,
         now_ms: u64,
@@ -274,6 +278,7 @@ impl Node {
     ) {
         let Vote { promised, summary, leader_lease } = vote;
         self.check_summary(from, &summary, own_summary);
+        // A suspected voter may have been restored from an older copy (`rollback_detection`).
         let is_intact = summary.missing.is_none() && !self.is_suspected(from);
         let Role::Candidate(candidate) = &mut self.role else { return };
 

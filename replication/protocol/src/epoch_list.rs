@@ -3,9 +3,10 @@
 //! A reader of uncommitted records remembers the epochs of the log that it has read, and the LSN at
 //! which each began. It compares that list with the one of the node that it reads next.
 //!
-//! A failover starts no lineage, so [`History`](super::history::History) does not show it. But two
-//! replicas that have a record of the same epoch at an LSN have the same records up to there,
-//! if that epoch had the same leader. An operator can promote both nodes of a pair to one epoch.
+//! [`History`](super::history::History) shows only restores, rollbacks and forced promotions, not
+//! failovers. But two replicas that have a record of the same epoch and leader at an LSN have the
+//! same records up to there. The leader is compared too, because an operator can promote both nodes
+//! of a pair to the same epoch.
 //!
 //! Bounds: a list has the newest `EPOCHS_MAX` epochs.
 
@@ -28,7 +29,7 @@ struct ListedEpoch {
     first_lsn: Lsn,
     /// A digest of the directory and the process that led the epoch.
     leader: u32,
-    /// Set for the epoch of a node that responds as the leader.
+    /// The records before this LSN are committed. Set only in the newest entry of a leader's list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     commit_lsn: Option<Lsn>,
 }
@@ -81,8 +82,8 @@ impl EpochList {
         self.0.iter().rfind(|listed| listed.first_lsn <= lsn)
     }
 
-    /// Whether the record at `lsn`, which has `epoch`, belongs to the log that had this list, or is
-    /// older than the list.
+    /// Whether a record at `lsn` with `epoch` agrees with this list: the list has that epoch there,
+    /// or begins after it. False for an unknown list.
     pub fn covers(&self, lsn: Lsn, epoch: Epoch) -> bool {
         !self.is_unknown() && self.epoch_at(lsn).is_none_or(|listed| listed == epoch.get())
     }
@@ -108,7 +109,7 @@ impl EpochList {
             }
             // The epoch is older than the list.
             None if next_lsn <= successor_lsn => None,
-            // Nothing shows where the lost epoch began.
+            // The list lacks the epoch, and cannot show where it began: any record may differ.
             _ => Some(Lsn::NONE),
         }
     }

@@ -6,8 +6,10 @@
 //! heartbeats. To change the members, a leader requests a new epoch.
 //!
 //! `election` collects the votes, `coordination` stores the register, `handover` replaces a leader
-//! whose disk is full or slow, `resignation` one that is ahead of full followers, and `timeouts`
-//! decides how long each step may take. `transfer` runs each planned change of leader.
+//! whose disk is full or slow, `resignation` one whose last records the full disks of the followers
+//! cannot store, and `timeouts` decides how long each step may take. `transfer` runs each planned
+//! change of leader. To promise an epoch is to vote for its leader. A node is impaired if it cannot
+//! serve clients.
 //!
 //! Invariants
 //!
@@ -97,7 +99,8 @@ pub enum ElectionTask {
     StepDown,
     /// Marks this epoch as active in the register. Result: [`Failover::handle_activated`].
     Activate(Epoch),
-    /// Reports that the leader has not handed over to this promoted node.
+    /// Reports that an operator's promotion of this node has failed: the leader has not handed over
+    /// in time.
     AbandonPromotion,
 }
 
@@ -150,12 +153,14 @@ pub struct Failover {
     pub resignation: Resignation,
     /// Holds back appends before a planned change of leader.
     pub drain: Drain,
+    /// Set while this node, promoted by an operator, waits for its leader to hand over.
     promotion: Option<Promotion>,
     /// This leader makes no offer of the leadership before this time.
     next_offer_ms: u64,
     /// Whether this node waits one heartbeat interval longer before it campaigns, so that another
     /// node probably wins. Set on the node that hosts the register: if that node also led the log,
-    /// both would fail together. A preferred node does not wait, and gives the register away later.
+    /// both would fail together. A node with a higher priority than some other does not wait, and
+    /// gives the register away later.
     pub yields: bool,
     /// Whether the full disks of followers leave no quorum that can store the end of the log.
     pub is_ahead_of_capacity: bool,
@@ -382,6 +387,7 @@ impl Failover {
         }
     }
 
+    /// Tells `timeouts` the node's current role, and lets it forget old delays.
     fn update_timeouts(&mut self, now_ms: u64, node: &Node) {
         self.timeouts.expire(now_ms);
         match &node.role {
@@ -401,6 +407,7 @@ impl Failover {
         self.last_number
     }
 
+    /// Starts a PreVote round: asks the connected voters whether they have timed out too.
     fn request_prevotes(&mut self, now_ms: u64, node: &Node) {
         if let Some(directories) = node.restored_directories() {
             // Too many members were restored from older copies. No other node can lead, so a
@@ -446,8 +453,8 @@ impl Failover {
         }
     }
 
-    /// Requests the next epoch from the register. `wanted` is the next set, if the members change.
-    /// Without a register, the node campaigns at once.
+    /// Requests the next epoch from the register. `wanted` has the next members and their
+    /// directories, if they change. Without a register, the node campaigns at once.
     fn acquire_epoch(
         &mut self,
         now_ms: u64,

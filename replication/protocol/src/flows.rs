@@ -209,6 +209,7 @@ impl Node {
         }
     }
 
+    /// Lets the flow to a peer read on, because the log may have more data.
     pub(super) fn resume_flow(&mut self, peer: NodeId) {
         if let Some(outbound) = self.outbound(peer) {
             outbound.handle_log_growth();
@@ -266,6 +267,9 @@ impl Node {
         self.peers.keys().copied().filter(|peer| self.is_awaited(*peer, now_ms)).collect()
     }
 
+    /// Whether progress depends on the flow to `peer`. For a leader, it does if the peer is a
+    /// member, and either commits have stalled or not begun, or the other members that have all
+    /// committed records are no quorum.
     fn is_awaited(&self, peer: NodeId, now_ms: u64) -> bool {
         // Other nodes send their log only to a candidate.
         let Role::Leader(leader) = &self.role else { return true };

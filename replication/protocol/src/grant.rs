@@ -21,7 +21,8 @@ pub struct EpochRequest {
     pub insists: bool,
     /// The newest set that the node knows.
     pub members: Members,
-    /// The incarnation of each proposed member. `None` if the membership stays the same.
+    /// The proposed members, each with the id of its data directory. `None` if the membership stays
+    /// the same.
     pub wanted: Option<BTreeMap<NodeId, u128>>,
 }
 
@@ -37,7 +38,8 @@ pub enum EpochGrant {
     NoResponse,
 }
 
-/// The register's response to a request to mark an epoch as active.
+/// The register's response to a request to mark an epoch as active, which its leader sends once it
+/// has committed a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ActivationResult {
     /// The epoch is active.

@@ -96,6 +96,7 @@ struct DiskLag {
     epoch: Epoch,
     /// A `commit_lsn` that this disk has not reached yet, so the followers were faster.
     pending_commit: Option<Sample>,
+    /// The current period of slowness, if there is one.
     slow: Option<SlowPeriod>,
     /// With two replicas: the end of the durable records, while this disk makes no progress.
     stuck: Option<Sample>,
@@ -182,6 +183,7 @@ pub struct Handover {
     pub priorities: Priorities,
     /// Whether the disk was full or slow, or the node impaired, at the last check.
     pub(super) has_fault: bool,
+    /// The latest period in which the log refused records because the disk was full.
     refusing: Option<RefusalPeriod>,
     /// This node accepts no handover before this time.
     declines_until_ms: u64,
@@ -241,7 +243,8 @@ impl Handover {
         self.requests = 0;
     }
 
-    /// Gives the successors their full time from now on, because the followers still lack records.
+    /// Restarts the time for which a stopping leader waits for a successor. Called while the
+    /// followers still lack records, so that their catch-up does not use up that time.
     pub(super) fn restart_stop_wait(&mut self, now_ms: u64) {
         if let Some(stop) = &mut self.stop {
             stop.until_ms = now_ms + STOP_REQUESTS * stop.request_interval_ms;

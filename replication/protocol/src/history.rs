@@ -99,8 +99,9 @@ impl History {
         self.0.first().map_or(Lsn::NONE, |start| start.first_lsn)
     }
 
-    /// The position before `next_lsn`. It names the oldest lineage that has the records before it,
-    /// which the most other histories include (DIVERGENCE-2).
+    /// The position before `next_lsn`. It names the lineage that wrote the record before it, rather
+    /// than the newest one, so that it is also valid in other logs that descend from that lineage
+    /// (DIVERGENCE-2).
     pub fn position(&self, next_lsn: Lsn) -> HistoryPosition {
         let writer = self.0.iter().rfind(|start| start.first_lsn < next_lsn).or(self.0.first());
         HistoryPosition { lineage: writer.map_or(UNKNOWN_LINEAGE, |start| start.lineage), next_lsn }
@@ -119,7 +120,8 @@ impl History {
     }
 
     /// Like [`History::divergence`], for a reader that has read up to `next_lsn` in the history
-    /// `seen`. Its earlier lineages show what the two share, if this history lacks its last one.
+    /// `seen`. It is more exact if this history lacks the reader's last lineage, because the
+    /// earlier lineages in `seen` show how much the two logs share.
     pub fn divergence_from(&self, seen: &History, next_lsn: Lsn) -> Option<Lsn> {
         let mut shared_end = self.divergence(seen.position(next_lsn))?;
         for start in seen.0.iter().skip(1).filter(|start| start.first_lsn < next_lsn) {

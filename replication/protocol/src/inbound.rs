@@ -1,7 +1,8 @@
 //! The receiving end of a replication flow. It tracks positions; the log itself checks the bytes.
 //!
 //! A flow is the transfer of one node's log to a peer, in order, from one position on. A slice is
-//! the part of it that one message carries.
+//! the part of it that one message carries (`piece` in names). Compacted slices need a checkpoint
+//! that covers their removed records; its LSN is the receiver's horizon (see `gaps`).
 //!
 //! Invariants
 //!

@@ -4,6 +4,9 @@
 //! Each assertion in `protocol` can fail only through a bug in this node, regardless of which
 //! messages arrive and in what order. Input that violates the protocol is ignored or reported, and
 //! never asserted on.
+//!
+//! A promise is a node's stored vote for the leader of an epoch; it is settled while no later one
+//! is being written. A flow is the transfer of one node's log to a peer.
 
 use super::message::Message;
 use super::node::Node;

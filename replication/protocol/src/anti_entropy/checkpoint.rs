@@ -1,11 +1,11 @@
-//! Fetches a checkpoint that this node cannot rebuild from its log from one of the peers, in parts.
-//! The log says which checkpoints it can use.
+//! Fetches a checkpoint from a peer, in parts, if this node cannot rebuild it from its own log. The
+//! log says which checkpoints it can use.
 //!
 //! Any node may ask any peer: the node that lacks the checkpoint may be the leader. No segment is
-//! repaired meanwhile, because most repairs are what needs the checkpoint.
+//! repaired meanwhile, because it is usually a repair that waits for the checkpoint.
 //!
-//! A full follower fetches a checkpoint that is ahead of its log in the same way, to learn which of
-//! its records are dead.
+//! A follower whose disk is full fetches a checkpoint that is ahead of its log in the same way. It
+//! shows which records have been deleted since, so that their space can be freed.
 //!
 //! Invariants
 //!
@@ -25,7 +25,8 @@ use crate::node_id::NodeId;
 use crate::partial_checkpoint::RESUME_WITHIN_MS;
 use crate::snapshot_install::STATE_BYTES_MAX;
 
-/// A transfer that has begun moves to another connected peer after this many timeouts.
+/// A transfer that has begun moves to the next peer after this many timeouts at which another peer
+/// was connected.
 const TIMEOUTS_BESIDE_OTHERS_MAX: u64 = 3;
 
 layout! {
@@ -63,7 +64,7 @@ pub(super) struct CheckpointFetch {
     current: Option<Transfer>,
     last_number: u64,
     retry_ms: u64,
-    /// Whether the transfer is that of a full follower, and repairs nothing.
+    /// Whether the checkpoint is fetched to free a full disk, rather than for a repair.
     is_to_free_space: bool,
 }
 

@@ -65,18 +65,20 @@ impl Failover {
     fn continue_alone_at_ms(&self, node: &Node) -> u64 {
         let alone_at_ms = node.continue_alone_at_ms();
         let quiet_until_ms = if Some(self.max_granted_epoch) > node.led_epoch() {
-            // The other replica gets its full time to lead.
+            // The other replica was granted a later epoch, and gets its full time to become leader.
             self.quiet_until_ms
         } else {
-            // The time to lead that this node gave itself backs off faster than the time until it
-            // steps down. If it waited that long, it would never continue alone.
+            // `quiet_until_ms` stems from this node's own campaign here. After failed campaigns it
+            // can lie beyond the time at which this leader steps down, and the node would never
+            // continue alone. So it adds at most one round trip.
             self.quiet_until_ms.min(alone_at_ms.saturating_add(self.timeouts.round_trip_ms()))
         };
         alone_at_ms.max(self.next_attempt_ms).max(quiet_until_ms)
     }
 
-    /// The data directory of each member of the next set. `None` if no change is wanted, or the
-    /// epoch is not active yet (FAILOVER-5).
+    /// The members that this leader wants next, each with the id of its data directory. `None` if
+    /// no change is wanted. Before the epoch is active, the only change is to admit a replaced
+    /// directory, if full disks prevent the first commit (FAILOVER-5).
     fn wanted_directories(&self, node: &Node) -> Option<BTreeMap<NodeId, u128>> {
         if node.led_epoch() == Some(self.active_epoch) {
             node.wanted_directories()

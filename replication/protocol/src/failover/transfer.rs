@@ -1,9 +1,10 @@
-//! What `failover` does in a planned change of leader. The leader drains (see `drain`), and then
-//! sends `HandOver` to its successor. A follower that an operator promotes sends the same message
-//! to its leader first, to request that.
+//! What `failover` does in a planned change of leader. The leader drains: it pauses appends until
+//! its successor has the records (see `drain`). Then it sends `HandOver` to its successor. A
+//! follower that an operator promotes sends the same message to its leader first, to request that.
 //!
 //! Invariant TRANSFER-1. A promoted follower campaigns only when its leader has handed over, has
-//! fallen silent, or is too old to drain. Test: `a_promoted_follower_waits_for_its_leader`.
+//! fallen silent, or runs a version that cannot drain. Test:
+//! `a_promoted_follower_waits_for_its_leader`.
 
 use cairnlog_engine::answers::Epoch;
 
@@ -37,7 +38,8 @@ pub(super) struct Promotion {
 }
 
 impl Failover {
-    /// Makes this node the leader at an operator's request. `older_nodes` do not drain.
+    /// Makes this node the leader at an operator's request. A follower first asks its leader to
+    /// hand over, unless that leader is among `older_nodes`, whose version cannot drain.
     pub fn promote(&mut self, now_ms: u64, older_nodes: &[NodeId], node: &Node) {
         match node.epoch_and_leader() {
             Some((epoch, leader))
@@ -108,7 +110,8 @@ impl Failover {
         }
     }
 
-    /// Returns false if another attempt is in progress, or `successor` is no voter with a flow.
+    /// Starts to drain to `successor`. Returns false if another attempt is in progress, or
+    /// `successor` is not a voter that receives this leader's log.
     fn start_planned_drain(&mut self, now_ms: u64, successor: NodeId, node: &Node) -> bool {
         let is_follower = successor != node.own() && node.acked_by(successor).is_some();
         let may_start = is_follower && !self.drain.is_busy(now_ms);
@@ -143,8 +146,8 @@ impl Failover {
         self.drain.delays_stop(now_ms, node) || self.handover.awaits_successor(now_ms, node)
     }
 
-    /// Which appends the node may admit. Unless that is all, the driver applies the result, and
-    /// then calls [`Failover::handle_log_end`].
+    /// Which appends the node may admit. Unless the result is `Intake::Open`, the driver restricts
+    /// the appends, and then calls [`Failover::handle_log_end`].
     pub fn intake(&self, now_ms: u64, node: &Node) -> Intake {
         if self.drain.is_stopping() && node.leads() {
             return if self.delays_stop(now_ms, node) { Intake::Paused } else { Intake::Closed };
@@ -155,7 +158,8 @@ impl Failover {
         }
     }
 
-    /// Handles the end of the log while appends are restricted.
+    /// Continues the drain with the end of the log, which the driver has read after it restricted
+    /// the appends. Asks the successor to lead once it has the records.
     pub fn handle_log_end(&mut self, now_ms: u64, log: LogEnd, node: &Node) {
         self.resignation.weak_ack_end_lsn = log.weak_ack_end_lsn;
         if let Some(successor) = self.drain.advance(now_ms, log, &self.timeouts, node) {
