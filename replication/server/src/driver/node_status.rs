@@ -1,5 +1,8 @@
 //! The state of the protocol on this node, as the event loop publishes it. `status_source` computes
-//! it. The node decides by it, and copies a part into the status that operators see.
+//! it. `crate::node` bases its decisions on it, and copies a part into the status that operators
+//! see.
+//!
+//! The register is the epoch store, which decides which node leads.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -41,8 +44,8 @@ pub(crate) struct NodeStatus {
     pub(crate) epoch: Epoch,
     /// The node to which `epoch` is promised; 0 for none.
     pub(crate) promised_to: u64,
-    /// Time since the last heartbeat of the leader, without the pause of an idle log. `None`:
-    /// never.
+    /// How long the leader has been silent: the time since its last heartbeat, minus the planned
+    /// pause between the heartbeats of an idle log. `None` before the first heartbeat.
     pub(crate) heard_ms: Option<u64>,
     /// Time since this node stopped leading. `None` on a leader, and if it has never led.
     pub(crate) led_ms: Option<u64>,

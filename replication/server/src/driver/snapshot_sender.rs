@@ -2,8 +2,8 @@
 //! that have lost their own checkpoints.
 //!
 //! Each peer has its own open checkpoint, which stays readable when a newer checkpoint replaces it
-//! on disk. After an interruption the peer is offered that checkpoint again, as long as it fits the
-//! log.
+//! on disk. After an interruption the peer is offered that checkpoint again, as long as the log has
+//! the records after it. A `flow` is the number of one transfer to a peer.
 //!
 //! Invariant SENDER-1. A peer gets only the next chunk of its open checkpoint, or the previous one
 //! again. So the chunks that follow its request for offset 0 all come from one file, even if two
@@ -33,11 +33,16 @@ pub(crate) struct SnapshotSender {
 /// What a peer needs a checkpoint for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
+    /// The peer needs trimmed records, so it replaces its log and starts from the checkpoint.
     Snapshot,
+    /// The peer needs the checkpoint before it accepts compacted batches. The log's horizon is the
+    /// LSN before which compaction may have removed records.
     Horizon,
+    /// The peer has asked for a checkpoint, for example because its own is damaged.
     Repair,
 }
 
+/// A checkpoint that is being sent to one peer, and how far it has been read.
 #[derive(Debug)]
 struct OpenCheckpoint {
     purpose: Purpose,
@@ -47,7 +52,7 @@ struct OpenCheckpoint {
     offset: u64,
     /// The chunk before `offset`, which may not have arrived.
     previous_chunk: Vec<u8>,
-    /// The first call of [`SnapshotSender::close_abandoned`] after the last read.
+    /// When [`SnapshotSender::close_abandoned`] first ran after the last read.
     idle_since_ms: Option<u64>,
 }
 
@@ -121,8 +126,9 @@ impl SnapshotSender {
         Some(found)
     }
 
-    /// Continues a transfer that has begun under the number `flow`, unless its checkpoint is before
-    /// `lsn_min`. Returns the LSN and the size of the checkpoint.
+    /// Continues the peer's interrupted transfer under the number `flow`, and returns the LSN and
+    /// the size of its checkpoint. `None` unless that checkpoint has this purpose, is at `lsn_min`
+    /// or later, and has had a chunk read.
     pub(crate) fn resume(
         &mut self,
         peer: NodeId,
@@ -174,7 +180,8 @@ impl SnapshotSender {
 }
 
 impl OpenCheckpoint {
-    /// SENDER-1.
+    /// Reads the next chunk, or repeats the previous one. `None` for any other offset (SENDER-1),
+    /// or if the read fails.
     fn read(&mut self, offset: u64, bytes_max: usize) -> Option<Vec<u8>> {
         self.idle_since_ms = None;
         if offset == self.offset {

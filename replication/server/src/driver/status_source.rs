@@ -35,7 +35,8 @@ pub(super) struct StatusSource {
     out_of_service_ms: u64,
     /// Time of the last update.
     updated_ms: u64,
-    /// Time of the leader's last heartbeat, or the end of the pause that follows it.
+    /// When the leader's silence began: at its last heartbeat, or in an idle log at the end of the
+    /// planned pause after that heartbeat.
     pub(super) silent_from_ms: Option<u64>,
     /// The epoch that this node leads, if it does.
     led: Option<Epoch>,
@@ -46,6 +47,7 @@ pub(super) struct StatusSource {
     degradation: Degradation,
     /// The lag of each replica to which this leader is sending its log.
     lags: BTreeMap<NodeId, Lag>,
+    /// How much of the log another voter is known to have.
     shared: Option<Shared>,
     /// See [`AckProgress::awaits_members`].
     pub(super) awaits_members: bool,
@@ -59,8 +61,8 @@ pub(super) struct StatusSource {
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     acked: LogPosition,
-    /// The member has all records below this LSN. `None` if the member does not count, or has not
-    /// reported its log.
+    /// The member has all records below this LSN. `None` if it has not reported its log, or its
+    /// directory is new or has lost records.
     held_lsn: Option<Lsn>,
     /// Time of the last progress, or when there was nothing left to acknowledge.
     last_progress_ms: u64,
@@ -94,6 +96,8 @@ impl Progress {
         self.held_lsn = Some(acked.lsn);
     }
 
+    /// Whether the member has made progress, or was up to date, within `out_of_service_ms`. Appends
+    /// at level `all` wait only for such members.
     fn is_in_service(&self, now_ms: u64, out_of_service_ms: u64) -> bool {
         now_ms.saturating_sub(self.last_progress_ms) < out_of_service_ms
     }
@@ -156,8 +160,8 @@ impl StatusSource {
         }
     }
 
-    /// If this process was suspended since the last update, excludes that time from all stalls,
-    /// because no follower could make progress meanwhile.
+    /// If this process was suspended since the last update, does not count that time towards the
+    /// degraded mode or against any follower, because no follower could make progress meanwhile.
     fn skip_suspension(&mut self, now_ms: u64) {
         let gap_ms = now_ms.saturating_sub(self.updated_ms);
         self.updated_ms = now_ms;

@@ -3,6 +3,9 @@
 //! yet.
 //!
 //! `operations` changes the log, and `reading` reads it for peers.
+//!
+//! A flow is one transfer of the log from one node to another. A promise is this node's vote: it
+//! follows one leader in an epoch, and none in a lower epoch.
 
 mod operations;
 pub(crate) mod reading;
@@ -61,8 +64,8 @@ pub(crate) enum Done {
     ChunkWritten { number: u64, outcome: Outcome },
     /// The chunks of an unfinished checkpoint are removed.
     CheckpointDiscarded,
-    /// The horizon of compaction, for the operation with this number. `None` if the log refused the
-    /// received checkpoint.
+    /// Result of the operation with this number that asks for the horizon: the LSN before which
+    /// compaction may have removed records. `None` if the log refused the received checkpoint.
     Horizon { number: u64, lsn: Option<Lsn> },
     /// The log is durable up to this position.
     Durable(LogPosition),
@@ -112,15 +115,17 @@ pub(crate) struct Storage {
     /// Copy of the superblock's content, so that readers don't wait for the disk.
     metadata: Mutex<Metadata>,
     /// The open segment of each peer's flow, so that sequential reads need not find their position
-    /// again. A flow is the transfer of the log to one peer.
+    /// again.
     readers: Mutex<BTreeMap<NodeId, Reader>>,
     /// Discarded records that were not reported yet, newest first.
     discarded: Mutex<VecDeque<Discarded>>,
     /// Why the log refused records, until [`Storage::take_refused`] fetches it.
     refused: Mutex<Option<String>>,
-    /// The promise under which a flow has last started. Under it, the log has not diverged.
+    /// The promise under which the last flow to this node started. While that promise holds, this
+    /// log has not diverged from that of the sender.
     flow_promise: Mutex<Option<Promise>>,
-    /// The promise under which an offer has last started before committed records.
+    /// The promise under which the log last refused a sender that would have truncated committed
+    /// records. See `note_first_conflict`.
     conflict_promise: Mutex<Option<Promise>>,
     /// Counts the callers that are blocked in [`Storage::wait_for_room`]: each holds a clone, so a
     /// reference count above 1 means that some caller is waiting.
@@ -129,9 +134,11 @@ pub(crate) struct Storage {
     backup_segment: AtomicU64,
     /// The peers whose flows a quorum waits for.
     awaited_peers: Mutex<Vec<NodeId>>,
+    /// Up to which record this node may have acknowledged appends without a quorum.
     pub(crate) weak_acks: WeakAcks,
-    /// Which appends a leader admits. An admission borrows the value until it has ended. So after a
-    /// change, the log has every record that the previous value has allowed.
+    /// Which appends a leader admits. Each append holds a borrow of the value while it is admitted,
+    /// and a change waits for those borrows. So after a change, every append that the previous
+    /// value allowed is already in the log.
     pub(crate) intake: watch::Sender<Intake>,
 }
 
@@ -313,8 +320,9 @@ impl Storage {
         Ok(Done::StateSaved)
     }
 
-    /// The start of this log, and its newest checkpoint. `None` if there is no checkpoint that
-    /// covers the start and the horizon of compaction, or it is too large to send.
+    /// The snapshot for a peer that needs trimmed records: the start of this log, and its newest
+    /// checkpoint. `None` if either is missing, if the checkpoint is older than the start or than
+    /// the one that compaction has used, or if it is too large to send.
     ///
     /// # Errors
     /// The checkpoints cannot be read.

@@ -22,9 +22,9 @@ const APPEND_RATE_FACTOR: u64 = 2;
 const KEPT_PERCENT_MIN: u64 = 75;
 /// Reads may use this percentage of the measured capacity, so that they find out if it has grown.
 const CAPACITY_PERCENT: u64 = 150;
-/// Reads give way by this many bytes for each byte of [`Appended::work_bytes`]. Appends that
-/// compete with reads show only a part of their demand. And each is received, written, and sent to
-/// every follower.
+/// Each byte of [`Appended::work_bytes`] lowers the allowed read rate by this many bytes. The
+/// factor is high for two reasons. Appends that compete with reads are already slowed, so their
+/// rate understates their demand. And each append is received, written, and sent to every follower.
 const WORK_FACTOR: u64 = 12;
 /// A record takes about as much processor time as this many bytes.
 const RECORD_WORK_BYTES: u64 = 512;
@@ -60,7 +60,8 @@ pub(super) struct Appended {
 }
 
 impl Appended {
-    /// The totals fall when a log is closed. The result is then too low for one sample.
+    /// What was appended after the totals `earlier`. The totals fall when a log is closed. The
+    /// result is then too low for one sample.
     fn since(self, earlier: Appended) -> Appended {
         Appended {
             batches: self.batches.saturating_sub(earlier.batches),
@@ -98,7 +99,8 @@ impl Gain {
         self.peak_append_rate = self.peak_append_rate.max(append_rate);
         let wanted = APPEND_RATE_FACTOR * append_rate;
         let protected = APPEND_RATE_FACTOR * self.peak_append_rate / 100 * KEPT_PERCENT_MIN;
-        // The rate rises while the appends are above their protected rate, and falls below it.
+        // The read rate rises while the appends keep more than `KEPT_PERCENT_MIN` of their peak,
+        // and falls while they keep less.
         self.read_rate = (self.read_rate + wanted).saturating_sub(protected).min(wanted);
     }
 }
@@ -154,6 +156,8 @@ impl CatchUpThrottle {
             Some(Sample { began_us: now_us, appended_before: total, read_bytes: 0, is_probe });
     }
 
+    /// Updates the capacity from a finished sample, and computes the rate that its appends leave
+    /// free.
     fn end_sample(&mut self, now_us: u64, sample: Sample, appended: Appended) {
         let elapsed_us = now_us - sample.began_us;
         let per_second = |bytes: u64| bytes.saturating_mul(MICROS_PER_SECOND) / elapsed_us;
@@ -178,6 +182,7 @@ impl CatchUpThrottle {
         self.free_bytes_per_second = Some(available.saturating_sub(taken).max(self.lowest_rate()));
     }
 
+    /// The rate that reads get however heavy the appends are.
     fn lowest_rate(&self) -> u64 {
         FLOOR_BYTES_PER_SECOND.max(self.gain.read_rate)
     }

@@ -33,11 +33,12 @@ pub(crate) struct Voter {
 /// Whether a quorum could count on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VoterState {
-    /// It would have the present end of the log after this time.
+    /// A quorum can count on it. It would reach the present end of the log in `drain_ms`.
     Counts {
         drain_ms: u64,
     },
-    /// It has fallen behind, or has just begun to receive the log, and it has stored nothing since.
+    /// Its rate is unknown: it has stored nothing since it fell behind, or since it began to
+    /// receive the log.
     Unmeasured,
     /// It has stored nothing for so long that the level `all` does not wait for it.
     OutOfService,
@@ -50,7 +51,8 @@ pub(crate) enum VoterState {
     Disconnected,
 }
 
-/// How much of the log another replica has.
+/// For a leader that is the only member: the end of the most complete other replica, and how far
+/// that is behind the leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SecondCopy {
     pub(crate) end_lsn: Lsn,

@@ -1,5 +1,8 @@
 //! Publishes the progress and the status of the node, emits its events, and tells the log which
 //! records to retain.
+//!
+//! The watcher (`driver/watcher.rs`) turns changes of the status into events for operators. Dead
+//! records are those that no stream needs any more.
 
 use cairnlog_engine::replica::{CompactionHolds, LogPosition};
 use cairnlog_protocol::action::Notice;
@@ -16,7 +19,8 @@ use crate::driver::watcher::Report;
 const STATUS_INTERVAL_MS: u64 = 10;
 
 impl NodeLoop {
-    /// Merges what a client knows of the log's lineages, and responds with what this node knows.
+    /// Merges what a client knows of the log's lineages, and responds with what this node knows. A
+    /// restore, a rollback or a forced promotion starts a new lineage.
     pub(super) fn exchange_lineages(
         &mut self,
         reported: &Lineages,
@@ -45,7 +49,8 @@ impl NodeLoop {
                 let reason = self.watcher.explain_failure(reason);
                 self.finish_promotion(Err(format!("epoch {epoch}: {reason}")));
             }
-            // The cause is a damaged checkpoint of this node, which has an event of its own.
+            // The peer cannot catch up only because a checkpoint of this node is damaged. That has
+            // an event of its own, so do not report the peer.
             Notice::TooFarBehind(_) if self.storage.replica().wanted_checkpoint().is_some() => {
                 return;
             }
@@ -69,7 +74,8 @@ impl NodeLoop {
         let progress =
             self.status_source.ack_progress(&self.node, self.durable, commit_lsn, now_ms);
         publish_if_changed(&self.ack_progress, progress);
-        // This is second, because a task that it wakes reads the led epoch from the progress.
+        // Publish the leader after the progress: a task that wakes at a new leader reads from the
+        // progress which epoch this node leads.
         publish_if_changed(&self.leaders, self.node.epoch_and_leader());
 
         if is_due {
@@ -107,19 +113,22 @@ impl NodeLoop {
         let first_lsn = replica.log().first_lsn();
         if self.node.leads() && replica.log().has_streams() && first_lsn != self.announced_first_lsn
         {
-            // A follower deletes dead records (those that no stream needs any more) only after its
-            // leader has, so it must learn where the leader's log starts now.
+            // A follower deletes dead records only after its leader has, so it must learn where the
+            // leader's log starts now.
             self.announced_first_lsn = first_lsn;
             self.node.broadcast_summary(&self.storage.summary());
         }
         let log_start = SegmentOffset::of(&replica.front_place());
         self.status_source.update_retained(&self.node, replica.first_segment(), log_start);
-        // If an operator made this node continue as the only survivor of a cluster, its own disk is
-        // the quorum until others have the log. It stays ready, and is only reported as degraded.
+        // A leader that is the only member awaits the other voters. The exception is the survivor
+        // of a forced promotion (`has_given_up`): its own disk is the quorum until others have the
+        // log. It stays ready, and is only reported as degraded.
         self.status_source.awaits_members =
             self.node.is_growing() && !self.node.lineages.has_given_up();
     }
 
+    /// Runs the checks of disk space that are due with each status. Then builds and publishes the
+    /// status, and emits the watcher's events.
     fn publish_status(&mut self, now_ms: u64) {
         self.check_free_space(now_ms);
         self.check_refused(now_ms);

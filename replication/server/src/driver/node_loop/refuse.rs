@@ -1,4 +1,6 @@
-//! What the event loop does while the log refuses records, for example because the disk is full.
+//! What the event loop does while the log refuses records, for example because the disk is full. A
+//! flow is one transfer of the leader's log to this node. The watcher turns changes of the node
+//! into events for operators.
 //!
 //! - A leader starts to hand over to another node.
 //! - A follower has to reject the leader's flow of records. It delays that, because the leader
@@ -26,7 +28,8 @@ impl NodeLoop {
         }
     }
 
-    /// Rejects a flow: at once, or later if the log cannot accept records now.
+    /// Tells `peer` that this node rejects its flow. While the log refuses records, the message is
+    /// held back in `refusal_pause`, and `check_free_space` sends it.
     pub(super) fn reject_flow(&mut self, peer: NodeId, flow: u64) {
         let now_ms = self.now_ms;
         let message = Message::Unready { flow };

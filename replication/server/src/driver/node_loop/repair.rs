@@ -50,8 +50,9 @@ impl NodeLoop {
         Ok(())
     }
 
-    /// If this follower has stopped at a full disk, fetches a checkpoint with the deletions that it
-    /// cannot receive as records. A checkpoint for a repair goes first.
+    /// If this follower has stopped at a full disk, fetches a newer checkpoint from a peer. The
+    /// follower cannot store the records that delete streams, so only a checkpoint can tell it what
+    /// to free. Does nothing while a damaged checkpoint has to be fetched.
     fn fetch_checkpoint_if_full(&mut self) {
         let replica = self.storage.replica();
         if self.refusal_pause.is_waiting()

@@ -51,6 +51,8 @@ impl NodeLoop {
             }
             BufferRead::AtEnd => self.node.handle_sent(request.peer, request.flow, None),
             BufferRead::Gone => {
+                // The data is only on disk. If too many bytes are unacknowledged, the window keeps
+                // the request until `release_read`.
                 let admitted = match self.links.get_mut(&request.peer) {
                     Some(connection) => connection.catch_up_window.admit(request),
                     None => Some(request),
@@ -63,7 +65,8 @@ impl NodeLoop {
         Ok(())
     }
 
-    /// Starts a read that has waited for this acknowledgement.
+    /// Passes a peer's acknowledgement to its catch-up window, which limits the unacknowledged
+    /// bytes. If the window has held a read back and now allows it, starts that read.
     pub(super) fn release_read(
         &mut self,
         peer: NodeId,
@@ -78,7 +81,8 @@ impl NodeLoop {
     }
 
     /// Sends a slice that the catch-up thread has read. `slice` is `None` if the log has no more
-    /// data.
+    /// data. `gives_way_to` is the rate, in bytes per second, to which the flow may be slowed in
+    /// favor of appends; `None` without appends.
     pub(super) fn send_slice(
         &mut self,
         request: ReadRequest,
@@ -108,6 +112,8 @@ impl NodeLoop {
     ) -> Option<SentPiece> {
         let ReadRequest { peer, flow, from, commit_lsn, .. } = request;
         let replica = self.storage.replica();
+        // Only batches before the log's horizon can be compacted. Each of them has a horizon of its
+        // own: the LSN of the checkpoint that a peer needs before it accepts the batch.
         if from.lsn < replica.horizon_lsn() {
             let horizon_lsn = parts.iter().map(|part| replica.horizon_of(&part.bytes)).max();
             if horizon_lsn.is_some_and(|lsn| !self.node.admit_compacted_piece(peer, flow, lsn)) {

@@ -15,8 +15,8 @@ use crate::driver::lag::{Lag, Sample};
 use crate::driver::node_status::NodeStatus;
 use crate::driver::voters::{SecondCopy, Voter, VoterState, Voters};
 
-/// A follower is silent after it has ignored the heartbeats of this many leases. The connection to
-/// a killed process lasts much longer.
+/// A follower counts as silent once it has ignored heartbeats for this many times the length of a
+/// lease. Its connection is no evidence: one to a killed process stays open much longer.
 const SILENT_LEASES: u64 = 2;
 
 /// A part of the log that another voter is known to have.
@@ -25,6 +25,7 @@ pub(super) struct Shared {
     end_lsn: Lsn,
     /// The position of `end_lsn`, or one shortly after it.
     position: LogPosition,
+    /// When the other voter was last known to be up to date.
     at_ms: u64,
 }
 
@@ -74,7 +75,8 @@ impl StatusSource {
         self.lags.get(&peer)?.catch_up_ms()
     }
 
-    /// `None` unless the node leads. `backoff_ms` extends the election timeout.
+    /// The state of every other voter, and the timeouts after which the cluster continues without
+    /// one. `None` unless the node leads. `backoff_ms` extends the election timeout.
     pub(in crate::driver) fn voters(
         &self,
         node: &Node,
@@ -109,6 +111,7 @@ impl StatusSource {
         })
     }
 
+    /// Whether a quorum could count on `peer` now, or else the first reason why not.
     fn state_of(
         &self,
         peer: NodeId,
@@ -139,8 +142,8 @@ impl StatusSource {
         }
     }
 
-    /// If this leader is the only member, although it should not be: the best other replica. The
-    /// log has the positions `start` to `end`.
+    /// If this leader is the only member, although it should not be: how far the most complete
+    /// other replica is behind. This log reaches from `start` to `end`.
     pub(in crate::driver) fn second_copy(
         &self,
         node: &Node,

@@ -82,21 +82,23 @@ impl Storage {
         Ok(Outcome::Completed)
     }
 
+    /// Notes that a flow (a transfer of the log to this node) has started under the current
+    /// promise. A flow starts with a truncation or with a snapshot.
     fn record_flow_start(&self) {
         let promised = self.metadata.lock().promised;
         *self.flow_promise.lock() = Some(promised);
     }
 
-    /// Whether a flow (a transfer of the log to this node) has started under the current promise.
+    /// Whether a flow has started under the current promise.
     fn has_started_flow(&self) -> bool {
         let promised = self.metadata.lock().promised;
         *self.flow_promise.lock() == Some(promised)
     }
 
-    /// Notes that the log has refused to truncate committed records for a sender. Returns true the
-    /// first time under a promise to another node, when this need not be reported: that leader may
-    /// have used an outdated summary of this log. The refusal brings it a new summary, so only a
-    /// real conflict comes again.
+    /// Notes that the log has refused to truncate committed records for a sender. Returns true if
+    /// the operator need not be told: this is the first such refusal under a promise to another
+    /// node. That leader may have used an outdated summary of this log. It gets a new summary with
+    /// the refusal, so only a real conflict happens twice.
     fn note_first_conflict(&self) -> bool {
         let promised = self.metadata.lock().promised;
         let earlier = self.conflict_promise.lock().replace(promised);
@@ -224,7 +226,8 @@ impl Storage {
             ChangeError::Poisoned(_) | ChangeError::Closed => return Err(error.into()),
             // The log only lacks the requested position. The node compares both logs again.
             ChangeError::NoSuchPlace { .. } | ChangeError::OutOfRange { .. } => {}
-            // After a reconnection, the sender did not know of the slices that were still queued.
+            // No conflict: this log already follows the sender. After a reconnection, the sender
+            // only did not know of its own slices that were still queued here.
             ChangeError::Committed { .. } if self.has_started_flow() => {}
             ChangeError::Committed { .. } if self.note_first_conflict() => {}
             _ => *self.refused.lock() = Some(error.to_string()),
