@@ -48,10 +48,12 @@ impl NodeStreams {
         appends: &[StreamAppend<'_>],
         ack: Ack,
     ) -> Result<AppendedToStreams, ClientError> {
+        // Collect the trims, deletions and new limits in the append, to log who requested them.
         let mut found = StreamChanges::default();
         if self.has_requester() {
             for part in appends {
-                // This node's replica may lag. The front ends themselves skip what has no effect.
+                // Pass no current state of the stream, because this node's replica may lag. The
+                // front ends themselves skip changes that have no effect.
                 found.add(part, |_| None);
             }
         }
@@ -65,6 +67,7 @@ impl NodeStreams {
         result
     }
 
+    /// Finds the log that has the streams, and appends to it.
     #[inline(never)]
     fn append_to_log_of_streams<'a>(
         &'a self,
@@ -152,7 +155,7 @@ impl LogHandle {
         appended_from_response(timed.response).map(drop)
     }
 
-    /// FORWARD-2.
+    /// Appends on this node, and retries only while it leads `epoch`. Never forwards (FORWARD-2).
     async fn append_in_epoch(
         &self,
         node: &Arc<LocalNode>,

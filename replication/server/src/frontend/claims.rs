@@ -1,6 +1,9 @@
 //! Requests, renews and lists claims for the workers that are connected to this node. If this node
 //! leads, it serves the requests directly. Otherwise it forwards them to the leader.
 //!
+//! A claim reserves some records of a stream for one worker for a limited time. The workers of a
+//! consumer so share its stream as a work queue.
+//!
 //! Invariants
 //!  WORKERS-1. Waiting workers with equal options share one request to the leader of each log, and
 //!      at most `WAITING_REQUESTS_MAX` such requests wait at a time: a connection between nodes
@@ -91,7 +94,7 @@ impl NodeStreams {
                     // Release the claim (a renewal for 0 s), so that a worker gets the records
                     // immediately. If the release fails, the claim expires instead.
                     let _ = self.keep_claim(&claim, 0).await;
-                    // Without an error, the claim has gained a hole, and is taken again.
+                    // Without an error, some records were removed since the grant. Claim again.
                     incomplete?;
                 }
             }
@@ -100,8 +103,9 @@ impl NodeStreams {
     }
 
     /// Claims records as [`claim_with_records`](Self::claim_with_records) does, but returns only
-    /// their sequence numbers. A read must leave out commands. If it then finds fewer records than
-    /// [`Claim::record_count`], release the claim, and request another one.
+    /// their sequence numbers. The caller reads the records, and must leave out commands (records
+    /// that fence or trim). If it then finds fewer records than [`Claim::record_count`], release
+    /// the claim, and request another one.
     ///
     /// # Errors
     /// [`ClientError::Stream`] if the options name a stream that does not exist. Retryable if no

@@ -12,14 +12,15 @@ use cairnlog_engine::streams::server::ConsumerFilter;
 use super::NodeStreams;
 use super::route::{Need, local_log, with_time_limit};
 
-/// One step through the leader's list of all streams describes this many.
+/// The streams in one page, if the page has to come from the leader's list of all streams.
 const LISTED_PER_STEP: usize = 1000;
 
 /// The pages of [`NodeStreams::consumed_streams`].
 #[derive(Debug)]
 pub struct ConsumedStreams {
     streams: NodeStreams,
-    /// The logs that remain, each with its read index. The last one is being read.
+    /// The logs that remain, each with its read index: an LSN after all records that were
+    /// acknowledged when the listing began. The last log is being read.
     logs: Vec<(u32, Lsn)>,
     next: NextPage,
 }
@@ -66,7 +67,7 @@ impl ConsumedStreams {
 
         for info in &mut page {
             info.log = number;
-            // A leader lists all consumers.
+            // A page from the leader has all consumers of a stream, so apply the filter here.
             if let ConsumerFilter::Named(name) = &self.streams.consumers {
                 info.consumers.retain(|consumer| *consumer.name == **name);
             }
@@ -75,6 +76,9 @@ impl ConsumedStreams {
         Ok(Some(page))
     }
 
+    /// Reads the next page of log `number`: from this node's replica if that has reached
+    /// `read_index`, and otherwise from the leader. Also returns where the following page begins,
+    /// or `None` at the end of the log.
     async fn read(
         &self,
         number: u32,

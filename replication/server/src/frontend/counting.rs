@@ -31,7 +31,8 @@ impl NodeStreams {
         count: u64,
     ) -> Result<u64, ClientError> {
         let Range { start, end } = info.sequences;
-        // The stable part of a description has only an estimate of its removed records.
+        // `info` may be cut off at its first record in an open transaction (`stable_part`). Its
+        // count of removed records is then only an estimate, so the shortcuts do not apply.
         let is_exact = info.stable_sequence.is_none_or(|stable| stable < end);
         if is_exact && count >= info.kept_records() {
             return Ok(start);
@@ -76,8 +77,8 @@ impl NodeStreams {
         Ok(lookup.await?.min(end))
     }
 
-    /// Where a trim ends that a search has computed to end at `sequence`: directly after the last
-    /// record before it. So a reader in a hole stays within the stream.
+    /// Moves the end of a trim from `sequence` back to directly after the last record before it. A
+    /// trim of the hole in between would fail a reader there, who has missed nothing.
     ///
     /// # Errors
     /// As for [`read_records`](Self::read_records).
@@ -95,8 +96,9 @@ impl NodeStreams {
         look_up(replica, info, move |streams, name| streams.trim_point_before(name, sequence)).await
     }
 
-    /// Whether a record of this stream that a search for `time_ms` has found, with the arrival
-    /// time `found_ms`, may in fact have arrived before `time_ms`, because a clock was ahead.
+    /// Whether the result of a search by time may be wrong, because a clock was ahead. The search
+    /// for `time_ms` has found a record with the arrival time `found_ms`. Returns true if that
+    /// record may in fact have arrived before `time_ms`.
     ///
     /// # Errors
     /// This node does not have the stream's log.
@@ -110,7 +112,8 @@ impl NodeStreams {
         Ok(is_dated_ahead(found_ms) || noted.doubts_result(time_ms, found_ms))
     }
 
-    /// Reads ever longer ranges before `end`, until they have `count` records.
+    /// The sequence number from which `count` records remain before `end`, or the start of the
+    /// stream if it has fewer. Reads backwards, in ranges that double in length.
     async fn count_backward(
         &self,
         info: &StreamInfo,
@@ -132,7 +135,7 @@ impl NodeStreams {
         Ok(end)
     }
 
-    /// Reads up to `records_max` records of a range.
+    /// Counts the records of a range by reading them, and stops after `records_max`.
     async fn count_forward(
         &self,
         info: &StreamInfo,

@@ -1,4 +1,4 @@
-//! Describes and lists streams.
+//! Describes and lists streams. A description is a `StreamInfo`, and `look` returns one.
 //!
 //! Invariants
 //!  DESCRIBE-1. A description includes every record that was acknowledged at `quorum` before the
@@ -30,8 +30,8 @@ impl NodeStreams {
     /// Describes a stream, with all records that were acknowledged before the call. `kind` reports
     /// how the caller uses the stream, which keeps an idle stream from expiring.
     ///
-    /// Records that a leader has acknowledged alone, as with `degrade_after`, are not committed. It
-    /// includes them only for [`StreamUse::Append`].
+    /// Records that a leader has acknowledged alone, as with `degrade_after`, are not committed.
+    /// The description includes them only for [`StreamUse::Append`].
     ///
     /// # Errors
     /// [`ClientError::Stream`] if there is no such stream. Retryable if no leader was found before
@@ -57,7 +57,8 @@ impl NodeStreams {
                 if let Some(result) = search.follow(attempt).await {
                     let mut info = result?;
                     info.log = number;
-                    // Positions in the stream name the history of its log.
+                    // The caller builds positions for its clients from the history of the log (its
+                    // list of lineages), so make sure that this node knows it.
                     self.learn_history(number).await?;
                     return Ok(info);
                 }
@@ -85,8 +86,9 @@ impl NodeStreams {
         Ok(current)
     }
 
-    /// Those descriptions whose streams may have another timestamp mode by now, or a later trim.
-    /// Only the leader can rule that out. This is cheap enough for every append.
+    /// Returns those of `infos` that may be outdated: the stream may since have been trimmed or
+    /// given another timestamp mode. Only the leader can rule that out, so any other node returns
+    /// them all. This is cheap enough for every append.
     #[must_use]
     pub fn with_doubtful_start_or_mode<'a>(&self, infos: &[&'a StreamInfo]) -> Vec<&'a StreamInfo> {
         let mut doubtful = Vec::new();
@@ -284,7 +286,8 @@ impl LogHandle {
         }
     }
 
-    /// Begins to list the streams of this log, with all records before `read_index`.
+    /// Lists one page of this log's streams, which reflects all records before `read_index`. Uses
+    /// this node's replica if it has these records, and otherwise the leader.
     pub(super) async fn list_page(
         &self,
         read_index: Lsn,

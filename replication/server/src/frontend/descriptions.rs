@@ -60,7 +60,8 @@ impl WatchedStreams {
         ids.iter().filter_map(|id| self.index_by_id.remove(id)).collect()
     }
 
-    /// Whether the next call can find each change by its id.
+    /// Whether the id of every requested stream is known. Changes are reported by id, so only then
+    /// can the next call leave out unchanged streams.
     fn is_complete(&self) -> bool {
         self.mark.is_some() && self.index_by_id.len() == self.indices.len()
     }
@@ -77,7 +78,8 @@ impl<F> Question<F> {
         let is_use = self.kind != StreamUse::Look;
         match streams.info_with(name, &self.consumers).0 {
             _ if is_server_stream(name) => None,
-            // The leader has to learn of the use, and to check the deadline.
+            // Streams that can expire are left to the leader, which checks their deadline, and must
+            // learn of each use that postpones an idle expiry.
             Ok(info) if info.settings.expire_at_ms.is_some() => None,
             Ok(info) if is_use && info.settings.expire_idle_seconds.is_some() => None,
             Ok(info) => Some(Ok(info)),
@@ -140,7 +142,8 @@ impl NodeStreams {
         for (index, result) in found {
             let result = match (result, &failure) {
                 (Some(result), _) => result,
-                // Each further attempt would wait for a leader again.
+                // An earlier `look` has failed. Repeat its error, because each further one would
+                // wait for a leader again.
                 (None, Some(error)) => Err(error.clone()),
                 (None, None) => {
                     let result = self.look(&question.names[index], kind).await;
@@ -175,7 +178,9 @@ impl NodeStreams {
         logs
     }
 
-    /// `None` if this node has no replica of the log that is up to date.
+    /// Describes the streams of `watched` that may have changed, from this node's replica of log
+    /// `number`. Also returns `watched`, updated for the next call. `None` if this node has no
+    /// replica of the log that is up to date.
     async fn describe_in_replica<T: Send + 'static>(
         &self,
         number: u32,

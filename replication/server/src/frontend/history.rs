@@ -126,12 +126,14 @@ impl LogHandle {
         if self.history().await?.divergence(position).is_none() {
             return Ok(None);
         }
-        // A forced promotion may have left this node behind.
+        // Confirm it with the leader: after a forced promotion, this node's history may be
+        // outdated.
         let at_leader = Box::pin(self.history_of_leader()).await?;
         at_leader.divergence(position).map(Some).ok_or_else(server_lacks_history)
     }
 
-    /// The first offset of a stream whose record a history that ends at `divergence_lsn` lacks.
+    /// Asks the leader for the stream's first offset at or after `divergence_lsn`. A reader whose
+    /// history diverges there must resume at that offset.
     async fn resume_offset(
         &self,
         info: &StreamInfo,
@@ -161,7 +163,8 @@ impl LogHandle {
         local_log(&node, need)?.history_cache.whole_history(self.lineage_digest())
     }
 
-    /// The last response of a leader, if it still holds.
+    /// The history that a leader reported last, unless this node has learned of a new lineage
+    /// since.
     fn remembered_history(&self) -> Option<Arc<History>> {
         let remembered = self.leader_history.lock().clone()?;
         let is_current = remembered.lineage_changes == self.client.lineage_changes();

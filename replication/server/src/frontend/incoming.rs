@@ -15,8 +15,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::memory::{MemoryBudget, MemoryExhausted, Reservation};
 
-/// A sender has stalled if it sends less than [`PROGRESS_BYTES`] during [`IDLE_CHECKS_MAX`] checks.
-/// Checks are counted instead of time, so that a delay in the server is not blamed on the sender.
+/// The time between two checks of a sender. It has stalled if it sends less than [`PROGRESS_BYTES`]
+/// during [`IDLE_CHECKS_MAX`] checks. Checks are counted instead of time, so that a delay in the
+/// server is not blamed on the sender.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_CHECKS_MAX: u32 = 8;
 const PROGRESS_BYTES: usize = 64 << 10;
@@ -31,10 +32,11 @@ pub struct IncomingRequest<'a> {
     /// A larger budget, in which the caller reserves the same bytes.
     outer_budget: Option<&'a MemoryBudget>,
     is_length_known: bool,
-    /// Held while a request of unknown length has reserved its whole limit.
+    /// The permit for a request of unknown length to reserve its whole limit in advance.
     advance: Option<OwnedSemaphorePermit>,
     reservation: Reservation,
-    /// As large as `reservation`, until the request has all the memory that it can need.
+    /// The bytes of `reservation`, counted again in the share of the budget for requests that will
+    /// need more (INCOMING-1). Empty once the request has all the memory that it can need.
     partial_share: Reservation,
     /// How much had arrived when the sender last made progress.
     progress_bytes: usize,
@@ -92,6 +94,8 @@ impl<'a> IncomingRequest<'a> {
             budget.reserve_counted(rest_bytes).await.map(|rest| (rest, advance))
         };
 
+        // Prefer to reserve only this step, within the share for incomplete requests. If that share
+        // is used up, reserve all the rest at once, so that the request never waits again.
         tokio::select! {
             biased;
             share = budget.take_partial_share(step_bytes), if step_bytes < rest_bytes => {

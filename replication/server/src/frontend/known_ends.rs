@@ -37,6 +37,7 @@ impl KnownEnds {
         self.0.get(&End { stream_id, next_sequence }).copied()
     }
 
+    /// Stores the LSN of the last record in `info`, if the stream has one.
     pub(super) fn remember_end(&mut self, info: &StreamInfo) {
         if info.last_lsn == Lsn::NONE {
             return;

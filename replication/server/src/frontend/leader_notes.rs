@@ -3,7 +3,7 @@
 //!
 //! A note is a named text, which is stored in a hidden stream below `__cairnlog/`.
 //!
-//! Unlike other notes, these are never forwarded or retried. So a deposed leader cannot overwrite
+//! Unlike in `notes`, a write is never forwarded or retried. So a deposed leader cannot overwrite
 //! what its successor has read.
 
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ impl LeaderNotes<'_> {
         self.log.append_as_leader(self.epoch, parts).await
     }
 
-    /// Deletes a note, if it exists. A full disk allows that.
+    /// Deletes a note, if it exists. This works even on a full disk.
     ///
     /// # Errors
     /// As for [`LeaderNotes::write`].

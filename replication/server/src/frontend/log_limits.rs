@@ -1,4 +1,5 @@
-//! The permits and tasks that the appends and the workers of one log share.
+//! The permits and tasks that the appends and the workers of one log share. A worker is a client
+//! that claims records of a stream, as from a work queue (see `claims`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -77,6 +78,7 @@ impl AppendState {
 /// Limits the requests of the workers that wait for records.
 #[derive(Debug)]
 pub(super) struct WaitingWorkers {
+    /// Lets workers with equal options take turns, so that only one of them waits at the leader.
     pub(super) locks: WorkerLocks,
     /// One permit for each request that waits.
     pub(super) wait_permits: Semaphore,

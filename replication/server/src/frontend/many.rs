@@ -1,4 +1,9 @@
-//! Reads many streams at once, and lists topics.
+//! Reads many streams at once, and lists topics: the streams with the note `TOPIC_NOTE`, which
+//! Kafka's clients see.
+//!
+//! A replay is a long read far behind the end of the log. Replays take turns, each with a
+//! `ReplayPermit`. A hole is a range of sequence numbers whose records were removed. "Copy" in a
+//! method's name means this node's replica.
 //!
 //! Invariants
 //!  MANY-1. The results equal those of `read_records` for each stream. Test:
@@ -23,7 +28,7 @@ use super::route::{Need, local_log, with_time_limit};
 use super::{NodeStreams, RecordView};
 use crate::node::read::replays::ReplayPermit;
 
-/// One step of a list of topics describes this many.
+/// The number of streams that one step of a list of topics describes.
 const TOPICS_PER_STEP: usize = 256;
 
 /// Receives the records of [`NodeStreams::read_many`]. It may run in another thread.
@@ -39,7 +44,8 @@ pub trait MergedVisitor: Send + 'static {
     /// Reports that no record of this stream is left before its end, besides the visited ones.
     fn reach_end(&mut self, _index: usize) {}
 
-    /// Whether a replay may end after any stored batch, to let other replays read.
+    /// Whether a replay (a long read far behind the end of the log) may end after any stored batch,
+    /// to let other replays read.
     fn may_end_early(&self) -> bool {
         false
     }
@@ -62,7 +68,7 @@ struct Merge<V> {
 
 impl<V: MergedVisitor> Merge<V> {
     /// Reads from the replica of this node, and returns the streams that have failed. `None` if
-    /// nothing was read, because the read needs a permit.
+    /// nothing was read, because the read is a replay and has no `replay_permit`.
     fn read(
         &mut self,
         streams: &ReplicaStreams,
@@ -108,7 +114,8 @@ impl<V: MergedVisitor> Merge<V> {
         Some(failed)
     }
 
-    /// Passes a record on, and ends its stream after the sequence number before `end`.
+    /// Passes a record to the visitor, and ends the read of its stream at the sequence number
+    /// `end`.
     fn visit(&mut self, index: usize, end: u64, record: RecordView<'_>) -> MergeStep {
         if record.sequence >= end {
             // A hole has carried the reader past the end.
@@ -253,7 +260,8 @@ impl NodeStreams {
         Ok((merge.visitor, errors))
     }
 
-    /// Whether a read was refused at a record that the stream should still have.
+    /// Whether a read was refused because a repair has marked its record as lost. Unlike a trimmed
+    /// record, that one is still in the range of a fresh description.
     async fn is_lost_record(&self, info: &StreamInfo, refusal: &StreamError) -> bool {
         let StreamError::OutOfRange { sequence, range, .. } = refusal else { return false };
         if *sequence >= range.start {

@@ -1,5 +1,8 @@
 //! Limits the memory that the requests or responses of all connections hold together.
 //!
+//! A reader has a backlog if it is far behind the end of its stream. A share is a second, lower
+//! limit within a budget, for one kind of reservation.
+//!
 //! Invariants
 //!  BUDGET-1. The reservations of a budget never add up to more than its capacity.
 //!      Test: `a_full_budget_refuses_after_a_wait`.
@@ -72,8 +75,8 @@ impl MemoryBudget {
         }
     }
 
-    /// A clone for the responses to a reader with a backlog, or to a slow one, if `has_backlog`.
-    /// Otherwise one for any other purpose.
+    /// A clone of this budget. With `has_backlog`, its reservations also count against the share of
+    /// backlogs (BUDGET-3): use that for a reader that is far behind, or slow.
     #[must_use]
     pub fn for_reader(&self, has_backlog: bool) -> MemoryBudget {
         MemoryBudget { is_for_backlogs: has_backlog, ..self.clone() }

@@ -134,9 +134,10 @@ impl NodeMonitor {
         *reported = Some(LoadedTokens { fingerprint, tokens, since: Instant::now(), is_refused });
     }
 
-    /// Registers the handler for `Client::administer`, unless there is one. It gets the body, the
-    /// sender's address and, unless that is a node, `cert:` and the name in its certificate. It
-    /// starts the task that responds.
+    /// Registers the handler for the requests of `Client::administer`, unless one is registered.
+    /// The handler gets the request's body, the sender's address, and the name in the sender's
+    /// certificate as `cert:NAME` (`None` if the sender is a node). It returns the task that
+    /// computes the response.
     pub fn serve_administration(
         &self,
         handler: impl Fn(String, SocketAddr, Option<String>) -> JoinHandle<String>
@@ -149,7 +150,8 @@ impl NodeMonitor {
         }
     }
 
-    /// Passes `body` to the handler of the leader of log 1.
+    /// Sends `body` to the `serve_administration` handler on the leader of log 1, and returns its
+    /// response.
     ///
     /// # Errors
     /// There is no leader.
@@ -159,7 +161,7 @@ impl NodeMonitor {
         client.administer_leader(body).await
     }
 
-    /// Passes `body` to the handler of each other node that stores records.
+    /// Like `administer_leader`, but sends `body` to each other node that stores records.
     pub async fn administer_peers(
         &self,
         body: &str,

@@ -1,8 +1,9 @@
 //! [`NodeStreams`], the entry point of the API for front ends, and how it finds the log that
 //! contains a stream.
 //!
-//! The name of a stream decides in which log it is created. Without a list of logs, every operation
-//! goes directly to log 1. The operations themselves are in the other files of this folder.
+//! The name of a stream decides in which log it is created. In a cluster with only one log, every
+//! operation goes directly to log 1. The operations themselves are in the other files of this
+//! folder.
 //!
 //! Invariants
 //!  NAMES-1. A stream is reported as missing only if it is missing from every log that could
@@ -45,7 +46,7 @@ use crate::traffic::changes::{Change, PendingChanges};
 #[derive(Clone, Debug)]
 pub struct NodeStreams {
     handles: Arc<LogHandles>,
-    /// The consumers that descriptions must have.
+    /// The consumers that descriptions of streams must include.
     pub(super) consumers: ConsumerFilter,
     /// The client whose changes are logged.
     requester: Option<Requester>,
@@ -104,15 +105,16 @@ impl NodeStreams {
         NodeStreams { handles: Arc::clone(&self.handles), consumers, requester }
     }
 
-    /// A clone that logs each change that sets a limit, trims or deletes, with this client. An
-    /// append with records is searched only for trims.
+    /// A clone that emits an event for each change that sets a limit, trims or deletes, and names
+    /// `requester` as its client. In an append with records, only trims are reported.
     #[must_use]
     pub fn with_requester(&self, requester: Option<Requester>) -> NodeStreams {
         let consumers = self.consumers.clone();
         NodeStreams { handles: Arc::clone(&self.handles), consumers, requester }
     }
 
-    /// Call this before the changes are submitted, so that they get logged.
+    /// Starts the events for these changes. Call it before they are submitted, and report their
+    /// outcome to the result.
     pub(super) fn begin_changes(&self, changes: Vec<Change>) -> PendingChanges {
         if !changes.is_empty()
             && let Ok(process) = self.process()
@@ -197,6 +199,8 @@ impl NodeStreams {
         let log = self.first_log();
         let leads = local_log(&*log.node()?, Need::Leadership).is_some();
         with_time_limit(async {
+            // Any LSN but `Lsn::MAX` means that the local replica follows the leader, and so has
+            // its lineage.
             if leads || log.read_index_lsn().await? != Lsn::MAX {
                 return Ok(log.lineage_digest());
             }

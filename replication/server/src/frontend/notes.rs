@@ -1,7 +1,8 @@
 //! The state that front ends keep in the cluster, such as basins and issued tokens.
 //!
-//! Each item is a note on an empty stream below `__cairnlog/` in log 1. So it is replicated, is
-//! part of checkpoints and backups, and keeps no segment from being deleted.
+//! Each item is a `Note`: a named text. It has a stream of its own, `__cairnlog/FOLDER/NAME` in log
+//! 1, which has no records and keeps the text in its options. So it is replicated, is part of
+//! checkpoints and backups, and keeps no segment from being deleted.
 //!
 //! Invariants
 //!  NOTES-1. Only this module and `leader_notes` reach such streams: the engine refuses other
@@ -23,7 +24,7 @@ use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::route::with_time_limit;
 
-/// The names of the two notes of a stream in which a [`Note`] is stored.
+/// The keys in a stream's `options.notes` under which a [`Note`] keeps its text and version.
 pub(super) const TEXT: &str = "text";
 const VERSION: &str = "version";
 
@@ -115,7 +116,8 @@ impl Notes<'_> {
     /// read.
     pub(super) async fn replace(&self, note: &Note, text: &str) -> Result<bool, ClientError> {
         let stream = self.stream_name(&note.name);
-        // A mark must sort after the previous one, so only one writer can store each version.
+        // The version is also the mark of the append. A stream accepts a mark only if it sorts
+        // after all earlier ones, so only one writer can store each version.
         let version = format!("{:020}", note.version + 1);
         let change = OptionsChange::default().note(TEXT, text).note(VERSION, &version);
         let replace = StreamAppend::to(&stream).marked(&version).configuring(change);
@@ -128,6 +130,8 @@ impl Notes<'_> {
         self.change(note, StreamAppend::to(&stream).deleting()).await
     }
 
+    /// Appends `change` to the stream of `note`. Returns false if that stream is gone, or another
+    /// writer has already stored the version.
     async fn change(&self, note: &Note, change: StreamAppend<'_>) -> Result<bool, ClientError> {
         let change = change.identified(note.stream_id).reserved();
         match self.log.append(&[change], Ack::Quorum).await {

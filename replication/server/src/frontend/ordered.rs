@@ -1,6 +1,8 @@
 //! [`OrderedWriter`]: stores the pipelined appends of one client in order, and without a gap.
 //!
-//! The writer joins consecutive [`Piece`]s into a group, and stores each group as one append.
+//! A [`Piece`] is one append of the client. The writer joins consecutive pieces into a group, and
+//! stores each group as one append. A record's envelope has its key, headers and timestamp. A
+//! command is a record that fences or trims the stream.
 //!
 //! Invariants
 //!  ORDERED-1. No piece is stored after an earlier one has failed: one append is in flight, and the
@@ -188,7 +190,7 @@ pub struct OrderedWriter {
     ack: Ack,
     waiting: VecDeque<Piece>,
     waiting_bytes: usize,
-    /// So many of the waiting pieces were refused as a group, and are now sent one by one.
+    /// How many of the first waiting pieces were refused as a group, and are now sent one by one.
     pieces_to_retry: usize,
     in_flight: Option<GroupAppend>,
     has_failed: bool,
@@ -350,9 +352,9 @@ fn join<'a>(mut append: StreamAppend<'a>, group: &'a [Piece]) -> StreamAppend<'a
 
 /// Derives the receipt of each piece from that of its group.
 ///
-/// The stream time of a record is the highest timestamp so far, between two bounds: the time of the
-/// record before the group, and the leader's clock. If a bound has any effect, the first or the
-/// last record of the group shows it.
+/// The stream time of a record is the highest timestamp so far, but at least the time of the record
+/// before the group, and at most the leader's clock. The receipt lacks these two bounds. Clamping
+/// to the stream times of the group's first and last record has the same effect.
 fn split_receipt(part: &PartReceipt, group: &[Piece]) -> Vec<PieceReceipt> {
     let bounds = part.first_stream_time_ms.zip(part.tail.stream_time_ms);
     let stream_time = |timestamp: u64| bounds.map(|(low, high)| timestamp.max(low).min(high));

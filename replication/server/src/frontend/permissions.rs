@@ -1,5 +1,10 @@
 //! What a client may do to which streams.
 //!
+//! There are two kinds of token. A token of the token file ("the file") has permissions for
+//! prefixes of names. An issued token was created through the API with a token of the file, its
+//! issuer, and has a scope: the operations, basins and streams that it allows. A basin is the
+//! streams whose names begin with `BASIN/`.
+//!
 //! Invariants
 //!  PERMISSIONS-1. Permissions are those that the token file gives to their secret at present, even
 //!      during a request. Test: `permissions_follow_their_secret`.
@@ -77,11 +82,16 @@ fn required_for(operation: Operation) -> &'static [Permission] {
 #[derive(Clone, Debug)]
 pub struct Permissions(Grant);
 
+/// Where the permissions come from.
 #[derive(Clone, Debug)]
 enum Grant {
+    /// No token is needed.
     Everything,
+    /// An entry of the token file, as it is at each check.
     Token(TokenHandle),
+    /// A copy of an entry, which came with a request that another node has forwarded.
     Forwarded(Arc<Token>),
+    /// An issued token, and the entry of its issuer.
     Issued { token: Arc<IssuedToken>, issuer: TokenHandle },
 }
 
@@ -106,8 +116,8 @@ impl Permissions {
         Permissions(Grant::Issued { token, issuer })
     }
 
-    /// What [`allows`](Self::allows) grants at present, for one request to another node. It has no
-    /// hash of a secret. `None` stands for everything.
+    /// A copy of what [`allows`](Self::allows) grants at present, to send with one request to
+    /// another node. The copy omits the hash of the secret. `None` stands for all permissions.
     #[must_use]
     pub fn to_forwarded(&self) -> Option<Token> {
         let token = Arc::unwrap_or_clone(self.file_token().unwrap_or_default());
@@ -129,8 +139,8 @@ impl Permissions {
         }
     }
 
-    /// Whether the client's token, or its issuer, has expired or is missing from the token file.
-    /// The permissions return if the entry does.
+    /// Whether the client's token, or its issuer, has expired or is missing from the token file. If
+    /// the entry is put back, the permissions are valid again.
     #[must_use]
     pub fn is_revoked(&self) -> bool {
         !self.is_unrestricted() && self.token_or_issuer().is_none()
@@ -242,6 +252,8 @@ impl Permissions {
         Err(PermissionDenied { permission, stream: stream.to_owned(), lack, token_name: None })
     }
 
+    /// Checks that the token file grants all permissions that `operation` needs: to the client's
+    /// token, or to the issuer of an issued one.
     fn check_file(&self, operation: Operation, stream: &str) -> Result<(), PermissionDenied> {
         for &permission in required_for(operation) {
             if !self.file_allows(permission, stream) {
@@ -320,6 +332,7 @@ pub struct PermissionDenied {
     token_name: Option<String>,
 }
 
+/// What the client lacks, which selects the error message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lack {
     ValidToken,

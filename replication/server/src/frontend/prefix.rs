@@ -1,5 +1,8 @@
 //! Reads the records of all streams of a prefix, which may be in several logs.
 //!
+//! The read index is an LSN after all records that were acknowledged when it was requested. A round
+//! scans each log once. A watch tells a reader when a log has new records of its prefix.
+//!
 //! A node reads its own replica of a log if the replica has reached the read index. A witness, and
 //! a node that lags, read through the leader, and poll it. With a replica, a reader sleeps until
 //! its prefix has new records, and then skips the unrelated ones without reading them.
@@ -52,7 +55,8 @@ const READ_PERMITS_PER_SCAN: u32 = 4;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrefixPosition(BTreeMap<u32, HistoryPosition>);
 
-/// The position in a log that a [`PrefixPosition`] does not have.
+/// The position before the oldest record. It applies to each log for which a [`PrefixPosition`] has
+/// no entry.
 const OLDEST: HistoryPosition = HistoryPosition { lineage: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
 
 /// A record of one of the streams of a prefix.
@@ -240,8 +244,9 @@ impl PrefixReader {
                     return Ok(PrefixBatch { records, may_have_more: true, open_transaction });
                 }
             } else if now < wait_until {
-                // Scan again after the next change, or when the wait time is over.
-                // A trim or a deletion can remove open records, and wakes no reader.
+                // Scan again after the next change, or when the wait time is over. Before an open
+                // transaction, also poll: a trim or a deletion can remove its records, and wakes no
+                // reader.
                 let poll_at = open_transaction.map_or(wait_until, |_| now + POLL_INTERVAL);
                 let _ = timeout_at(wait_until.min(poll_at), self.wait_for_change()).await;
             } else if is_read_index_fresh {

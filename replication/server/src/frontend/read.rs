@@ -1,5 +1,9 @@
 //! Reads the records of one stream, and finds positions in it.
 //!
+//! A description is a `StreamInfo`. A hole is a range of sequence numbers whose records were
+//! removed by key or aborted. A pass is one run of the cleaning by key, which removes the records
+//! that a later one with the same key supersedes.
+//!
 //! Invariants
 //!  STREAMREAD-1. A read is refused only because of a deletion or a trim that is committed.
 //!      Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
@@ -75,7 +79,7 @@ impl<'a> RecordView<'a> {
 pub struct ReadCursor {
     pub(super) next_sequence: u64,
     pub(super) end_sequence: u64,
-    /// Whether the stable end counts as the end of the stream.
+    /// Whether the first record in an open Kafka transaction counts as the end of the stream.
     pub(super) is_stable: bool,
     pub(super) open: Option<RecordCursor>,
 }
@@ -409,7 +413,8 @@ pub(super) async fn read_remotely(
     read_described(client, &current, wanted, visit).await
 }
 
-/// Reads at least up to the end in `current`, and on to that of the serving node (STREAMREAD-2).
+/// Does the read of `read_remotely`, with the description `current`. It does not stop at the end in
+/// `current` if the serving node has more records (STREAMREAD-2).
 async fn read_described(
     client: &Client,
     current: &StreamInfo,

@@ -1,5 +1,5 @@
 //! The receipt of an append: its sequence numbers, its timestamp, and the tail (current end) of
-//! each stream.
+//! each stream. A part is what an append does to one stream.
 //!
 //! The leader reports the time of new records in its response. In all other cases the timestamp is
 //! read from the log by LSN: for a duplicate, for the tail of a stream to which the append added no
@@ -34,7 +34,8 @@ use crate::node::read::cursor::{RecordCursor, Visit};
 /// A follower waits this long for its replica to receive an acknowledged append. Then it reads the
 /// append on another node.
 const REPLICA_WAIT: Duration = Duration::from_millis(250);
-/// If an acknowledged append has not arrived after this time, the leader may be holding it back.
+/// If an acknowledged append has not reached this follower after this time, the leader may be
+/// pacing it: delaying records for a follower that commits do not wait for.
 const PACING_SUSPECTED_AFTER: Duration = Duration::from_millis(1);
 /// The maximum wait for the timestamps of a receipt. After a longer wait, the client of the front
 /// end could time out and retry an append that is already stored.
@@ -251,9 +252,10 @@ fn needs_lookup(
     if part.has_envelopes() {
         return true;
     }
-    // Plain records of an uncapped stream may have a stream time after their arrival, which the
-    // response to a retry lacks. New records at the level `buffered` need no lookup: only the
-    // leader finds their time, and it has their stream times in `place`.
+    // Even without a timestamp, a record can have a stream time after its arrival, if the stream
+    // allows timestamps in the future (`uncapped`). The response to a retry lacks that time. New
+    // records at the level `buffered` need no lookup: only the leader finds their time, and it has
+    // their stream times in `place`.
     let may_be_retry = appended.ack != Ack::Buffered || appended.lsns.is_empty();
     // If the time of the append could not be read, another read would only delay the response.
     may_be_retry && time_ms.is_some()
@@ -358,7 +360,7 @@ impl LogHandle {
         let visible = replica.wait_until_visible(end_lsn, Visibility::Committed);
         let suspend_pacing = async {
             sleep(PACING_SUSPECTED_AFTER).await;
-            // This request tells the leader that a client waits for a follower.
+            // This request tells the leader that a client waits for a follower, so it stops pacing.
             let _ = Box::pin(self.request_commit_lsn(&node, None)).await;
             std::future::pending::<()>().await;
         };
@@ -369,6 +371,7 @@ impl LogHandle {
         true
     }
 
+    /// Reads the times of the record at `lsn`. `None` if the log no longer has it.
     async fn time_in_record(
         &self,
         lsn: Lsn,

@@ -30,8 +30,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The first pause of [`LocalRetry::with_backoff`]. The network client starts with the same pause.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// The condition under which an operation can run on this node. A replica that
-/// [cannot follow](Log::cannot_follow) its leader meets no need of a read of streams.
+/// The condition under which an operation can run on this node. A follower that is
+/// [stuck](Log::cannot_follow) does not meet `Streams`, `RecordsBefore` or `Stream`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Need<'a> {
     /// This node leads the log.
@@ -88,8 +88,8 @@ impl Need<'_> {
 }
 
 /// The LSN that a replica must have committed to agree with a description. The id is the LSN at
-/// which the stream was created, and covers a stream without records. The revision covers the holes
-/// that were made after the last record.
+/// which the stream was created, and covers a stream without records. The revision covers later
+/// removals by key or by an abort, which leave holes in the sequence numbers.
 pub(super) fn needed_lsn(info: &StreamInfo) -> Lsn {
     info.last_lsn.max(info.id).max(info.revision)
 }

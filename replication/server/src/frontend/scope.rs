@@ -1,6 +1,9 @@
 //! The scope of an issued token: which operations it allows, and on which basins and streams. The
 //! types have the JSON form of S2's API, in which they are also stored.
 //!
+//! An issued token is one that a client has created through that API. A basin is a group of
+//! streams: the full name of a stream is `BASIN/NAME`.
+//!
 //! Invariants
 //!  SCOPE-1. A stream is matched by its full name, however a request spells it. So the basin
 //!      [`ROOT_BASIN`], which stands for all streams, is no way into another basin. Test:
@@ -241,7 +244,8 @@ impl Scope {
             || self.op_groups.unwrap_or_default().all().any(|group| group.write == Some(true))
     }
 
-    /// Whether the scope has an operation on basins, or a stream for its other operations.
+    /// Whether the scope applies to anything: it includes some stream, or has an operation on
+    /// basins, which needs no stream.
     pub(super) fn has_object(&self) -> bool {
         let basin_operations = [
             Operation::ListBasins,
@@ -305,7 +309,9 @@ impl Scope {
         }
     }
 
-    /// A scope with all streams of all basins also has the streams whose names have no basin.
+    /// Whether `streams` applies to full names, and not to names within a basin. That holds for
+    /// exactly `ROOT_BASIN`, and for all streams of all basins, which so include the names without
+    /// a basin.
     fn matches_full_names(&self) -> bool {
         let is_everything = |names: &Option<NameSet>| match names {
             Some(NameSet::Prefix(prefix)) => prefix.is_empty(),

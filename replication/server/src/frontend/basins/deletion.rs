@@ -33,7 +33,8 @@ use crate::traffic::changes::{Action, Change};
 const PAGE_STREAMS: usize = 1000;
 const SINGLE_DELETIONS_MAX: usize = 100;
 
-/// A stream that is to be deleted. Its whole description could be large.
+/// What the deletion needs of a listed stream. The whole description is not kept, because it could
+/// be large.
 struct Listed {
     name: String,
     id: Lsn,
@@ -85,6 +86,7 @@ impl NodeStreams {
         Ok(())
     }
 
+    /// Stops appends and reads from creating missing streams in the basin (BASINDELETE-3).
     async fn end_creation_on_demand(&self, note: &Note) -> Result<(), BasinError> {
         let turn_off = |config| BasinConfig {
             create_stream_on_append: false,

@@ -229,7 +229,8 @@ impl NodeStreams {
         ))))
     }
 
-    /// Returns false if the note was changed or deleted since it was read.
+    /// Stores `config` in the note, and logs a change of the default limits. Returns false if the
+    /// note was changed or deleted since it was read.
     async fn replace_config(
         &self,
         note: &Note,
@@ -265,7 +266,8 @@ impl NodeStreams {
         Ok(current.filter(|current| current.stream_id == note.stream_id))
     }
 
-    /// A name that no created basin can have needs no leader of log 1.
+    /// The note of a basin; `None` if it was not created. An invalid name is not looked up, so that
+    /// case works even if log 1 has no leader.
     async fn find_basin_note(&self, name: &str) -> Result<Option<Note>, ClientError> {
         if !is_valid_name(name) {
             return Ok(None);

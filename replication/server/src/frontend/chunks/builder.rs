@@ -1,4 +1,7 @@
 //! Fills one chunk with records, and decides where it ends. Performs no I/O.
+//!
+//! A chunk is the next records of a stream, encoded for one client. A hole is a range of sequence
+//! numbers whose records were removed. A record's envelope is its key, headers and timestamp.
 
 use std::ops::ControlFlow;
 
@@ -40,7 +43,7 @@ pub(super) enum StopReason {
     LeftOut { bytes: usize },
     /// The record was left out, because the chunk would need `bytes` with it, which are not free.
     LacksMemory { bytes: usize },
-    /// The record is not the one of which earlier chunks have a part: that one is in a hole now.
+    /// Earlier chunks have delivered a part of a record, which has been removed since.
     SplitRecordRemoved,
 }
 

@@ -3,6 +3,9 @@
 //! `reader` is what a front end calls, `builder` fills one chunk, and `shared` lets the readers
 //! that wait at the end of a stream share one read. The format is up to the front end's
 //! [`Encoder`].
+//!
+//! A hole is a range of sequence numbers whose records were removed. The response budget is the
+//! memory that the responses of all connections share (see `Resources`).
 
 mod builder;
 mod reader;

@@ -1,5 +1,9 @@
 //! The position of one client in a stream, and the reads that advance it.
 //!
+//! Each read returns a chunk: the next records, encoded for the client. A shared read serves all
+//! readers that wait for the same chunk. A hole is a range of sequence numbers whose records were
+//! removed.
+//!
 //! Bounds: a chunk has about as many bytes as requested, or one longer record. It holds that much
 //! of the response budget until it is sent. While the budget is scarce, a reader that splits long
 //! records holds at most [`PART_BYTES`] of such a record.
@@ -25,7 +29,8 @@ use crate::frontend::{NodeStreams, ReadCursor, Resources, StreamWatch};
 const PART_BYTES: usize = 1 << 20;
 /// The longest record in a shared read. If a record is longer, each reader reads it separately.
 const SHARED_RECORD_BYTES_MAX: usize = 1 << 20;
-/// A reader that begins further behind the end of its stream uses the memory for backlogs.
+/// A reader that begins more than this many bytes before the end of its stream has a backlog. Such
+/// readers get only a share of the response budget.
 const LIVE_BYTES_MAX: u64 = 256 << 10;
 /// A shared read checks a stream this often, even if no change is reported.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -216,7 +221,9 @@ impl<E: Encoder> ChunkReader<E> {
         Ok(Some(chunk))
     }
 
-    /// A node that reads through other nodes, such as a witness, can outlive a lineage.
+    /// Fails if the log has a new lineage since the reader began, after a restore, a rollback or a
+    /// forced promotion. A node that reads through other nodes, such as a witness, can keep running
+    /// through these.
     async fn check_lineage(&mut self) -> Result<(), ClientError> {
         let lineage = self.streams.log(self.info.log)?.history().await?.newest_lineage();
         if self.lineage == UNKNOWN_LINEAGE {
@@ -230,6 +237,8 @@ impl<E: Encoder> ChunkReader<E> {
         ))
     }
 
+    /// The next chunk: from a shared read if the reader has caught up, and otherwise from a read of
+    /// its own. `None` if the shared read has no records by the `deadline`.
     async fn wait_for_chunk(
         &mut self,
         mut request: ChunkRequest,

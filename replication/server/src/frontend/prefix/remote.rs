@@ -1,7 +1,9 @@
 //! Scans a prefix through other nodes, for a node without a current replica.
 //!
-//! The leader locates all records, also those of open transactions. This node then asks for the
-//! stable ends of their streams, which a leader of version 0.1.5 reports too.
+//! The leader returns the LSNs of the matching records, and this node then reads them. The stable
+//! end of a stream is its first record in an open Kafka transaction, or else its end. The leader's
+//! list ignores it. So for a stable scan, this node describes the streams and cuts the list itself,
+//! which also works with a leader of version 0.1.5.
 //!
 //! Bounds: [`REMOTE_READS_MAX`] reads and [`DESCRIPTIONS_MAX`] descriptions for one scan.
 
@@ -36,7 +38,8 @@ pub(super) async fn scan_remotely(
     if isolation == Isolation::Stable && number == TRANSACTIONS_LOG {
         let infos = describe_streams(client, &located.records).await?;
         if infos.values().any(|info| info.revision >= located.next) {
-            // An abort since the scan may have moved a stable end past located records.
+            // A stream has lost records since the scan (its `revision` rose), perhaps by an abort.
+            // Its stable end may then be past located records that are aborted, so scan again.
             located = client.scan_at_leader(scan).await?;
         }
         keep_stable(&mut located, &infos);
@@ -56,7 +59,8 @@ pub(super) async fn scan_remotely(
     Ok(scanned)
 }
 
-/// Describes the streams of the first records, by name.
+/// Describes the streams of `records` in order, up to `DESCRIPTIONS_MAX` streams or the first one
+/// that is gone. Returns the descriptions by name.
 async fn describe_streams(
     client: &Client,
     records: &[Located],

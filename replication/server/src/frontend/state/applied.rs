@@ -1,4 +1,5 @@
-//! The state machine of this node, and how it catches up with its stream.
+//! Keeps this node's copy of a `ReplicatedState` up to date: restores the program's state machine
+//! from a checkpoint if needed, and applies the records of its stream.
 //!
 //! The lock of the state moves into the thread that changes it. So a caller may drop its future at
 //! any time: the next one waits for that thread, and continues where it has stopped.
@@ -125,7 +126,8 @@ impl<S: StateMachine + 'static> LocalState<S> {
         }
     }
 
-    /// An old description of the stream. The first call that succeeds finds or creates the stream.
+    /// The cached first description of the stream: it identifies the stream, but its range is
+    /// outdated. The first call that succeeds finds or creates the stream.
     pub(super) async fn stream(&self) -> Result<&StreamInfo, ClientError> {
         self.stream.get_or_try_init(|| Box::pin(self.find_or_create())).await
     }
@@ -142,7 +144,8 @@ impl<S: StateMachine + 'static> LocalState<S> {
 
     /// Describes the stream, with all records that were acknowledged before the call.
     pub(super) async fn describe(&self) -> Result<StreamInfo, ClientError> {
-        // For a reader, a leader in degraded mode would leave out some of them.
+        // With `StreamUse::Read`, a leader in degraded mode would leave out the records that it has
+        // acknowledged alone.
         self.streams.look_again(self.stream().await?, StreamUse::Append).await
     }
 
@@ -166,6 +169,8 @@ impl<S: StateMachine + 'static> LocalState<S> {
         }
     }
 
+    /// One attempt of `catch_up`. Restores a checkpoint if the next record was trimmed, and then
+    /// applies the records before `end_sequence`.
     async fn try_catch_up(
         &self,
         records: &StreamInfo,
@@ -202,7 +207,9 @@ impl<S: StateMachine + 'static> LocalState<S> {
         Ok(applied)
     }
 
-    /// Fails the state if the log has lost applied records, whose offsets new ones may have now.
+    /// Fails the state if a restore, a rollback or a forced promotion has removed applied records,
+    /// whose offsets new records may have now. Then advances the position that the next check uses
+    /// to the end in `records`.
     async fn check_history(
         &self,
         applied: &mut Applied<S>,
