@@ -4,6 +4,9 @@
 //! again when its version changes, and in any case after [`REVERIFY_AFTER_MS`], because a disk may
 //! change bytes unnoticed.
 //!
+//! The manifest lists the objects of a log, and keeps its older entries in separate objects, its
+//! pages. Its outline is a summary in memory, from which the pages are read one at a time.
+//!
 //! Bounds: the outline of the manifest, one object, and [`VERIFICATIONS_MAX`] entries of that list.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +31,7 @@ const VERIFIED_LIST: &str = "verified.json";
 const REVERIFY_AFTER_MS: u64 = 7 * 24 * 3600 * 1000;
 /// The list is saved after this many bytes, so that an interrupted verification can resume.
 const SAVE_BYTES: u64 = 1 << 30;
-/// A long list is saved only after this many bytes for each of its entries.
+/// A long list costs more to save, so it also waits until this much was read for each entry.
 const SAVE_BYTES_PER_ENTRY: u64 = 64 << 10;
 /// The list has at most this many objects. Each verification reads the others again.
 const VERIFICATIONS_MAX: usize = 1_000_000;
@@ -61,7 +64,8 @@ pub struct Verified {
     /// Intact objects that a running or interrupted copy has not added to the manifest yet. A
     /// restore includes them.
     pub unlisted_objects: u64,
-    /// The store's error, if it refuses the listing that reveals an outdated manifest.
+    /// The store's error, if it has refused to list its objects. Objects that the manifest omits
+    /// then go unnoticed.
     pub refused_listing: Option<String>,
 }
 
@@ -138,6 +142,7 @@ fn damaged_pages(store: &dyn Store) -> Result<Vec<DamagedObject>, BackupError> {
     Ok(faults.map(|(name, fault)| DamagedObject { name, fault: fault.to_owned() }).collect())
 }
 
+/// Checks the objects and checkpoints of one log, and whether its manifest is intact and current.
 fn verify_log(
     store: &dyn Store,
     scope: Scope,
@@ -200,6 +205,7 @@ fn verify_log(
     Ok(verified)
 }
 
+/// Reports as damage that the manifest is not the newest one that was stored.
 fn outdated_manifest(Omitted { objects, lsns, .. }: &Omitted) -> DamagedObject {
     let what = if lsns.is_empty() {
         "`manifest-copy.json` is newer".to_owned()
@@ -224,7 +230,8 @@ struct LogVerifier<'a> {
     result: Verified,
     progress: Progress,
     read_bytes_at_save: u64,
-    /// The [`disk_order`] of the end of the last checked object of batches.
+    /// The segment and offset at which the last checked object of batches ends. The run continues
+    /// there if it has to read the manifest again.
     reached: (u64, u64),
 }
 
@@ -236,7 +243,7 @@ enum CheckOutcome {
 }
 
 impl LogVerifier<'_> {
-    /// Checks the objects of batches that it has not reached yet.
+    /// Checks the objects that hold the log's batches, from `reached` on.
     fn check_batches(
         &mut self,
         outline: &Outline,
@@ -292,6 +299,7 @@ impl LogVerifier<'_> {
         }
     }
 
+    /// Counts an object, and reads it unless it was verified recently. Damage goes into `result`.
     fn check(&mut self, object: ObjectRef<'_>) -> Result<CheckOutcome, BackupError> {
         self.result.objects += 1;
         let previous = self.previous.remove(&object.name);

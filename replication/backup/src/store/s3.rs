@@ -32,9 +32,11 @@ use link::Link;
 const REQUEST_TIMEOUT: &str = "120s";
 /// The maximum number of retries for a request. Retries use exponential backoff.
 const RETRIES_MAX: usize = 1000;
-/// With a latency of 100 ms, this deletes the objects of a day at 100 MB/s in under two hours.
+/// How many requests a job may run at once. With a latency of 100 ms, 16 delete the objects of a
+/// day at 100 MB/s in under two hours.
 const REQUESTS_MAX: usize = 16;
-/// A listing counts as sorted after this many names in order. Some stores do not sort.
+/// `list_range` stops at the end of its range only if this many names have come in order, because
+/// some stores do not sort.
 const SORTED_NAMES_MIN: usize = 100;
 
 /// The copier, the scrub and compaction of all logs open their own stores, but share one network.
@@ -171,7 +173,8 @@ fn is_timeout(error: &Error) -> bool {
     http_errors.any(|error| error.is_timeout() && !error.is_connect())
 }
 
-/// `text` has the status and the body of the response, if there was one.
+/// Shortens the text of a failed request to the store's error code and message, and explains the
+/// known causes. `text` has the status and the body of the response, if there was one.
 fn describe_response(text: &str) -> String {
     let xml_element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
@@ -189,10 +192,11 @@ fn describe_response(text: &str) -> String {
     if reports_full_bucket(text) { format!("{FULL_BUCKET}: {description}") } else { description }
 }
 
-/// S3 itself has no quotas, so each store has its own words for them.
+/// Whether an error response says that the bucket is out of space. S3 itself has no quotas, so each
+/// store has its own words for that.
 fn reports_full_bucket(text: &str) -> bool {
     let has_status = |status: &str| text.contains(&format!("status code: {status}"));
-    // These statuses are for a quota of requests.
+    // These statuses limit the rate of requests, and may also mention a quota.
     if has_status("429") || has_status("503") {
         return false;
     }

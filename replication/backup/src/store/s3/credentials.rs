@@ -85,7 +85,7 @@ impl CredentialsFile {
         }
     }
 
-    /// The keys for a request.
+    /// Reads the keys for a request. If that fails, tries once more after `REWRITE_TIME`.
     async fn current_keys(&self) -> Result<AwsCredential, String> {
         if let Ok(Some(keys)) = self.load() {
             return Ok(keys);
@@ -95,8 +95,8 @@ impl CredentialsFile {
         self.load()?.ok_or_else(gone)
     }
 
-    /// The advice comes last. A `StoreError` that ends with an error of the operating system counts
-    /// as a fault of the object.
+    /// The message for a fault of the file. It must end with the advice: a `StoreError` that ends
+    /// with an error of the operating system would be blamed on the backup's object.
     fn error(&self, fault: &str) -> String {
         format!(
             "cannot use the S3 credentials in {}: {fault}. Correct the file, or set \
