@@ -1,5 +1,5 @@
-//! Sends requests to the handler that a program has registered with its servers. They are not
-//! covered by semantic versioning.
+//! Sends administrative requests, whose text the server passes unread to a handler that the program
+//! around it has registered. They are not covered by semantic versioning.
 
 use super::error::ClientError;
 use super::handle::{Client, decode_json_text};

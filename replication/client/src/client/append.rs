@@ -77,6 +77,7 @@ impl Origin {
 
 /// What the results of appends to the log and to streams have in common.
 pub(super) trait Acknowledgement {
+    /// The last record, if the append was acknowledged below `quorum` and so can still be lost.
     fn uncommitted_end(&self) -> Option<UncommittedEnd>;
     fn set_origin(&mut self, origin: Option<Origin>);
 }
@@ -302,7 +303,8 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
     }
 }
 
-/// Whether the leader has the last record of a producer that it has refused as unknown.
+/// After the leader has refused a producer as unknown: whether the log still has its last record.
+/// If so, the leader has only evicted the producer, and no failover has lost its append.
 async fn is_only_forgotten(cluster: &Arc<Cluster>, end: UncommittedEnd) -> bool {
     cluster.epochs_of_leader().await.is_ok_and(|epochs| epochs.covers(end.lsn, end.epoch))
 }
@@ -320,7 +322,8 @@ pub(super) async fn send_to_leader<T>(
     cluster.watch_leaders();
     let mut deadline = cluster.deadline();
     let (mut route, mut known_epoch) = cluster.route_to_leader();
-    // The lane of the only attempt in doubt, if its response may still arrive.
+    // The lane that was left for a new leader before its response came. It is kept if it has the
+    // only attempt in doubt, because a late refusal on it proves that nothing was stored.
     let mut left_lane = None;
     loop {
         let target = route.target().to_owned();

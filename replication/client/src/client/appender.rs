@@ -4,9 +4,10 @@
 //! their results. A background task, in `task`, sends the frames to the leader and returns the
 //! results. If the appends go to a stream, `grouper` combines those that wait at the same time.
 //!
-//! Tokio makes a task yield after 128 operations on channels and semaphores. Each yield sends what
-//! was submitted so far, and can cost a durable write on every node. So both halves use only one
-//! such operation for several short appends. Test: `a_burst_of_appends_is_not_interrupted`.
+//! Tokio makes a task yield after 128 operations on channels and semaphores. When the submitter
+//! yields, the background task sends what it has so far, which splits a burst and can cost another
+//! durable write on every node. So both halves count only one such operation for several short
+//! appends. Test: `a_burst_of_appends_is_not_interrupted`.
 //!
 //! Bounds: frames of `in_flight_bytes_max` bytes, or one longer frame; [`APPENDS_IN_FLIGHT_MAX`]
 //! idempotent appends. Results that the caller has not collected stay in memory, about 100 bytes
@@ -83,8 +84,9 @@ enum Destination {
     /// The [`Grouper`] of the task finishes the frames, and assigns their sequence numbers.
     Stream {
         frames: FramesByForm,
-        /// Changes to whole records with the first envelope, and then stays, so that appends with
-        /// and without envelopes can share a frame.
+        /// Whether records are encoded as bare bodies, or whole: with an envelope for their key,
+        /// headers and timestamp. It stays `Whole` after the first record with an envelope, so that
+        /// later appends with and without envelopes can share a frame.
         form: RecordForm,
     },
 }

@@ -1,6 +1,8 @@
 //! Distributes the records of streams among the workers of a consumer, as in a work queue. The
 //! streams may be spread over several logs, each with its own leader.
 //!
+//! A claim reserves a range of one stream's records for one worker, for a limited time.
+//!
 //! Invariants
 //!  CLIENT-CLAIMS-1. A log that is down does not keep a worker from the records of the other logs.
 //!      Test: `a_closed_log_does_not_stop_other_claims` in `cli/tests/work/claims.rs`.
@@ -138,10 +140,13 @@ impl Client {
         }
     }
 
+    /// Reads the records of a claim, without those that are commands. Fails if the read ends before
+    /// the claim does.
     async fn read_claimed(&self, claim: &Claim) -> Result<Vec<StreamRecord>, ClientError> {
         let mut options = StreamReadOptions::default().with_from(claim.first).with_to(claim.to);
         options.min_lsn = Some(claim.last_lsn.next());
-        // The leader has found these records stable, and a follower may not know that yet.
+        // The leader grants no records of an open transaction. A follower may not know yet that the
+        // transaction has ended, and must not stop before them.
         options.stable = false;
         let mut reader = self.read_stream(&claim.stream, options).await?;
         let mut records = Vec::new();
@@ -187,7 +192,8 @@ impl Client {
 /// For nodes and commands. These methods are not a part of the API.
 #[doc(hidden)]
 impl Client {
-    /// The records of a claim. `None` if the claim has gained a hole, and must be taken again.
+    /// Reads the records of a claim. If some were removed since it was granted, releases it and
+    /// returns `None`: the caller then claims again. A failed read also releases it.
     pub async fn read_or_release(
         &self,
         claim: &Claim,
@@ -269,8 +275,8 @@ impl Client {
         self.request_about_claims(&request).await
     }
 
-    /// Fetches a page of claims from the node at `address`, on behalf of the leader of `epoch`.
-    /// Skips the first `skip` claims.
+    /// For the new leader of `epoch`: fetches the claims that the node at `address` has granted, to
+    /// take them over. Returns one page, after the first `skip` claims.
     pub async fn fetch_claims(
         &self,
         address: &str,

@@ -3,6 +3,9 @@
 //! All calls share the last known leader, and one connection for each address. Each call does its
 //! own retries. This file tracks the leader and builds routes, `connections` connects and opens
 //! lanes, `requests` sends requests on them, and `deadlines` computes the time limits of calls.
+//!
+//! A route is the order in which one call tries the servers (see `retry`). A lineage is a branch of
+//! the log's history, which a restore, a rollback or a forced promotion starts (see `lineages`).
 
 mod connections;
 mod deadlines;
@@ -66,6 +69,7 @@ struct State {
     epoch: Epoch,
     /// Index of the server to which the client connected last.
     last_server: usize,
+    /// Which log each server stores, and which of its lineages the server knows.
     logs: KnownLogs,
 }
 

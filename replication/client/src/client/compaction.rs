@@ -10,8 +10,10 @@ use crate::wire::json::JsonRequest;
 /// For nodes and commands. These methods are not a part of the API.
 #[doc(hidden)]
 impl Client {
-    /// Turns compaction on for this client's log, if its backup has reached `backup_lsn`. `None`
-    /// stands for the start of the newest segment.
+    /// Turns compaction on for this client's log, and returns the `end_lsn` for
+    /// `continue_compaction`. If the log has a backup that has not reached `backup_lsn`, the result
+    /// says so instead, and the caller asks again. `None` stands for the start of the newest
+    /// segment.
     ///
     /// # Errors
     /// There is no leader, or a node may not support compaction.
@@ -22,8 +24,9 @@ impl Client {
         self.request_about_streams(&JsonRequest::StartCompaction { backup_lsn }).await
     }
 
-    /// Makes all nodes free what was dead at `end_lsn`, and returns how far they have come. Repeat
-    /// it until all are done. With LSN 0, it changes nothing.
+    /// Makes all nodes free the records that were deleted, expired or trimmed as of `end_lsn`, and
+    /// returns how far they have come. Repeat it until all are done. With LSN 0, it changes
+    /// nothing.
     ///
     /// # Errors
     /// There is no leader.

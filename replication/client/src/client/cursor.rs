@@ -36,8 +36,9 @@ pub struct Cursor {
     skipped_records: u64,
 }
 
-/// Epoch and LSN alone do not identify a record: after an operator forces one node to continue
-/// alone, that node may reuse an epoch that the other nodes have also used.
+/// What is compared to recognize a record on another server. Epoch and LSN alone are not enough:
+/// after an operator forces one node to continue alone, that node may reuse an epoch that the other
+/// nodes have also used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RecordIdentity {
     lsn: Lsn,
@@ -145,7 +146,8 @@ impl Cursor {
         self.skipped_records += removed.end.since(next);
         self.remaining.from = Some(removed.end);
         self.has_returned_records = true;
-        // A node without this gap would send all of it after the last record, and count it.
+        // Do not request the last record again. A node that has not compacted these records would
+        // send them all after it, and they would use up `count`.
         self.last_record = None;
         Ok(())
     }

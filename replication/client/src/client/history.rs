@@ -70,7 +70,8 @@ impl Cluster {
         Ok(self.history_of_leader().await?.divergence_from(seen, next_lsn))
     }
 
-    /// Where the reader of a stream resumes.
+    /// Asks the leader for the offset at which the reader of a stream resumes, after the history
+    /// has changed at `wanted.divergence_lsn`.
     pub(super) async fn resume_offset(
         self: &Arc<Self>,
         wanted: ResumeOffset,
@@ -93,19 +94,21 @@ impl Client {
         self.cluster.epochs_of_leader().await
     }
 
-    /// Where the reader of a stream in this client's log resumes.
+    /// The offset at which the reader of a stream in this client's log resumes, after the history
+    /// has changed at `wanted.divergence_lsn`.
     pub async fn resume_offset(&self, wanted: ResumeOffset) -> Result<u64, ClientError> {
         self.cluster.resume_offset(wanted).await
     }
 
-    /// Rises whenever the client learns of a new lineage, which it does before it sends a request
-    /// to a server of that lineage.
+    /// A counter that rises whenever the client learns of a new lineage. The client does so before
+    /// it sends a request to a server of that lineage.
     pub fn lineage_changes(&self) -> u64 {
         *self.cluster.subscribe_to_lineages().borrow()
     }
 }
 
-/// The error for a server whose history differs from the reader's, unless the leader's does too.
+/// The retryable error for a server that lacks records which the reader has returned. Another
+/// server may have them: only the leader's history ends a read.
 pub fn server_lacks_history() -> ClientError {
     ClientError::retryable(
         "the server does not have the records that were read before: it lags, or a failover, a \

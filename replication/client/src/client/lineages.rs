@@ -1,8 +1,9 @@
 //! Tracks which log each server stores, and which lineages of that log the server knows.
 //!
-//! After a restore or a forced recovery, a server of the old lineage must stop accepting appends,
-//! but it may be unable to reach the nodes of the new one. So clients gossip: a client sends the
-//! lineages that it knows before it first uses a server, and again whenever it learns of a new one.
+//! A restore or a forced recovery continues a log in a new lineage, a branch of its history. A
+//! server of the old lineage must then stop accepting appends, but it may be unable to reach the
+//! nodes of the new one. So clients gossip: a client sends the lineages that it knows before it
+//! first uses a server, and again whenever it learns of a new one.
 //!
 //! Invariants
 //!  CLIENT-LINEAGES-1. A client that knows a later lineage opens no lane to a server that has not

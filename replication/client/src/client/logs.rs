@@ -48,6 +48,7 @@ impl Logs {
         Logs { endpoint, clusters: Mutex::new(clusters), streams: Mutex::default() }
     }
 
+    /// The connections for `log`, created on first use with the settings of `own`.
     fn cluster(&self, log: u32, own: &Cluster) -> Arc<Cluster> {
         let mut clusters = self.clusters.lock();
         let cluster = clusters.entry(log).or_insert_with(|| {
@@ -59,6 +60,8 @@ impl Logs {
         Arc::clone(cluster)
     }
 
+    /// Caches the log of a stream. `None` removes the entry, so that the next request starts at the
+    /// client's own log.
     fn remember_stream(&self, stream: &str, other_log: Option<u32>) {
         let mut streams = self.streams.lock();
         if streams.len() >= CACHED_STREAMS_MAX {
@@ -124,7 +127,8 @@ impl Client {
             Some(logs) if self.cluster.config.log == 1 => logs,
             _ => return vec![self.clone()],
         };
-        // Without the list, the claim in log 1 reports the cause.
+        // If the list cannot be fetched, only log 1 is returned. The caller's request to that log
+        // then reports the cause.
         let list = self.fetch_log_list().await.unwrap_or_default();
 
         let mut numbers = log_numbers_for_prefix(&list, prefix);

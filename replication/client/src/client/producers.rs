@@ -1,5 +1,5 @@
-//! The producers that a client creates for itself. Their sequence numbers make its appends
-//! idempotent.
+//! The producers that a client creates for itself. A producer is a random id under which appends
+//! get sequence numbers, so that the leader recognizes a retry.
 //!
 //! Idle producers are pooled. So sequential appends share one producer, while concurrent appends
 //! each get their own and do not wait for each other. This file also switches an appender (a
@@ -45,6 +45,7 @@ pub(super) struct UncommittedEnd {
 }
 
 impl UncommittedEnd {
+    /// `None` if the append is committed.
     pub(super) fn of(ack: Ack, epoch: Epoch, lsns: &LsnRange) -> Option<UncommittedEnd> {
         let lsn = Lsn::new(lsns.end.get().saturating_sub(1));
         (ack < Ack::Quorum).then_some(UncommittedEnd { epoch, lsn })

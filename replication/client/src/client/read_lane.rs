@@ -21,6 +21,7 @@ pub(super) enum AtEnd {
     Wait,
 }
 
+/// The lane of one reader, if it is open, and the order in which the reader tries the servers.
 #[derive(Debug)]
 pub(super) struct ReadLane {
     cluster: Arc<Cluster>,
@@ -74,7 +75,9 @@ impl ReadLane {
         &mut self,
         deadline: Instant,
     ) -> Result<History, ClientError> {
-        // The lane is opened first, so it breaks if the server is replaced before the response.
+        // The lane is opened first. If another process takes over the address and reports its
+        // history, the lane breaks, so no records are read from a server whose history was not
+        // checked.
         let lane = self.cluster.open_lane(self.route.target(), deadline).await?;
         let history = self.cluster.history_of(self.route.target(), deadline).await?;
         self.open = Some(OpenLane { lane, opened_at: Instant::now() });

@@ -1,6 +1,11 @@
 //! Reads records in order, and continues at another server when a lane breaks. `cursor` decides
 //! which records the caller gets.
 //!
+//! Before it reads from a server, the reader checks that the server has the records that it has
+//! returned. It compares the id of the log, and the history: the list of lineages, each begun by a
+//! restore, a rollback or a forced promotion. A reader of uncommitted records also compares the
+//! epochs (`seen_epochs`).
+//!
 //! Invariants
 //!  CLIENT-READER-1. After a change of server, no record is missing or returned twice.
 //!      Tests: `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`.
@@ -226,7 +231,7 @@ struct Fetcher {
     nodes_with_other_log: usize,
     /// The history to which the position of the cursor belongs.
     history: History,
-    /// Set for a reader of uncommitted records.
+    /// The epochs of the returned records. Only a reader of uncommitted records tracks them.
     epochs: Option<SeenEpochs>,
 }
 
@@ -444,7 +449,8 @@ impl Fetcher {
             }
             RecordMismatch::Replaced(lsn) => {
                 ClientError::permanent(match &self.epochs {
-                    // The epochs have not shown it, so any returned record may be gone.
+                    // The epochs did not reveal where the logs diverge, so any returned record may
+                    // be gone.
                     Some(seen) => failed_over_message(seen.first_returned_lsn().unwrap_or(lsn)),
                     None => format!(
                         "the record at LSN {lsn} was replaced after it was read: a failover or \

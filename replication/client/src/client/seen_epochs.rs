@@ -25,24 +25,30 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The epochs of the records that a reader has returned.
 #[derive(Debug, Default)]
 pub struct SeenEpochs {
+    /// The epochs that the server reported when the read started. Empty ("unknown") if there are
+    /// none.
     list: EpochList,
-    /// Whether the list may not describe the returned records, because it has replaced an unknown
-    /// one. The comparison of the last record settles that.
+    /// Whether `list` was adopted after records had been returned without any list, so that it may
+    /// not describe them. The next returned record clears this: the cursor has then compared the
+    /// last one with the server's.
     is_unverified: bool,
+    /// From the first to the last record that the program has got.
     returned: Option<LsnRange>,
-    /// The epoch of the last record for which the read was started again.
+    /// The unexpected epoch for which the read was last started again. It causes only one restart.
     checked_epoch: Epoch,
     poll_at: Option<Instant>,
 }
 
 impl SeenEpochs {
-    /// Notes a received record. Returns false if the read must start again to check its history.
+    /// Whether a received record may be returned. False if its epoch is not the one in the list:
+    /// the read must then start again, which fetches and compares the epochs.
     pub fn accepts(&mut self, record: &Record) -> bool {
         if self.list.covers(record.lsn, record.epoch) {
             return true;
         }
         if record.epoch == self.checked_epoch {
-            // The list does not describe this record, so it proves nothing from now on.
+            // Even the list of the restarted read lacks this epoch. Drop the list, so that the read
+            // does not restart forever.
             self.list = EpochList::default();
             return true;
         }
@@ -50,7 +56,8 @@ impl SeenEpochs {
         false
     }
 
-    /// Notes that the read has failed. The next server may lack the record that was to be checked.
+    /// Notes that the read has failed. It may continue on another server, so an unexpected epoch
+    /// must cause a restart again.
     pub fn note_failure(&mut self) {
         self.checked_epoch = Epoch::NONE;
     }
@@ -73,8 +80,9 @@ impl SeenEpochs {
         Some(if self.is_unverified { lsn.min(returned.start) } else { lsn })
     }
 
-    /// Asks the leader whether the log diverges, as that of the reader's server does. `lineage_lsn`
-    /// is set if the server has another lineage from there on.
+    /// After the reader's server was found to lack returned records: asks whether the leader lacks
+    /// them too, and returns the LSN from which on it does. `lineage_lsn` is set if a restore, a
+    /// rollback or a forced promotion has changed the server's log from there on.
     ///
     /// # Errors
     /// Retryable if the leader has the returned records, has not committed those that it shares
@@ -95,8 +103,8 @@ impl SeenEpochs {
         if list.is_older_than(&self.list) && lineage_lsn.is_none() {
             return None;
         }
-        // The next reader cannot check the records before its start, so no further failover may
-        // remove them.
+        // The program will start a new reader at this LSN, which cannot check the records before
+        // it. So report the LSN only when these are committed.
         self.divergence_in(list).filter(|lsn| !list.has_uncommitted_before(*lsn))
     }
 
@@ -115,7 +123,8 @@ impl SeenEpochs {
         self.poll_at
     }
 
-    /// Notes the response to that request. Returns false if the read must start again.
+    /// Handles the epochs that a waiting reader has polled, and schedules the next poll. Returns
+    /// false if they have changed: the read must then start again.
     pub fn accepts_polled(&mut self, list: &EpochList) -> bool {
         self.poll_at = Some(Instant::now() + POLL_INTERVAL);
         *list == self.list

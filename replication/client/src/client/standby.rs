@@ -52,6 +52,8 @@ impl Client {
         None
     }
 
+    /// Lists the streams on one server, from all logs that can have the prefix, unless the program
+    /// has chosen a log.
     async fn list_at_server(
         &self,
         server: &str,
@@ -69,7 +71,7 @@ impl Client {
         Ok(first_by_name(streams, query.max))
     }
 
-    /// Joins the pages of this client's log.
+    /// Lists the streams of this client's log on one server, and joins all pages into one.
     async fn list_log_at_server(
         &self,
         server: &str,

@@ -1,5 +1,9 @@
 //! Reads the records of one stream in order, and continues at another server when a lane breaks.
 //!
+//! Offset and sequence number both mean the position of a record in its stream. A hole is a range
+//! of offsets whose records were removed by key or aborted. The history of a log tells where a
+//! restore, a rollback or a forced promotion has replaced its records (see `history`).
+//!
 //! Invariants
 //!  STREAM-READER-1. A reader gets every record of its stream once, in order, also after a change
 //!      of server. Test: `a_reader_survives_failover` in `tests/streams.rs`.
@@ -123,7 +127,8 @@ impl Client {
 /// For nodes and commands. These methods are not a part of the API.
 #[doc(hidden)]
 impl Client {
-    /// Searches the stream of `info`, which is in the log of this client, up to the end in `info`.
+    /// Like `sequence_at_timestamp`, for the stream of `info`, which must be in the log of this
+    /// client. The result is at most the end in `info`.
     pub async fn sequence_at_timestamp_in(
         &self,
         info: &StreamInfo,
@@ -256,7 +261,8 @@ pub struct StreamReader {
     lane: ReadLane,
     /// The request for the records that the caller does not have yet.
     remaining: StreamRead,
-    /// The requested start, if it depends on which records are kept. `None` after the first record.
+    /// The requested start, if it is the oldest record or a time: a trim can change which offset
+    /// that means. `None` after the first record.
     relative_start: Option<StreamStart>,
     /// The last offset that `relative_start` resolved to, and that was trimmed before it was read.
     trimmed_start: Option<u64>,
@@ -272,7 +278,8 @@ pub struct StreamReader {
     has_ended: bool,
     /// The history to which the reader's position belongs.
     history: History,
-    /// An LSN after the creation of the stream, and after its records before the reader's position.
+    /// The reader depends on the log below this LSN, which has the creation of the stream and its
+    /// records before the reader's position. Histories are compared up to here.
     next_lsn: Lsn,
     /// Where the history of the last server diverges from the reader's, until the leader is asked.
     divergence_at_server: Option<Lsn>,
@@ -367,7 +374,8 @@ impl StreamReader {
 
         let mut unstable = self.client.read_stream(stream, rest.clone().with_stable(false)).await?;
         let Some(next) = unstable.next_record().await? else { return Ok(None) };
-        // That record may only have been appended after the end of the read.
+        // That record may simply be newer than the end of the read. A transaction holds it back
+        // only if a stable read still does not return it.
         let mut stable = self.client.read_stream(stream, rest.after(next.record.lsn)).await?;
         Ok(stable.next_record().await?.is_none().then_some(next.sequence))
     }
@@ -393,7 +401,9 @@ impl StreamReader {
         true
     }
 
-    /// Replaces `error` if its cause is a change of the log's history (STREAM-READER-2).
+    /// After a refusal, or a server with another history: asks the leader whether records before
+    /// the reader's position were replaced. If so, returns `HistoryChanged` with the offset to
+    /// resume at, and otherwise `error` (STREAM-READER-2).
     async fn blame_history(&mut self, error: ClientError) -> ClientError {
         let at_server = self.divergence_at_server.take();
         let is_refusal =

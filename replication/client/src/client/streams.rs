@@ -252,8 +252,8 @@ impl Client {
         .await
     }
 
-    /// Describes a stream. A degraded leader includes the records that it has acknowledged alone.
-    /// Conditions see them, but readers do not get them yet.
+    /// Describes a stream. In degraded mode, this includes the records that only the leader has.
+    /// The conditions of appends count them, but readers do not get them yet.
     ///
     /// # Errors
     /// [`ClientError::Stream`] if the stream does not exist. Other errors: no leader was found
@@ -322,8 +322,9 @@ impl Client {
 /// For nodes and commands. These methods are not a part of the API.
 #[doc(hidden)]
 impl Client {
-    /// Calls `append` with a sequence number that no other call uses. The calls come from unrelated
-    /// writers, so the loss of one append does not fail the next.
+    /// Calls `append` with the next sequence number of a producer that no other call uses. Unlike
+    /// in `Client::append`, the loss of an uncommitted append does not fail the next one, because
+    /// the calls come from unrelated writers.
     pub async fn with_own_sequence<T, F: Future<Output = Result<Completed<T>, ClientError>>>(
         &self,
         append: impl Fn(Sequence) -> F,
@@ -385,7 +386,7 @@ impl Client {
         .await
     }
 
-    /// Requests the beginning of a list from the leader of this client's log.
+    /// Requests one page of the streams with `prefix` from the leader of this client's log.
     pub async fn list_page(
         &self,
         prefix: String,

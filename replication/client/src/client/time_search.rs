@@ -76,7 +76,8 @@ impl Search<'_> {
         if skipped.is_empty() {
             return Ok(skipped.end);
         }
-        // TIME-SEARCH-3. The server reports a gap as if the log began behind it.
+        // TIME-SEARCH-3. Find out whether compaction has removed the skipped records. The server
+        // refuses a read of such a gap as out of range, although it lies after the log's first LSN.
         let first_lsn = Lsn::new(self.status().await?.first_lsn);
         let start = skipped.start.max(first_lsn);
         if start >= skipped.end {
@@ -89,8 +90,9 @@ impl Search<'_> {
         }
     }
 
-    /// The range from behind the last record that is too old up to the first one that is not.
-    /// The server cannot read the records in it.
+    /// The binary search. The result starts after the last record that is older than `time_ms`, and
+    /// ends at the first one that is not. It is empty unless records between the two are trimmed,
+    /// compacted or unreadable.
     async fn bisect(&mut self, time_ms: u64) -> Result<LsnRange, ClientError> {
         // A server that lags catches up before it serves a read of committed records.
         let mut low = match self.read(None, Visibility::Committed).await {

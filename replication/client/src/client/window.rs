@@ -4,6 +4,9 @@
 //! an append, the lane breaks or the deadline expires. No I/O and no clock: the task in `appender`
 //! drives it.
 //!
+//! An append is in doubt if an earlier attempt may have been stored. A producer is the id under
+//! which appends get their sequence numbers.
+//!
 //! Invariants
 //!  WINDOW-1. Every accepted append gets exactly one result, in order. Tests:
 //!      `every_append_gets_one_response`, `a_late_submission_does_not_overtake`.

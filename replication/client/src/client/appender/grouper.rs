@@ -38,7 +38,8 @@ const SMALL_GROUP_BYTES: usize = 32 << 10;
 /// Maximum size of the encoded records of any group. Even empty records stay below `RECORDS_MAX`.
 const GROUP_BYTES_MAX: usize = 256 << 10;
 
-/// The frames of appends to one stream, for both forms of records.
+/// The encoders for appends to one stream: one for bare bodies, and one for whole records, which
+/// have an envelope with key, headers and timestamp.
 #[derive(Clone, Debug)]
 pub(super) struct FramesByForm {
     body: StreamFrames,
@@ -61,6 +62,7 @@ impl FramesByForm {
     }
 }
 
+/// The appends of one appender, from their submission until the result of their group.
 pub(super) struct Grouper {
     frames: FramesByForm,
     /// The sequence number of the next group. `None` if the appends are not idempotent.
@@ -116,7 +118,8 @@ impl Grouper {
         self.waiting.push_back(submission);
     }
 
-    /// Whether larger groups would help, and [`Grouper::handle_record_limit`] was not called yet.
+    /// Whether to ask the servers for their longest record: a group has been full, and that limit
+    /// may allow larger ones.
     pub(super) fn needs_record_limit(&self) -> bool {
         self.has_filled_group && self.group_bytes_max.is_none()
     }

@@ -151,7 +151,7 @@ impl AppenderTask {
         self.lane = Some(lane);
         self.opening_lane = None;
 
-        // DEADLINE-2.
+        // DEADLINE-2: fail now if a retry could not get its response in time.
         let is_retry = self.last_error.is_some();
         if is_retry && let Some(deadline) = self.window.deadline() {
             let deadline = self.cluster.deadline_after_suspension(deadline);
@@ -173,8 +173,9 @@ impl AppenderTask {
         }
     }
 
-    /// CLIENT-APPEND-5. If `frame` refuses the first append for good, checks whether its earlier
-    /// attempt was refused too.
+    /// Handles the response to a retry of the first append, whose earlier attempt is unanswered on
+    /// `left_lane`. If both attempts were refused, the caller gets the refusal instead of an
+    /// unknown outcome (CLIENT-APPEND-5).
     async fn handle_response_in_doubt(&mut self, frame: Vec<u8>, left_lane: Lane) {
         match decode_and_check(frame.clone()).map_err(|error| error.outcome()) {
             Err(Outcome::Final) => {
@@ -453,7 +454,8 @@ impl AppenderTask {
     }
 }
 
-/// Requests the status of `server` until it responds. `None` if it reports no limit, as a witness.
+/// The length of the longest record that `server` accepts. Requests its status until it responds.
+/// `None` if the status has no limit, like that of a witness.
 async fn fetch_record_limit(cluster: Arc<Cluster>, server: String) -> Option<usize> {
     loop {
         let response = cluster.request_from_server(&server, &Request::Status).await;

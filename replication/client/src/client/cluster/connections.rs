@@ -3,8 +3,9 @@
 //! If a connection fails or has reached its limit of lanes, the client forgets it and connects
 //! again when needed. A full connection stays open for its existing lanes.
 //!
-//! Before it opens a lane, the client sends the server any lineages that the server does not know,
-//! so that a superseded server stops.
+//! A restore, a rollback or a forced promotion continues a log in a new lineage, a branch of its
+//! history. Before it opens a lane, the client sends the server any lineages that the server does
+//! not know, so that a server of an abandoned lineage stops.
 //!
 //! Bounds: an attempt to connect takes at most [`Cluster::connect_timeout`]. There is one
 //! connection for each known address, and more only if more lanes are open than a server accepts on
@@ -70,6 +71,8 @@ impl Cluster {
         slow_connect::watch(&self.config, &last_attempt, attempts).await
     }
 
+    /// The retry loop of `connect_to_any`. It keeps `last_attempt` current for the report of a slow
+    /// connect.
     async fn try_servers_in_turn(
         &self,
         route: &mut Route,
