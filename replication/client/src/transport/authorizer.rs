@@ -25,7 +25,9 @@ pub(super) enum Required {
 /// A connection whose certificate is permitted. It is watched until this is dropped.
 #[derive(Debug)]
 pub(super) struct Authorized {
+    /// The node or administrator to whom the certificate belongs.
     pub(super) holder: Holder,
+    /// The certificate's access, which ends when it expires, or its CA or name is removed.
     pub(super) grant: Arc<Grant>,
     /// The task that closes the connection when the grant ends.
     watcher: AbortHandle,
@@ -37,6 +39,7 @@ impl Drop for Authorized {
     }
 }
 
+/// Checks connections against the current `Trust`: the CAs, and the names that are permitted.
 #[derive(Debug)]
 pub(super) struct Authorizer {
     trust: watch::Sender<Trust>,
@@ -47,8 +50,8 @@ impl Authorizer {
         Authorizer { trust: watch::Sender::new(trust) }
     }
 
-    /// Closes the connection unless its certificate is permitted, and otherwise when its access
-    /// ends.
+    /// Checks the other side's certificate. If it is not permitted, closes the connection now.
+    /// Otherwise starts a task that closes it when the certificate loses its access.
     pub(super) fn authorize(
         &self,
         connection: &Connection,
@@ -77,7 +80,7 @@ impl Authorizer {
         Ok(grant)
     }
 
-    /// Also applies to the open connections.
+    /// Switches to reloaded CAs and names. Open connections that they no longer permit are closed.
     pub(super) fn replace_trust(&self, trust: Trust) {
         self.trust.send_replace(trust);
     }

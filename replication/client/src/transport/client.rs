@@ -59,7 +59,7 @@ impl ClientConnection {
         greeting::log_of(&self.connection)
     }
 
-    /// As whom a node has admitted the other side.
+    /// Whether this node has admitted the other side as a client, an operator or another node.
     pub fn caller(&self) -> Caller {
         self.shared.permits.as_ref().map_or(Caller::Client, |permits| permits.slot.caller)
     }
@@ -224,8 +224,8 @@ impl LaneSender {
     }
 }
 
-/// quinn searches all unacknowledged chunks for each chunk that it sends. Concatenating short
-/// frames keeps the number of chunks low. A frame that stays alone is not copied.
+/// Concatenates short frames into chunks, because quinn searches all unacknowledged chunks for each
+/// chunk that it sends. A frame that stays alone is not copied.
 fn join_short_frames<F: AsRef<[u8]> + Into<Bytes>>(frames: Vec<F>) -> Vec<Bytes> {
     let fits = |chunk: &[u8], next: &F| chunk.len() + next.as_ref().len() <= CHUNK_BYTES_MAX;
     let mut chunks: Vec<Bytes> = Vec::new();
@@ -280,7 +280,8 @@ impl LaneReceiver {
         self.frames.next_length().await
     }
 
-    /// Like [`LaneReceiver::next_length`], but never waits: `None` if the length has not arrived.
+    /// The length of the next frame, if its prefix has already arrived. Unlike `next_length`, this
+    /// never waits.
     ///
     /// # Errors
     /// As for [`LaneReceiver::receive`].

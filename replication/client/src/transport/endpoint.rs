@@ -3,6 +3,10 @@
 //!
 //! The logs of a server share the socket, but each connection belongs to one log.
 //!
+//! A server without configured certificates generates a self-signed throw-away certificate, and
+//! verifies no certificate of the other side. If it has tokens, a `Gate` then demands a login with
+//! the secret in its directory (see `login`).
+//!
 //! Invariants
 //!  ENDPOINT-1. A slow or failed handshake does not delay other handshakes: each runs in its own
 //!      task.
@@ -87,7 +91,7 @@ struct Inner {
     quinn: quinn::Endpoint,
     /// `None` if the other side is not verified.
     authorizer: Option<Arc<Authorizer>>,
-    /// `None` unless this is a server that demands a secret.
+    /// Checks the logins. `None` unless this is a server that demands a secret.
     entrance: Option<Entrance>,
     failure_handler: OnceLock<FailureHandler>,
     local_addr: SocketAddr,
@@ -101,6 +105,7 @@ struct Inner {
     accepted: Mutex<mpsc::Receiver<Accepted>>,
     /// Limits the total number of handshakes and connections.
     permits: Arc<Semaphore>,
+    /// Limits the connections with the client protocol, and reserves some for nodes and operators.
     slots: Arc<ConnectionSlots>,
     is_accepting: AtomicBool,
     /// The task that accepts connections.
@@ -232,14 +237,16 @@ impl Endpoint {
         Endpoint { secret_file: file.map(Arc::from), ..self }
     }
 
-    /// Stores the secret that this server demands, if any. Each login tries that again.
+    /// Creates the file with the secret for logins, if this server demands one and has none yet. A
+    /// failure is ignored, because each login tries again.
     pub async fn store_secret(&self) {
         if let Some(entrance) = &self.inner.entrance {
             let _ = entrance.gate.read_secret().await;
         }
     }
 
-    /// Sets the handler for callers that get no slot, unless there is one.
+    /// Sets the handler for callers that are refused at the limit of connections, unless one is
+    /// set.
     pub fn on_refusal(&self, handler: RefusalHandler) {
         let _ = self.inner.slots.refusal_handler.set(handler);
     }
@@ -272,7 +279,8 @@ impl Endpoint {
         }
     }
 
-    /// Like [`Endpoint::renew`], but also tells of a change if another file is not used.
+    /// Like `renew`, but returns both whether anything has changed and the first refused file: one
+    /// file can take effect while another is refused. `needs` is `None` for a client.
     pub async fn reload(
         &self,
         folder: PathBuf,
@@ -507,7 +515,7 @@ pub fn bare_endpoint(port: u16, limits: &Limits) -> Result<quinn::Endpoint, Tran
     let control = CongestionControl::default();
     let endpoint = Endpoint::open(address, &security, limits, control, None, None)?;
     let mut bare = endpoint.inner.quinn.clone();
-    // Its drop takes the server's settings away, so it must come before they are set.
+    // Dropping an `Endpoint` clears quinn's server settings, so drop it before they are set.
     drop(endpoint);
     bare.set_server_config(Some(incoming_settings(&security, limits, control, None)?));
     let outgoing = outgoing_settings(&security, limits, control, 1, Caller::Client)?;

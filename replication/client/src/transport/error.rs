@@ -20,6 +20,7 @@ const FIRST_ALERT_CODE: u64 = 0x100;
 /// `access_denied`, `decrypt_error` and `certificate_required`. Other alerts, such as an unknown
 /// protocol, have nothing to do with certificates.
 const CERTIFICATE_ALERTS: [u8; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
+/// What precedes the reason of a `Refusal` in the text of quinn's error.
 const REFUSAL_START: &str = "Other(OtherError(";
 /// Error code for closing a connection because of the other side's names or login.
 pub(super) const NOT_PERMITTED: VarInt = VarInt::from_u32(4);
@@ -117,8 +118,8 @@ pub(super) fn refusal_of_certificate(reason: String) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(Refusal(reason)))).into()
 }
 
-/// quinn keeps only the text of an error, and rustls formats this one with `Debug`, after
-/// [`REFUSAL_START`].
+/// The reason for refusing a certificate. quinn keeps only the text of an error, which rustls
+/// formats with `Debug`. So `Debug` prints the bare reason, and `of_connection` cuts it out again.
 #[derive(thiserror::Error)]
 #[error("{0}")]
 struct Refusal(String);
@@ -145,6 +146,8 @@ pub(super) fn alert_of(error: &ConnectionError) -> Option<AlertDescription> {
 }
 
 impl TransportError {
+    /// Converts the end of a connection: `Untrusted` if a certificate or login was refused, and
+    /// otherwise `Closed`.
     pub(super) fn of_connection(error: ConnectionError) -> TransportError {
         if alert_of(&error).is_some_and(|alert| CERTIFICATE_ALERTS.contains(&alert.into())) {
             let text = error.to_string();

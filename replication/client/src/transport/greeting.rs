@@ -55,7 +55,7 @@ struct Greeting {
 pub(super) struct Acceptor {
     /// `None` if this node has a throw-away certificate.
     pub(super) authorizer: Option<Arc<Authorizer>>,
-    /// `None` if this node demands no secret.
+    /// Checks the login with the server's secret. `None` if this node demands none.
     pub(super) entrance: Option<Entrance>,
     pub(super) failure_handler: Option<FailureHandler>,
     /// The number of this node, if it is known.
@@ -75,7 +75,8 @@ impl Acceptor {
         }
     }
 
-    /// Who the caller says it is, if it has logged in.
+    /// If this node demands a secret, checks the caller, and reports a refused login. Returns
+    /// whether a caller that has logged in is a client or an operator; `None` without a login.
     async fn admit(
         &self,
         connection: &Connection,
@@ -126,7 +127,8 @@ pub(super) fn log_of(connection: &Connection) -> u32 {
     protocol_of(connection).map_or(1, |(_, log)| log)
 }
 
-/// `None` if this side verifies nobody.
+/// Checks the other side's certificate. `None` if this side has no certificates, and so verifies
+/// nobody.
 fn authorize(
     connection: &Connection,
     authorizer: Option<&Authorizer>,

@@ -113,7 +113,8 @@ pub struct HandshakeFailure {
 }
 
 impl HandshakeFailure {
-    /// `None` without a TLS alert. A client that tries several nodes at once abandons the others.
+    /// Classifies a failed QUIC handshake. `None` if there was no TLS alert: that is no failure,
+    /// because a client that tries several nodes at once abandons all but one.
     pub(super) fn of_quic(error: &ConnectionError) -> Option<HandshakeFailure> {
         let alert = alert_of(error)?;
         let fault = match error {
@@ -139,8 +140,8 @@ impl HandshakeFailure {
         HandshakeFailure::explained(fault, error.to_string())
     }
 
-    /// Replaces the text of rustls if the certificate has an unsupported form. quinn keeps only the
-    /// text of an error.
+    /// Builds a failure, with advice in place of rustls's text if the client's certificate has an
+    /// unsupported version or algorithm. It matches on the text, because quinn keeps nothing else.
     fn explained(fault: HandshakeFault, detail: String) -> HandshakeFailure {
         let is_about_client = !matches!(fault, HandshakeFault::ServerNotTrusted);
         let explanation = if is_about_client && detail.contains("UnsupportedCertVersion") {

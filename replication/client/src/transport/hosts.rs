@@ -56,7 +56,8 @@ pub(super) fn is_valid_for(pair: &KeyPair, host: &str) -> bool {
         .is_ok_and(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok())
 }
 
-/// Fails if `next` lacks one of the `hosts` that `current` has.
+/// Fails if `current` is valid for one of the `hosts` and `next` is not, unless `current` is about
+/// to expire.
 pub(super) fn check_hosts(
     current: &KeyPair,
     next: &KeyPair,

@@ -47,7 +47,7 @@ const INITIAL_WINDOW_BYTES_MIN: u64 = 12_000;
 const INITIAL_ROUND_TRIP_MS_MIN: u64 = 10;
 const INITIAL_ROUND_TRIP_MS_MAX: u64 = 333;
 const IDLE_MS_MAX: u64 = 3_600_000;
-/// The connections of further logs send this many keep-alives within [`Limits::idle_ms`].
+/// The connections of logs other than log 1 send this many keep-alives within `Limits::idle_ms`.
 const KEEP_ALIVES_PER_TIMEOUT: u64 = 3;
 const HANDSHAKE_MS_MIN: u64 = 2000;
 const LANES_MAX: u32 = 1 << 16;
@@ -143,7 +143,8 @@ impl Limits {
         self.idle_ms / KEEP_ALIVES_PER_TIMEOUT
     }
 
-    /// The timeout of a connection that may have been silent for `silence_ms` when a stall begins.
+    /// The idle timeout: the longest stall that a connection must survive, plus `silence_ms`, for
+    /// which it may already have been silent between two keep-alives.
     fn idle_timeout(&self, silence_ms: u64) -> IdleTimeout {
         let stall_ms = self.idle_ms.max(self.round_trip_ms.saturating_mul(3));
         IdleTimeout::from(var_int(stall_ms.saturating_add(silence_ms).clamp(1, IDLE_MS_MAX)))

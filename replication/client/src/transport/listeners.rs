@@ -1,7 +1,7 @@
 //! The TLS settings of a server's TCP listeners, for HTTPS and for Kafka's protocol.
 //!
-//! They present the *public certificate* if there is one, and otherwise that of the node. QUIC uses
-//! neither the public certificate nor the CA of Kafka's clients.
+//! They present the *public certificate*, from `public_tls_dir`, if there is one, and otherwise
+//! that of the node. QUIC uses neither the public certificate nor the CA of Kafka's clients.
 //!
 //! Invariants
 //!  LISTENERS-1. A file that would lock clients out is refused, and the previous one stays in use.
@@ -47,6 +47,7 @@ pub struct ListenerTls {
     /// token file decides about those.
     client_trust: Option<watch::Sender<Trust>>,
     used_hosts: UsedHosts,
+    /// Whether a Kafka client has connected with TLS.
     has_kafka_clients: AtomicBool,
 }
 
@@ -158,8 +159,9 @@ impl ListenerTls {
         })
     }
 
-    /// The first [warning](ListenerTls::warning_for_kafka) about the `advertised` addresses. The
-    /// certificate of a node may serve only QUIC, so it counts only after a Kafka client with TLS.
+    /// The first warning of `warning_for_kafka` about the `advertised` addresses. The node's own
+    /// certificate may be meant only for QUIC, so it is checked only once a Kafka client has used
+    /// TLS.
     pub fn missing_host(&self, advertised: &[String]) -> Option<String> {
         if self.uses_node_certificate() && !self.has_kafka_clients.load(Ordering::Relaxed) {
             return None;
@@ -313,7 +315,8 @@ fn read_public_pair(folder: &Path) -> Result<KeyPair, TransportError> {
     Ok(pair)
 }
 
-/// LISTENERS-1.
+/// Reads the public certificate again. Refuses a new one that is not valid now, or that lacks its
+/// intermediate CA or a host that clients need (LISTENERS-1).
 fn next_public_pair(
     folder: &Path,
     current: &KeyPair,
@@ -323,7 +326,8 @@ fn next_public_pair(
     if next.is_same_as(current) {
         return Ok(next);
     }
-    // Above the issuer, clients may have another path than that through an expired CA.
+    // The dates of the whole chain are not checked: if a CA above the issuer has expired, clients
+    // may still know another path to a root.
     let own = next.chain.first().and_then(|own| CertificateStatus::of(PUBLIC, own));
     check_dates(own.as_slice(), &next.file)?;
     if has_intermediate(&current.chain) && !has_valid_issuer(&next.chain) {
@@ -335,7 +339,8 @@ fn next_public_pair(
     Ok(next)
 }
 
-/// `None` if the certificate does not limit its usage, or is too unusual for the strict parser.
+/// Whether the extended key usage includes server authentication. `None` if the certificate does
+/// not limit its usage, or is too unusual for the strict parser.
 fn allows_servers(certificate: &CertificateDer<'_>) -> Option<bool> {
     let parsed = x509_cert::Certificate::from_der(certificate).ok()?;
     let (_, usage) = parsed.tbs_certificate().get_extension::<ExtendedKeyUsage>().ok()??;

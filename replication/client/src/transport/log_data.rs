@@ -15,8 +15,8 @@ pub(super) const HEAD_BYTES: usize = 4 + 8 + 2 * 8 + 36 + 8;
 /// kind, which is otherwise 0.
 const COMPRESSED_AT: usize = 3;
 
-/// Encodes a [`Message::Batches`] without bytes, followed by `body`. The frame is returned in
-/// buffers, so that the batches are not copied.
+/// Builds one frame from `head`, a `Message::Batches` whose `bytes` are empty, and the batches in
+/// `body`. The frame is returned as a list of buffers, so that the batches are not copied.
 fn encode(head: &Message, mut body: Vec<Bytes>, is_compressed: bool) -> Vec<Bytes> {
     body.retain(|part| !part.is_empty());
     let body_bytes: usize = body.iter().map(Bytes::len).sum();

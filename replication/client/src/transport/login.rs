@@ -69,6 +69,7 @@ pub struct Gate {
 #[derive(Clone, Debug)]
 pub(super) struct Entrance {
     pub(super) gate: Arc<Gate>,
+    /// The address of the server's socket, by which its Unix user is found.
     pub(super) own: SocketAddr,
 }
 
@@ -83,7 +84,7 @@ impl Gate {
         })
     }
 
-    /// Whether this system tells a node the user of another node.
+    /// Whether the operating system reveals the Unix user of a socket, which LOGIN-2 needs.
     pub fn can_check_nodes() -> bool {
         SocketUsers::read().is_ok()
     }
@@ -127,8 +128,8 @@ impl Gate {
 
 impl Entrance {
     /// Checks a caller that has chosen `protocol`, and closes its connection if it is refused.
-    /// `address` is that of the handshake: a later one may be forged. Returns who a client that has
-    /// logged in says it is.
+    /// `address` is that of the handshake: a later one may be forged. Returns whether a caller that
+    /// has logged in says it is a client or an operator; `None` for a node.
     pub(super) async fn admit(
         &self,
         connection: &Connection,
@@ -161,12 +162,15 @@ impl Entrance {
         Err(close(connection, DISMISSED, NEEDS_SAME_USER))
     }
 
+    /// Challenges a client, and checks its proof of the secret. If the server could not store a
+    /// secret, admits only its own Unix user and root.
     async fn check_login(
         &self,
         connection: &Connection,
         address: SocketAddr,
     ) -> Result<Caller, TransportError> {
-        // The file may have been deleted to revoke the secret, or the directory replaced.
+        // Read the file for each login: it may have been deleted to revoke the secret, or the
+        // directory replaced.
         let secret = self.gate.read_secret().await;
         let file = self.gate.file.to_string_lossy().into_owned();
         send(connection, &Challenge::Secret { file }).await?;

@@ -5,7 +5,7 @@
 //! - [`ClientConnection`] connects a client and a node; each [`Lane`] on it is a bidirectional QUIC
 //!   stream that carries frames.
 //! - [`Security`] holds the certificates, and [`make_development_certificates`] writes them.
-//! - `trust` ends a connection with the access of its certificate, and `reload` checks new files.
+//! - `trust` ends a connection when its certificate loses access, and `reload` checks new files.
 //! - `listeners` has the TLS settings of a server's TCP listeners.
 //! - [`certificates_in`] reports when certificates expire.
 //! - `login` protects a server that has tokens, but no certificates.

@@ -131,11 +131,14 @@ impl Names {
         self.name(address).found.borrow().addresses.len() > 1
     }
 
+    /// The cache entry of `host:port`, created on first use.
     fn name(&self, address: &str) -> Arc<CacheEntry> {
         let mut known = self.known.lock();
         Arc::clone(known.entry(address.to_owned()).or_default())
     }
 
+    /// Spawns `lookup` unless one is running, and waits for its result: up to `wait`, or only
+    /// briefly if addresses are cached.
     async fn find_with_lookup(
         &self,
         address: &str,

@@ -1,8 +1,9 @@
 //! A connection between two nodes.
 //!
 //! Heartbeats and their responses are datagrams. Log data uses a *data stream*, a unidirectional
-//! QUIC stream. There is one data stream for each flow, and a newer flow supersedes the previous
-//! one. All other messages use the bidirectional *control stream*.
+//! QUIC stream. There is one data stream for each flow, which is one numbered transfer of the log
+//! to the peer. A newer flow supersedes the previous one. All other messages use the bidirectional
+//! *control stream*.
 //!
 //! Invariants
 //!  PEER-CONNECTION-1. Heartbeats and control messages never wait for log data: they have
@@ -154,12 +155,13 @@ impl PeerConnection {
         Some(grant.path.period.named(format!("node-{}", grant.holder.node?)))
     }
 
-    /// The access of the other node's certificate. `None` without certificates.
+    /// What the other node's certificate was admitted as. `None` without certificates.
     pub fn grant(&self) -> Option<Arc<Grant>> {
         Some(Arc::clone(&self.inner.authorized.as_ref()?.grant))
     }
 
-    /// What `Security::chain_digest` returned on the other node when this connection began.
+    /// A digest of the certificates that the other node has presented. It equals that node's
+    /// `Security::chain_digest` when this connection began.
     pub fn chain_digest(&self) -> String {
         digest_of_chain(&chain_of(&self.inner.connection))
     }
@@ -177,8 +179,8 @@ impl PeerConnection {
         }
     }
 
-    /// Queues a [`Message::Batches`] without bytes, as one that has those of `parts`. The parts are
-    /// not copied, and are kept until the other node has received them.
+    /// Queues log data. `head` is a `Message::Batches` whose `bytes` are empty, and `parts` has
+    /// these bytes. The parts are not copied, and are kept until the other node has received them.
     pub fn send_batches(&self, head: Message, parts: Vec<Part>) {
         let Message::Batches { flow, .. } = head else {
             unreachable!("the caller passes only `Batches`")

@@ -80,7 +80,8 @@ impl KeyPair {
     }
 }
 
-/// rustls 0.23.49 deprecates the `ring` provider, because it has no post-quantum key exchange.
+/// The cryptography for all TLS settings: `ring`. rustls 0.23.49 deprecates it, because it has no
+/// post-quantum key exchange.
 #[allow(deprecated, reason = "the workspace has ring alone")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -93,7 +94,7 @@ pub(super) fn ca_file(folder: &Path) -> PathBuf {
     if !exists(&own) && exists(&of_secret) { of_secret } else { own }
 }
 
-/// `certificates` are those of `file`.
+/// The trusted roots for these CA `certificates`. `file` is their source, for error messages.
 pub(super) fn root_store(
     file: &Path,
     certificates: &[CertificateDer<'static>],
@@ -168,7 +169,7 @@ fn read_pem(file: &Path) -> Result<Vec<u8>, TransportError> {
     Ok(pem)
 }
 
-/// At least one certificate.
+/// The certificates in a PEM file. Fails if it has none.
 pub(super) fn read_certificates(
     file: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TransportError> {
@@ -199,7 +200,7 @@ fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, TransportError> {
     })
 }
 
-/// The parser's own messages may quote the file, which may be a key.
+/// Describes a parse error without the parser's own message, which may quote a private key.
 fn describe(error: &pem::Error) -> &'static str {
     match error {
         pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {

@@ -1,6 +1,7 @@
-//! The file `names.toml`: which certificates of the CA are those of nodes and of
-//! administrators. Without it, `node-N.cairnlog` is node N, and every other one an administrator.
-//! So a server needs the file with every CA that `cert create` has not made.
+//! Reads `names.toml`, which lists the certificates of the CA that belong to nodes and to
+//! administrators. Without it, `node-N.cairnlog` is node N, and every other certificate is an
+//! administrator. So a server needs the file unless `cert create` has made its CA: another CA may
+//! also sign for strangers.
 //!
 //! Invariants
 //!  PERMITTED-1. With the file, a certificate that it does not list gets no connection, and neither
@@ -167,7 +168,8 @@ impl PermittedNames {
         self.nodes.as_ref().is_none_or(|nodes| nodes.values().any(|listed| *listed == node))
     }
 
-    /// The text of a file with the present `admins`, and with `nodes`. `subject` is that of `own`.
+    /// The text of a proposed `names.toml`, with the present `admins`, and with `nodes`. `subject`
+    /// has the names in the certificate of `own`, which is this node.
     pub(super) fn draft(&self, own: NodeId, subject: &Subject, nodes: &BTreeSet<NodeId>) -> String {
         let quote = |name: String| json!(name).to_string();
         let admins: Vec<String> =
@@ -204,7 +206,7 @@ impl PermittedNames {
         Some(short_digest(json!([admins, nodes]).to_string().as_bytes()))
     }
 
-    /// The listed names that match nothing.
+    /// The listed names with a wildcard, such as `*.example.com`. They match no certificate.
     pub(super) fn wildcards(&self) -> impl Iterator<Item = &CertificateName> {
         let of_nodes = self.nodes.iter().flat_map(BTreeMap::keys);
         self.admins.iter().flatten().chain(of_nodes).filter(|name| name.is_wildcard())

@@ -34,7 +34,8 @@ pub struct ServerNeeds {
     /// Whether other nodes must accept its certificate. A single server may trust only the CA of
     /// its clients.
     pub has_peers: bool,
-    /// Empty at the start, because the stored membership may be outdated.
+    /// The nodes that `names.toml` must list. Empty at the start, because the stored membership may
+    /// be outdated.
     pub voters: BTreeSet<NodeId>,
     /// The present certificates of the connected nodes.
     pub connected: Vec<Arc<Grant>>,
@@ -50,8 +51,8 @@ pub(super) struct Reloaded {
     pub(super) failure: Option<TransportError>,
 }
 
-/// A draft of `names.toml` for the node `own` and its `peers`, if its CAs in `folder` need a list
-/// that it lacks.
+/// A draft of `names.toml` for the node `own` and its `peers`. `None` unless `folder` has a foreign
+/// CA and no list of `[nodes]`.
 #[must_use]
 pub fn draft_of_names(folder: &Path, own: NodeId, peers: &[NodeId]) -> Option<String> {
     // The file may be empty, because the draft is being written to it.
@@ -133,6 +134,8 @@ impl Security {
         Reloaded { security, failure: failure.or(lacking) }
     }
 
+    /// Reads the CAs, the certificate and its key. Refuses new ones that are not valid now, or that
+    /// a server's peers or clients would reject (RELOAD-1).
     fn next_certificates(
         &self,
         folder: &Path,
@@ -144,7 +147,8 @@ impl Security {
         }
         check_dates(&next.certificates(), &next.pair.file)?;
         if let Some(needs) = needs {
-            // The clients of a single server probably have the same ca.pem, if that has worked.
+            // If this ca.pem accepts the present certificate, clients probably use the same file.
+            // So it must accept the next one too, even on a server without peers.
             if self.verify_own_chain().is_ok() {
                 next.check_own_chain()?;
             }
@@ -170,7 +174,8 @@ impl Security {
         Ok(Arc::new(next))
     }
 
-    /// Checks a combination of certificates and names.
+    /// Checks that `next` may replace the files in use: it must keep this node's ID, and on a
+    /// server admit no strangers and drop no voter.
     fn check_successor(
         &self,
         next: &Security,
@@ -192,7 +197,8 @@ impl Security {
         }
     }
 
-    /// RELOAD-4.
+    /// Checks that the names list every voter, and a connected one by a name in the certificate
+    /// that it uses now (RELOAD-4).
     fn check_voters(&self, folder: &Path, needs: &ServerNeeds) -> Result<(), TransportError> {
         let refuse = |voter: NodeId, lack: &str| {
             let reason = format!(

@@ -27,7 +27,7 @@ const DIGITS: usize = 64;
 /// Enough for a secret that an editor has saved as UTF-16.
 const FILE_BYTES_MAX: u64 = 256;
 
-/// Its `Debug` output omits the key.
+/// A server's secret, as the key for proofs. Its `Debug` output omits the key.
 #[derive(Clone, Debug)]
 pub(super) struct Secret {
     key: hmac::Key,
@@ -100,7 +100,7 @@ fn random() -> io::Result<u128> {
     Ok(u128::from_le_bytes(bytes))
 }
 
-/// The path may have become a FIFO since it was checked.
+/// Opens a file without blocking, because the path may have become a FIFO since it was checked.
 fn open_without_waiting(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     #[cfg(unix)]
@@ -108,7 +108,8 @@ fn open_without_waiting(path: &Path) -> io::Result<File> {
     options.read(true).open(path)
 }
 
-/// Like the files of the log, the file has at most the mode 640, and that of the file `lock`.
+/// Creates a file with mode 640, like the files of the log. If the group cannot read the file
+/// `lock` beside it, the mode is 600.
 fn create_private(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     #[cfg(unix)]
