@@ -60,10 +60,13 @@ struct TextStream<R> {
     line: usize,
 }
 
-/// What follows the bytes that are ready.
+/// The state of a `TextStream`: what it does when the bytes in `ready` are used up.
 enum Step {
+    /// Look for a byte order mark.
     Mark,
+    /// Pass the input through unchanged.
     Bytes,
+    /// Convert the input from UTF-16.
     Decode(Decoder),
     Malformed(&'static Encoding),
     End,

@@ -1,6 +1,8 @@
 //! The status that a node reports about itself. These types define its JSON, which is a public
 //! interface: `cli/http/status.schema.json` describes it.
 //!
+//! A witness is a node that votes, but has no log. A standby copies the log, but does not vote.
+//!
 //! Invariants
 //!  STATUS-1. The status of the last release is understood. So a field that is newer has a default.
 //!      Test: `the_status_of_the_last_release_is_understood`.
@@ -89,7 +91,8 @@ pub struct Survival {
     pub lost_with_leader: u64,
     /// The same for the loss of all disks. `None` if the end of the backup is unknown.
     pub lost_with_cluster: Option<u64>,
-    /// The pause if one node fails, by its ID. `None` if appends would not resume.
+    /// For the ID of each node: the pause of appends in milliseconds if it fails. `None` if appends
+    /// would not resume.
     pub without: BTreeMap<u64, Option<u64>>,
     /// The zones with several voters, without which the others are no majority.
     pub critical_zones: Vec<String>,
@@ -112,11 +115,11 @@ pub enum Restorability {
 /// The points to which a log can be restored from the part of its backup after the last gap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPeriod {
-    /// The least end LSN of a restored log.
+    /// The earliest point: a restored log ends at this LSN or later.
     pub first_lsn: u64,
     /// The time of that point in milliseconds since 1970, or a later one. `None` if unknown.
     pub first_ms: Option<u64>,
-    /// The greatest end LSN of a restored log.
+    /// The latest point: a restored log ends at this LSN or earlier.
     pub end_lsn: u64,
     /// When the newest record was appended, in milliseconds since 1970. `None` without records.
     pub last_ms: Option<u64>,
@@ -158,7 +161,7 @@ pub struct BackupStatus {
     pub error: Option<String>,
     /// The size of `manifest.json`, which each copy rewrites. 0 until this node has read it.
     pub manifest_bytes: u64,
-    /// Whether the manifest keeps its old entries in pages.
+    /// Whether the manifest keeps its old entries in separate objects, its pages.
     pub paged: bool,
     /// Whether this node knows that all nodes can use a paged manifest.
     pub paging_supported: bool,
@@ -311,9 +314,10 @@ pub struct Status {
     /// How far the timestamp of the newest record is in the future, in milliseconds. New records
     /// get the same timestamp until the clock catches up.
     pub dates_ahead_ms: u64,
-    /// A sentence for the operator, if that is more than 10 seconds.
+    /// A warning for the operator, if `dates_ahead_ms` is more than 10 seconds.
     pub dates_ahead_because: Option<String>,
-    /// When this node has seen such records, oldest first. Version 0.1.5 does not report it.
+    /// When this node has seen records with timestamps in the future, oldest first. Version 0.1.5
+    /// does not report it.
     #[serde(default)]
     pub dates_noted: Vec<NotedPeriod>,
     /// The length of the sealed segments that have no parity yet.
@@ -458,7 +462,8 @@ impl Status {
         self.log_bytes.saturating_sub(archive.plain_bytes.saturating_sub(archive.bytes))
     }
 
-    /// The length of the segment files in a replica that compresses only compacted segments.
+    /// What the length of the segment files would be with the savings of compaction alone, if no
+    /// other segment were compressed.
     #[must_use]
     pub fn unpacked_file_bytes(&self) -> u64 {
         let Some(archive) = &self.archive else { return self.log_bytes };

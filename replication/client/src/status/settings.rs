@@ -53,10 +53,11 @@ pub struct OtherValue {
 impl SharedSettings {
     /// The name of the setting that tells whether a node serves Kafka's clients.
     pub const KAFKA: &str = "kafka";
-    /// The name of the content of the token file.
+    /// The name of the setting that stands for the content of the token file.
     pub const TOKENS: &str = "tokens";
-    /// The name of the digest of `names.toml`. A node that reports none accepts every certificate,
-    /// and forwards its requests.
+    /// The name of the setting that stands for `names.toml`, the list of permitted certificates.
+    /// Its value is a digest. A node that reports none counts as differing, because it accepts
+    /// every certificate of the CA, and forwards the requests of their holders.
     pub const NAMES: &str = "names";
 
     /// `values` are those that the node reports.
@@ -101,8 +102,9 @@ impl SharedSettings {
         settings
     }
 
-    /// A standby or a removed node cannot lead, so this drops all its settings but those for
-    /// access. While no members are known, any node may become one.
+    /// Unless this node is a voter or is awaited as one, drops all its settings but tokens and
+    /// names: a standby or a removed node cannot lead. While no members are known, any node may
+    /// become one.
     pub fn exempt_unless_voter(&mut self, members: &[u64], awaited: &[u64]) {
         let is_voter = members.contains(&self.node_id) || awaited.contains(&self.node_id);
         if !is_voter && !members.is_empty() {
@@ -122,12 +124,15 @@ impl SharedSettings {
         differences
     }
 
+    /// Whether the token file has changed so recently that other nodes may not have reloaded
+    /// theirs.
     fn has_new_tokens(&self) -> bool {
         self.values.contains_key(Self::TOKENS) && self.tokens_age_ms < TOKEN_ROLLOUT_MS
     }
 }
 
-/// `None` if each node that reports the setting has `own_value`.
+/// How the `nodes` differ from `own_value` in one setting. `None` if each node that reports the
+/// setting has that value.
 fn compare(setting: &str, own_value: &str, nodes: &[SharedSettings]) -> Option<SettingDifference> {
     let count = |wanted: &str| {
         let values = nodes.iter().filter_map(|node| node.values.get(setting));
@@ -157,12 +162,14 @@ fn compare(setting: &str, own_value: &str, nodes: &[SharedSettings]) -> Option<S
     Some(SettingDifference { setting: name.to_owned(), value, others, minority })
 }
 
-/// Such a node is the one to correct, however many are like it.
+/// Whether the value means that a node has no `names.toml`. Such a node is the one to correct,
+/// however many are like it.
 fn lacks_names(setting: &str, value: &str) -> bool {
     setting == SharedSettings::NAMES && value == NO_NAMES
 }
 
-/// A value as events and the status show it. The fingerprint of the tokens derives from secrets.
+/// A value as events and the status show it: without the fingerprint of the tokens, which derives
+/// from secrets.
 fn shown(setting: &str, value: &str) -> String {
     match value.split_once(' ') {
         Some((count, _fingerprint)) if setting == SharedSettings::TOKENS => count.to_owned(),

@@ -1,4 +1,6 @@
-//! The fields `streams` and `compaction` of a status. The engine's figures become sentences here.
+//! The fields `streams` and `compaction` of a status, and their conversion from the engine's types.
+//!
+//! A record is dead if it was deleted, expired or trimmed, but is still on the disk.
 
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
 use serde::{Deserialize, Serialize};
@@ -34,13 +36,13 @@ pub struct StreamsStatus {
     pub expiry_paused_because: Option<String>,
     /// The age limit with which the log was opened.
     pub log_retain_seconds: Option<u64>,
-    /// How long the cleaner has been working through the streams that are due. 0 if none is.
+    /// How long cleaning by key has been working through the streams that are due. 0 if none is.
     pub cleaning_wait_ms: u64,
     /// The number of open transactions.
     pub open_transactions: u64,
     /// The open transaction that began first.
     pub oldest_transaction: Option<TransactionStatus>,
-    /// The memory for the holes of the streams that had an abort.
+    /// The memory for the ranges of removed offsets, in streams that had an aborted transaction.
     pub abort_hole_bytes: u64,
 }
 
