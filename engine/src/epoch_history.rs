@@ -77,9 +77,9 @@ impl EpochHistory {
         self.entries.iter().rev().find(|entry| entry.epoch == epoch)
     }
 
-    /// The first LSN of a lineage: the succession of leaders that a forced promotion starts. `None`
-    /// unless the oldest known epoch belongs to another lineage. [`Lsn::MAX`] if this one has no
-    /// epoch yet.
+    /// The first LSN of a lineage: a history of the log, which a restore, a rollback or a forced
+    /// promotion starts. `None` unless the oldest known epoch belongs to another lineage.
+    /// [`Lsn::MAX`] if this one has no epoch yet.
     pub(crate) fn start_after_others(&self, lineage_id: u128) -> Option<Lsn> {
         self.entries.front().filter(|oldest| oldest.start.lineage_id != lineage_id)?;
         let first = self.entries.iter().find(|entry| entry.start.lineage_id == lineage_id);

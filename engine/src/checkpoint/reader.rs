@@ -1,8 +1,8 @@
 //! Reads a checkpoint file, and verifies each chunk before it returns the content.
 //!
-//! The checkpoint by which compaction removes records (its horizon) has a second file with the same
-//! bytes. What is damaged in the first file is read from the second. What neither file has intact
-//! is rebuilt from parity.
+//! The checkpoint by which compaction removes records (the one at its horizon) has a second file
+//! with the same bytes. What is damaged in the first file is read from the second. What neither
+//! file has intact is rebuilt from parity.
 
 use std::io::{self, Read};
 use std::sync::Arc;

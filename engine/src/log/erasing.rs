@@ -3,8 +3,8 @@
 //! and records that none are left. `stale_bytes` clears the unused parts of the files that stay.
 //!
 //! Such copies can be in spares (files of dropped segments, kept for reuse), forks (records that a
-//! truncation has removed), parity, and the checkpoints before the horizon, which is the checkpoint
-//! by which the log was compacted.
+//! truncation has removed), parity, and the checkpoints before the horizon, which is the LSN of the
+//! checkpoint by which the log was compacted.
 //!
 //! Invariants
 //!  ERASING-1. While an erasure is pending, no file becomes a spare, and no spare is reused.

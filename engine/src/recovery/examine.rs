@@ -6,8 +6,9 @@
 //! segments it reads the header and the footer (`ends`), and it scans the batches only if there is
 //! no valid footer. Then it searches the blocks after the end (`search`, `unreadable`).
 //!
-//! Data is void if it lies after the cut of an unfinished truncation, which discards it. The parent
-//! module defines the terms started, unused and leftovers.
+//! Data is void if it lies after the cut of an unfinished truncation, which discards it, and is not
+//! of a later epoch than the cut. The parent module defines the terms started, unused and
+//! leftovers.
 //!
 //! Invariants, all asserted in `assert_consistent`
 //!  EXAMINE-1. The segments have consecutive numbers from the first segment of the superblock on.

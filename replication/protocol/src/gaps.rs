@@ -2,10 +2,11 @@
 //!
 //! No state can be rebuilt from a compacted batch, so a replica needs a checkpoint that covers it.
 //! The LSN of that checkpoint is the replica's horizon. Before a flow (a transfer of the log) sends
-//! such a batch, it pauses and asks for the receiver's horizon. This applies to each slice, the
-//! part of a flow that one message carries. If that is too early, the sender offers a checkpoint.
-//! The receiver fetches it in chunks as for a snapshot (`snapshot_install`), but keeps its log.
-//! This can happen several times in one flow, because the sender may compact meanwhile.
+//! such a batch, it pauses and asks for the receiver's horizon, unless one that was reported
+//! earlier suffices. If the horizon is too early, the sender offers a checkpoint. The receiver
+//! fetches it in chunks as for a snapshot (`snapshot_install`), but keeps its log. This can happen
+//! several times in one flow, because the sender may compact meanwhile. A slice is the part of a
+//! flow that one message carries.
 //!
 //! A gap is a range of batches that compaction has removed. If two logs diverge inside a gap of the
 //! sender, only the receiver still knows the LSN and the checksum there. The sender asks for them,

@@ -143,7 +143,8 @@ impl Files {
     }
 
     /// How a low-space repair writes this segment: in place if its plain file has the full length,
-    /// else packed where possible, else as a new plain file.
+    /// unless it is the last segment and sealed; else packed where possible, else as a new plain
+    /// file.
     pub(super) fn method_for(&self, plan: &Plan, segment: &Surveyed) -> Method {
         let is_sealed = segment.sealing == Sealing::Sealed;
         // A repair in place zeroes the footer, and only the footer tells where the last segment

@@ -6,8 +6,9 @@
 //! It also records the leftovers: the blocks that start with such a header. `recovery::cut` zeroes
 //! them later.
 //!
-//! A header is void if it lies after the cut of an unfinished truncation, which discards it. The
-//! files after the last segment of the log are called unused.
+//! A header is void if it lies after the cut of an unfinished truncation, which discards it, and is
+//! not of a later epoch than the cut. The files after the last segment of the log are called
+//! unused.
 
 use std::io;
 use std::ops::Range;

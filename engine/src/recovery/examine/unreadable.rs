@@ -67,8 +67,8 @@ impl Examiner<'_> {
         if self.superblock.is_discarded(segment, offset) {
             return Ok(());
         }
-        // Only an unsealed segment can be the end of the log. With more files after it, this one
-        // was sealed.
+        // Only an unsealed segment can be the end of the log. With more than `FILES_AFTER_MAX`
+        // files after it, this one was sealed.
         let may_be_unsealed = self.files.range(segment + 1..).count() <= FILES_AFTER_MAX;
         if !(self.unreadable.count_as_damage && may_be_unsealed) {
             return Err(error);

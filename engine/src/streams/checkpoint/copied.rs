@@ -3,7 +3,7 @@
 //!
 //! A "transfer" is a checkpoint that was received, and is not installed yet.
 //!
-//! The horizon is the checkpoint by which compaction has decided which records are dead.
+//! The horizon is the LSN of the checkpoint by which compaction has decided which records are dead.
 //!
 //! Invariant COPIED-1. The superblock says that the log has streams before it refers to a transfer
 //! with their table. Test: `a_snapshot_raises_the_level_before_it_is_installed`.

@@ -1,8 +1,8 @@
 //! Checks a checkpoint before it becomes the horizon: feeds the log up to it into a
 //! [`ReplayedTable`], which compares the two tables of streams.
 //!
-//! The horizon is the checkpoint by which compaction removes dead records. The log before it may
-//! lack records, and so cannot be replayed.
+//! The horizon is the LSN of the checkpoint by which compaction removes dead records. The log
+//! before it may lack records, and so cannot be replayed.
 //!
 //! Bounds: a second table is in memory. One step reads one segment.
 

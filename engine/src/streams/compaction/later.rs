@@ -6,8 +6,8 @@
 //!
 //! The log lacks the records to check that checkpoint. It is trusted like that of a snapshot.
 //!
-//! The horizon is the checkpoint by which compaction removes records. While a replica has a
-//! rollback limit, it can still go back to its own checkpoints, and so removes nothing
+//! The horizon is the LSN of the checkpoint by which compaction removes records. While a replica
+//! has a rollback limit, it can still go back to its own checkpoints, and so removes nothing
 //! (`log::catching_up`).
 //!
 //! Invariants

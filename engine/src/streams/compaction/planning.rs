@@ -6,9 +6,9 @@
 //! constant share of the appends. It is also due when they reach a quarter of the free space, and
 //! on request. Bytes that were dropped with their segments do not count (`dead_bytes`).
 //!
-//! The horizon is the checkpoint by which records were last removed; no round uses an older one. An
-//! erasure removes all that was dead at its `end_lsn`. An obstacle is the first segment that a
-//! round could not finish, with the reason.
+//! The horizon is the LSN of the checkpoint by which records were last removed; no round uses an
+//! older one. An erasure removes all that was dead at its `end_lsn`. An obstacle is the first
+//! segment that a round could not finish, with the reason.
 
 use super::consumer_listing::ConsumerListing;
 use super::dead_bytes::{DeadBytes, Usage};

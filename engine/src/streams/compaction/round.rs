@@ -1,9 +1,10 @@
 //! One round of compaction: goes through the segments before a checkpoint, and rewrites those that
 //! gain enough. Each step reads or rewrites one segment.
 //!
-//! The horizon is the checkpoint by which records may be removed; the log cannot be rolled back
-//! before it. A segment is surveyed if a round has found too little in it to remove. Routine rounds
-//! skip it until one of a sample of its records, the watched ones, dies (`surveyed`).
+//! The horizon is the LSN of the checkpoint by which records may be removed; the log cannot be
+//! rolled back before it. A segment is surveyed if a round has found too little in it to remove.
+//! Routine rounds skip it until one of a sample of its records, the watched ones, dies
+//! (`surveyed`).
 //!
 //! Invariants
 //!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.

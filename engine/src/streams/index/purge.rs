@@ -1,7 +1,7 @@
 //! Removes the entries of dead records from the index files, after a round of compaction. Otherwise
 //! the index alone would grow with all records that the log has ever had.
 //!
-//! The horizon is the checkpoint by which compaction has decided which records are dead.
+//! The horizon is the LSN of the checkpoint by which compaction has decided which records are dead.
 //!
 //! Invariants
 //!  PURGE-1. An entry stays if its batch may have a live record of its stream.

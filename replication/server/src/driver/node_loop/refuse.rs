@@ -1,6 +1,6 @@
 //! What the event loop does while the log refuses records, for example because the disk is full. A
-//! flow is one transfer of the leader's log to this node. The watcher turns changes of the node
-//! into events for operators.
+//! flow is one transfer of a peer's log, usually the leader's, to this node. The watcher turns
+//! changes of the node into events for operators.
 //!
 //! - A leader starts to hand over to another node.
 //! - A follower has to reject the leader's flow of records. It delays that, because the leader
