@@ -175,7 +175,7 @@ impl Writer {
     }
 
     /// Describes the next segment. `lacks_space` is whether the last attempt to prepare its file
-    /// has failed because the disk was full.
+    /// has failed because the disk was full, or the log has given up that file for another log.
     pub(crate) fn describe_next_segment(&self, lacks_space: bool) -> NextSegment {
         let is_chosen = self.can_roll() || (self.awaits_shorter_segment() && !lacks_space);
         NextSegment {
