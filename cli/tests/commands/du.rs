@@ -24,8 +24,8 @@ fn report(du: &mut Command) -> Value {
 #[test]
 fn a_deletion_shows_at_once_with_its_holder_and_the_remedy() {
     let scratch = Scratch::new();
-    // A stream is a holder only if it keeps sealed segments.
-    let node = serve_short_segments(&scratch.log(), &[]);
+    // A stream is a holder only if it keeps sealed segments, and only until compaction is on.
+    let node = serve_short_segments(&scratch.log(), &["--compact-new", "off"]);
     assert!(text(node.client("du").output().unwrap()).starts_with("no streams\n"));
     for (stream, records) in [("audit", 1), ("t", 2), ("t~1", 3), ("chat/a", 300), ("chat/b", 4)] {
         fill(&mut node.client("append"), stream, records);
