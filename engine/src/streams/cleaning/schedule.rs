@@ -12,8 +12,9 @@
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  TURNS-1. A round gives each stream at most one pass, so no busy or failing one starves others.
 //!  TURNS-2. Daily passes take at most 1/20 of the time, unless one takes over 3 minutes.
-//!  TURNS-3. A pass that is due by count may split a burst. So one further pass follows, from the
-//!     share of the daily ones, once the stream is quiet and all its records are beyond the lag.
+//!  TURNS-3. A pass of `doubled` may run in the middle of a burst of appends. So the stream gets
+//!     one further pass, within the time of TURNS-2, once it is quiet and all its records are
+//!     beyond the lag.
 //!  TURNS-4. A new leader begins with the small streams, so that frequent restarts do not starve
 //!     them behind a pass that never ends. Its first round takes those that it can read in a
 //!     second, and each further round doubles that size.
@@ -90,7 +91,8 @@ pub(super) struct Schedule {
     begun_rounds: u32,
     /// The round that has advanced last.
     last: Urgency,
-    /// The streams that stay due, because their last pass has filled its map or its ranges.
+    /// The streams that stay due, because their last pass has stopped at its limit of keys or of
+    /// ranges to remove.
     pub(super) unfinished: BTreeSet<Lsn>,
     /// The streams that await the further pass of TURNS-3.
     bursts: BTreeSet<Lsn>,

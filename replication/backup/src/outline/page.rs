@@ -3,7 +3,7 @@
 //! A page is a stored list of older objects. The summary keeps their number, size and times, and
 //! the few entries, called landmarks, that tell to which points the backup can be restored. The
 //! horizon of a compacted object is the LSN of the checkpoint that decided which of its records
-//! were dead.
+//! were dead. A restore that includes the object cannot end before its horizon.
 
 use std::ops::RangeInclusive;
 

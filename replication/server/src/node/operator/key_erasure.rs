@@ -27,7 +27,8 @@ impl<'a> KeyErasure<'a> {
     }
 
     /// On the leader: takes one step, and returns the new state of the search once all records that
-    /// the step has seen are committed. `begin_change` lets the caller log a removal.
+    /// the step has seen are committed. The step calls `begin_change` before a removal, so
+    /// that the caller can report it as an event.
     pub(crate) async fn step(
         self,
         search: Box<KeySearch>,
