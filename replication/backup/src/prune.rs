@@ -4,7 +4,7 @@
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs
 //!  PRUNE-1. A prune compacts only if compaction is on in the oldest checkpoint that it keeps.
-//!      Otherwise a nightly prune would make the backup unreadable for older servers. Test:
+//!      Otherwise a nightly prune would leave gaps in a log whose readers expect none. Test:
 //!      `a_prune_compacts_only_if_compaction_is_on`.
 //!  PRUNE-2. After compaction, the log can still be restored to any time within [`Kept::time`].
 //!      Test: `a_prune_compacts_nothing_within_the_kept_time`.
