@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cairnlog_backup::log_source;
-use cairnlog_client::{Copies, ErasureProgress, ErasureState, LogErasure};
+use cairnlog_client::{Copies, ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::KeySearch;
 use cairnlog_replication::{Ack, AppendOptions, Client, ClientError, StreamAppend, StreamInfo};
@@ -246,12 +246,12 @@ async fn wait(args: &EraseArgs, logs: &[StartedLog], report: &mut Report) {
     let mut progressed_at = Instant::now();
     let mut printed_at = Instant::now();
     let mut printed = String::new();
-    let mut warned = BTreeSet::new();
+    let mut warned_nodes = BTreeSet::new();
     loop {
         let advance_before = report.advance();
         let mut still_open = Vec::new();
         for log in open {
-            match update(log, copies, report, &mut warned).await {
+            match update(log, copies, report, &mut warned_nodes).await {
                 Ok(()) if report.is_open(log.number) => still_open.push(log),
                 Ok(()) => {}
                 Err(error) => {
@@ -288,33 +288,19 @@ async fn wait(args: &EraseArgs, logs: &[StartedLog], report: &mut Report) {
     }
 }
 
-/// What the erasure may have missed, although the command does not fail because of it.
-fn warnings(erasure: &LogErasure) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let mut erased =
-        erasure.nodes.iter().filter(|node| node.progress.state == ErasureState::Erased);
-    if erased.any(|node| !node.reports_backups) {
-        let text = "earlier backups, and expired records that are not trimmed yet, may have been \
-                    missed: these two checks need version 0.1.3 or later on all nodes";
-        warnings.push(text.to_owned());
-    }
-    for node in &erasure.removed_nodes {
-        warnings.push(format!("node {node} was removed, and is not connected: wipe its disk"));
-    }
-    warnings
-}
-
 /// Enters the present progress of a log into the report. The client follows a change of the leader.
 async fn update(
     log: &StartedLog,
     copies: Copies,
     report: &mut Report,
-    warned: &mut BTreeSet<String>,
+    warned_nodes: &mut BTreeSet<u64>,
 ) -> Result<(), ClientError> {
     let erasure = log.client.erasure(log.end_lsn, copies).await?;
-    for warning in warnings(&erasure) {
-        if warned.insert(warning.clone()) {
-            print_message(format_args!("warning: {warning}"));
+    for node in erasure.removed_nodes {
+        if warned_nodes.insert(node) {
+            print_message(format_args!(
+                "warning: node {node} was removed, and is not connected: wipe its disk"
+            ));
         }
     }
     report.forget_progress(log.number);

@@ -86,11 +86,8 @@ pub(super) fn change_to(options: &StreamOptions) -> OptionsChange {
     let mut change = OptionsChange::default()
         .timestamps(options.timestamps)
         .uncapped(options.uncapped)
-        .delete_empty_seconds(options.delete_empty_seconds);
-    // Older servers refuse the field.
-    if let Some(keys) = options.keys {
-        change = change.keys(keys);
-    }
+        .delete_empty_seconds(options.delete_empty_seconds)
+        .keys(options.keys);
     for (name, text) in &options.notes {
         change = change.note(name, text);
     }

@@ -109,7 +109,7 @@ pub struct NodeErasure {
     /// servers erase only in [`LogErasure::backup`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<String>,
-    /// False if `backups` is unknown, as when the node or the leader runs a version before 0.1.3.
+    /// False if `backups` is unknown. The command of 0.1.5 warns if an erased node omits the field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reports_backups: bool,
 }
