@@ -1,12 +1,29 @@
 //! The system's clock, which dates records, events and backups, and its times as text.
 
+#[cfg(feature = "sim")]
+use std::cell::Cell;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, Datelike};
 
+#[cfg(feature = "sim")]
+thread_local! {
+    static SIMULATED_MS: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Makes [`now_ms`] return `time_ms` on this thread, until the next call.
+#[cfg(feature = "sim")]
+pub fn simulate_time(time_ms: u64) {
+    SIMULATED_MS.set(Some(time_ms));
+}
+
 /// Milliseconds since 1970, by the system's clock.
 #[must_use]
 pub fn now_ms() -> u64 {
+    #[cfg(feature = "sim")]
+    if let Some(time_ms) = SIMULATED_MS.get() {
+        return time_ms;
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
