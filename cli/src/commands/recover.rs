@@ -34,7 +34,7 @@ use std::path::Path;
 
 use cairnlog_backup::recovery::{FolderStart, Folders, Survivor, give_up_lineages, move_logs_back};
 use cairnlog_backup::{BackupPlace, directories};
-use cairnlog_datadir::lineage::go_on_alone;
+use cairnlog_datadir::lineage::{go_on_alone, recovering};
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_replication::NodeId;
 
@@ -54,7 +54,8 @@ pub(crate) fn run(args: &RecoverArgs, completeness: &Completeness) -> Result<(),
     if serve.witness == Some(node) {
         return Err("a witness stores no records: run the command on another node".into());
     }
-    let directory = replace::real_path(serve.directory()?)?;
+    let configured = serve.directory()?;
+    let directory = recovering::real_path(configured).context(configured.display())?;
     switch_to_owner_of(&directory);
     let _lock = if args.confirm { Some(lock(&args.config)?) } else { None };
 

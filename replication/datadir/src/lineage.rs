@@ -13,6 +13,7 @@ mod adoption;
 pub mod directories;
 #[cfg(test)]
 mod each_call_tests;
+pub mod recovering;
 mod rollback;
 mod rollback_target;
 mod stopped_log;

@@ -9,12 +9,13 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, PathBuf};
 
 use cairnlog_backup::recovery::{move_logs_back, parked_logs_path};
 use cairnlog_backup::{
     RestoreOptions, Restored, directories, directory_of, has_unfinished_restore, logs_in, restore,
 };
+use cairnlog_datadir::lineage::recovering::scratch_path;
 use cairnlog_engine::disk::{LOGS_DIRECTORY, sync_directory};
 use cairnlog_replication::NodeId;
 
@@ -33,25 +34,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// `DIR.recovering`, into which the logs are restored before they move into place.
-fn scratch_of(directory: &Path) -> PathBuf {
-    with_suffix(directory, ".recovering")
-}
-
-/// The path without links, so that the directories beside it are on its disk.
-pub(super) fn real_path(directory: &Path) -> Result<PathBuf, Failure> {
-    let path = absolute(directory).context(directory.display())?.components().collect::<PathBuf>();
-    if let Ok(real) = path.canonicalize() {
-        return Ok(real);
-    }
-    // An interrupted run may have moved the target of a link away.
-    let target = fs::read_link(&path).ok().map(|target| path.with_file_name(target));
-    let target = target.map(|target| target.components().collect::<PathBuf>());
-    Ok(target.filter(|target| scratch_of(target).exists()).unwrap_or(path))
-}
-
 pub(super) fn remove_scratch(directory: &Path) -> Result<(), Failure> {
-    let scratch = scratch_of(directory);
+    let scratch = scratch_path(directory);
     if !scratch.try_exists().context(scratch.display())? {
         return Ok(());
     }
@@ -88,7 +72,7 @@ impl Job<'_> {
         }
 
         self.check_movable()?;
-        let scratch = scratch_of(directory);
+        let scratch = scratch_path(directory);
         // Only an unfinished restore is continued. A finished one may have had another target.
         if !has_unfinished_restore(&scratch) {
             remove_scratch(directory)?;
@@ -107,7 +91,7 @@ impl Job<'_> {
 
     /// Creates the directory again, with its permissions, if an interrupted run has moved it away.
     fn reclaim_scratch(&self) -> io::Result<()> {
-        let scratch = scratch_of(self.directory);
+        let scratch = scratch_path(self.directory);
         if !scratch.try_exists()? || self.directory.try_exists()? {
             return Ok(());
         }
