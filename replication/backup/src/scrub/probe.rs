@@ -2,31 +2,41 @@
 //! the store.
 //!
 //! It checks that the oldest and the newest object of the last span exist, and the newest
-//! checkpoint. That notices an emptied folder, and a rule of the store that deletes by age. It
-//! changes nothing: the next listing repairs what it finds.
+//! checkpoint. That notices an emptied folder, and a rule of the store that deletes by age. Each
+//! probe also lists the next [`LISTED_OBJECTS`] objects, and so finds a hole in the middle. It
+//! changes nothing: the next full listing repairs what it finds.
 //!
 //! A span is a part of the log that the backup has without gaps. The head is `manifest.json`, which
 //! has the newest entries of each span. Older entries are in pages, which are separate objects.
 //!
 //! Invariants, with their tests in scrub/tests/probing.rs
-//!  BACKUPPROBE-1. A probe lists nothing, and downloads no page that the last probe has read. It
-//!      downloads only the object with the first record, until it knows the time of that record.
-//!      Test: `a_probe_costs_the_same_in_a_large_backup`.
+//!  BACKUPPROBE-1. A probe lists one range of names, and downloads only the pages at both ends and
+//!      those that lead to this range. It downloads only the object with the first record, until it
+//!      knows the time of that record. Test: `a_probe_costs_the_same_in_a_large_backup`.
 //!  BACKUPPROBE-2. An object counts as missing only if the manifest still lists it afterwards.
 //!      Test: `an_erasure_during_a_probe_is_no_damage`.
+//!  BACKUPPROBE-3. Consecutive probes find each missing object of batches, and then keep reporting
+//!      it. Test: `the_probes_find_a_hole_anywhere`.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 
 use super::first_needed_segment;
+use crate::listing::list_segments;
 use crate::manifest::{
-    Checkpoint, Head, MANIFEST, Object, PageId, PageTexts, Span, checkpoint_in, objects_in,
+    Checkpoint, Head, MANIFEST, Object, PageId, PageTexts, SEGMENTS, Span, checkpoint_in,
+    objects_in,
 };
-use crate::pages::{read_head, read_page};
+use crate::pages::{Cursor, PageCache, read_head, read_page};
 use crate::restore::first_batch_since;
 use crate::store::Store;
 use crate::{BackupError, Copied};
+
+/// A probe lists about this many objects, which is one response of a bucket. The unit tests need
+/// several probes for a small backup.
+const LISTED_OBJECTS: usize = if cfg!(test) { 30 } else { 1000 };
 
 /// A point to which a log can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +73,10 @@ pub struct Probe {
     /// The pages that the last probe has used.
     pages: PageTexts,
     first_record: Option<FirstRecord>,
+    /// The next listing begins after this segment. Segments are numbered from 1.
+    listed_segment: u64,
+    /// The pages that the listings have read.
+    listed_pages: PageCache,
 }
 
 /// What a probe has read of the log's first record.
@@ -96,7 +110,7 @@ impl Probe {
     }
 
     /// Reads the manifest once, derives the restorable points of its last span, and checks that the
-    /// objects at both ends of that span exist.
+    /// objects at both ends of that span exist, and the next ones in between.
     fn look(&mut self, store: &dyn Store, lineage_id: u128) -> Result<Findings, BackupError> {
         let head = read_head(store, MANIFEST)?;
         if head.recent.lineage_id != lineage_id {
@@ -128,15 +142,48 @@ impl Probe {
             pages.first_checkpoint_from(horizon_lsn, span, &paged.checkpoints)?
         };
 
-        let missing = match pages.lost {
+        let mut missing = match pages.lost {
             Some(name) => Some(name),
             None => find_missing(store, span, oldest)?,
         };
+        if missing.is_none() {
+            missing = self.list_next_objects(store)?;
+        }
         let checkpoint = span.checkpoints.last().map(Point::of);
         let needed_segment = first_needed_segment(&objects, span.checkpoints.last());
         let start_lsn = span.start_place().lsn.get();
         let gaps = gaps_in(&head);
         Ok(Findings { copied, gaps, start_lsn, first, checkpoint, needed_segment, missing })
+    }
+
+    /// Lists the objects after those of the last probe, and returns the newest one that the store
+    /// lacks. The next probe then lists the same objects again (BACKUPPROBE-3).
+    fn list_next_objects(&mut self, store: &dyn Store) -> Result<Option<String>, BackupError> {
+        let cursor = Cursor { segment: self.listed_segment, ..Cursor::END };
+        // Any other end than `Cursor::END` keeps the read from fetching pages in advance.
+        let end = Cursor { checkpoint_lsn: 0, ..Cursor::END };
+        // The manifest is read first, so each of its objects was stored before the listing.
+        let tail = self.listed_pages.tail(store, cursor, end, LISTED_OBJECTS)?;
+        let end_segment = tail.last_segment.map_or(u64::MAX, |last| last.saturating_add(1));
+        let segments = self.listed_segment.saturating_add(1)..end_segment;
+        let file_names = match list_segments(store, &segments) {
+            Ok(file_names) => file_names,
+            // The scrub reports a store that refuses listings.
+            Err(error) if !error.may_pass() => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let present: BTreeSet<String> =
+            file_names.iter().map(|file_name| format!("{SEGMENTS}/{file_name}")).collect();
+
+        let unlisted = tail.objects.iter().map(Object::name).rfind(|name| !present.contains(name));
+        // Only a request for the object shows that it is missing: a listing may be faulty.
+        if let Some(name) = unlisted
+            && store.head(&name)?.is_none()
+        {
+            return Ok(Some(name));
+        }
+        self.listed_segment = tail.last_segment.unwrap_or(0);
+        Ok(None)
     }
 }
 

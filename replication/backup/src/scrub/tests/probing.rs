@@ -38,14 +38,21 @@ fn a_probe_costs_the_same_in_a_large_backup() {
         "the objects have no batches"
     );
     assert_eq!((findings.copied.end_lsn.get(), findings.missing), (1001, None));
-    assert_eq!(backup.reads.lock().len(), 3, "the head, the first page and the first object");
+    assert_eq!(backup.reads_in(SEGMENTS), 1, "the object with the first record");
 
+    for _ in 0..3 {
+        probe.run(&backup, 8).unwrap();
+    }
     backup.reads.lock().clear();
     // This counts the requests.
     *backup.erasure_after.lock() = Some(100);
     probe.run(&backup, 8).unwrap();
-    assert_eq!(*backup.erasure_after.lock(), Some(95));
-    assert_eq!(*backup.reads.lock(), [MANIFEST]);
+    assert_eq!(*backup.erasure_after.lock(), Some(93));
+    assert_eq!(*backup.reads.lock(), [MANIFEST, MANIFEST], "the pages are in memory");
+
+    let large = Backup::new(20);
+    Probe::default().run(&large, 8).unwrap();
+    assert!(large.reads_in(PAGES) <= 4, "{:?}", large.reads.lock());
     assert!(matches!(probe.run(&backup, 9), Err(BackupError::AnotherLineage)));
 }
 
@@ -63,6 +70,20 @@ fn a_probe_misses_the_objects_at_both_ends() {
         backup.inner.delete(name).unwrap();
     }
     assert_eq!(probe(&backup).missing.as_ref(), Some(&page[0]));
+}
+
+#[test]
+fn the_probes_find_a_hole_anywhere() {
+    let backup = Backup::new(5);
+    let mut probe = Probe::default();
+    // 4 probes list all 100 objects.
+    for name in backup.names()[..100].iter().rev() {
+        backup.inner.delete(name).unwrap();
+        let missing: Vec<_> = (0..5).map(|_| probe.run(&backup, 8).unwrap().missing).collect();
+        assert_eq!(missing[3..], [Some(name.clone()), Some(name.clone())]);
+        std::fs::write(backup.folder.path().join(name), BATCHES).unwrap();
+        assert_eq!(probe.run(&backup, 8).unwrap().missing, None);
+    }
 }
 
 #[test]
