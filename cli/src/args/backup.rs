@@ -91,7 +91,8 @@ pub(crate) enum BackupCommand {
 /// Show the times and LSNs that a backup can restore, and its size and age.
 ///
 /// `restore --to-time` accepts times between `restorable_after` and `complete_until`, except in a
-/// gap between two ranges of LSNs.
+/// gap between two ranges of LSNs. The exit code is 1 if the backup lacks a log of the server, or
+/// if a prune has removed live records.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::BACKUP_LIST)]
 pub(crate) struct BackupListArgs {
@@ -104,16 +105,20 @@ pub(crate) struct BackupListArgs {
 
 /// Check a backup for corrupt or missing objects.
 ///
-/// An object that was verified in the last 7 days is read again only if the store reports that it
-/// has changed. The exit code is 1 if an object is corrupt or missing.
+/// The command reads every object. The exit code is 1 if an object is corrupt or missing, or if a
+/// prune has removed live records.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::BACKUP_VERIFY)]
 pub(crate) struct BackupVerifyArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
-    /// Read every object, including those that were verified recently.
+    /// Skip the objects that were verified in the last 7 days, unless the store reports a change.
+    /// Use it to resume an interrupted run.
     #[arg(long)]
-    pub(crate) all: bool,
+    pub(crate) skip_verified: bool,
+    /// Read every object, as without --skip-verified.
+    #[arg(long, conflicts_with = "skip_verified")]
+    all: bool,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,

@@ -221,7 +221,7 @@ pub(super) const BACKUP_LIST: &str = "Example:
   cairnlog backup list --from my-backup";
 
 pub(super) const BACKUP_VERIFY: &str = "Example:
-  cairnlog backup verify --from my-backup --all";
+  cairnlog backup verify --from my-backup";
 
 pub(super) const BACKUP_PRUNE: &str = "Example:
   # Delete what is not needed to restore any time in the last 30 days

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use cairnlog_backup::recovery::Folders;
 use cairnlog_backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
-    Manifest, Outline, RestoreError, Source, SourceError, Store, log_source, logs_in, open_store,
-    prune_logs, read_outline, verify,
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogBackup,
+    LogPrune, LogStore, Manifest, Outline, RestoreError, Source, SourceError, Store, log_source,
+    logs_in, open_store, prune_logs, read_outline, verify,
 };
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::LackingStream;
@@ -169,7 +169,25 @@ fn list(args: &BackupListArgs, completeness: &Completeness) -> Result<(), Failur
         add_lacking(&mut fields, &lacking, args.format);
         reports.push(LogReport { log, fields });
     }
+    report_absent_logs(&*store, completeness)?;
     facts::print(&combine_reports(reports), args.format)
+}
+
+/// Reports the logs that the server had, and that the backup lacks.
+fn report_absent_logs(store: &dyn Store, completeness: &Completeness) -> Result<(), Failure> {
+    match LogBackup::absent_logs(store).map_err(|error| RestoreError::Backup(error.into())) {
+        Ok(logs) => {
+            for log in logs {
+                completeness.incomplete(lacking::describe_absent_log(log));
+            }
+        }
+        Err(error) if error.may_pass() => return Err(error.to_string().into()),
+        // A backup in cold storage can still be listed.
+        Err(error) => print_message(format_args!(
+            "warning: cannot tell whether the backup has all logs of the server: {error}"
+        )),
+    }
+    Ok(())
 }
 
 /// The time after which the restore points of `--to-time` begin. `None` if there are none, or if
@@ -261,7 +279,8 @@ fn run_verify(args: &BackupVerifyArgs, completeness: &Completeness) -> Result<()
     let Backup { url } = &args.backup;
     let store = open(url)?;
     let mut progress = Progress::of_job("verified");
-    let verified = verify(&*store, args.all, &mut |p| progress.show(p.done_bytes, p.total_bytes));
+    let reads_all = !args.skip_verified;
+    let verified = verify(&*store, reads_all, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
     let verified = verified.map_err(|error| backup_failure(url, &error))?;
     note_refused_listing(verified.refused_listing.as_deref());

@@ -1,10 +1,13 @@
-//! Warns of live records that are missing from a backup, or will be after a prune or a rollback.
+//! Reports live records that are missing from a backup, or will be after a prune or a rollback.
 //!
 //! A record is live if its stream has not deleted, expired or trimmed it.
 
 use std::cmp::Reverse;
 
-use cairnlog_backup::{BackupError, LogStore, Outline, Store, lacking_records, read_outline};
+use cairnlog_backup::{
+    BackupError, LogStore, Outline, RestoreError, Store, is_cut_at_checkpoint, lacking_records,
+    read_outline,
+};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::streams::server::LackingStream;
@@ -15,7 +18,14 @@ use crate::completeness::Completeness;
 /// A message names at most this many streams.
 const NAMED_STREAMS_MAX: usize = 10;
 
-/// Warns if a restore of one log would lack live records of the streams that `is_wanted` selects,
+/// The live records that a restore lacks.
+struct Lacking {
+    streams: Vec<LackingStream>,
+    /// Whether a prune may have removed them. Otherwise the log's own retention has.
+    may_be_pruned: bool,
+}
+
+/// Reports if a restore of one log would lack live records of the streams that `is_wanted` selects,
 /// and returns those streams. The restore ends at `end_lsn`, or else at the end of the backup.
 /// `store` has the backups of all logs.
 pub(super) fn warn_of_lacking_records(
@@ -26,11 +36,8 @@ pub(super) fn warn_of_lacking_records(
     completeness: &Completeness,
 ) -> Vec<LackingStream> {
     let store = LogStore::new(store, log);
-    let found = read_outline(&store).and_then(|outline| {
-        let mut streams = lacking_records(&store, &outline, end_lsn.unwrap_or(end_of(&outline)))?;
-        streams.retain(|stream| is_wanted(&stream.name));
-        Ok(streams)
-    });
+    let found = read_outline(&store)
+        .and_then(|outline| find(&store, &outline, end_lsn.unwrap_or(end_of(&outline)), is_wanted));
     warn(found, log, completeness)
 }
 
@@ -41,7 +48,19 @@ pub(super) fn warn_of_lacking_in(
     log: u32,
     completeness: &Completeness,
 ) -> Vec<LackingStream> {
-    warn(lacking_records(store, outline, end_of(outline)), log, completeness)
+    warn(find(store, outline, end_of(outline), &|_| true), log, completeness)
+}
+
+fn find(
+    store: &dyn Store,
+    outline: &Outline,
+    end_lsn: Lsn,
+    is_wanted: &dyn Fn(&str) -> bool,
+) -> Result<Lacking, BackupError> {
+    let mut streams = lacking_records(store, outline, end_lsn)?;
+    streams.retain(|stream| is_wanted(&stream.name));
+    let may_be_pruned = !streams.is_empty() && is_cut_at_checkpoint(store, outline, end_lsn)?;
+    Ok(Lacking { streams, may_be_pruned })
 }
 
 pub(super) fn describe_absent_log(log: u32) -> String {
@@ -56,23 +75,39 @@ fn end_of(outline: &Outline) -> Lsn {
 }
 
 fn warn(
-    found: Result<Vec<LackingStream>, BackupError>,
+    found: Result<Lacking, BackupError>,
     log: u32,
     completeness: &Completeness,
 ) -> Vec<LackingStream> {
     let backup = backup_name(log);
-    match &found {
-        Ok(streams) if streams.is_empty() => {}
-        Ok(streams) => completeness.removed(format_args!(
-            "{backup} lacks {}. They are missing because `backup prune --keep` or the log's \
-             retention has removed them",
-            describe(streams)
-        )),
-        Err(error) => completeness.removed(format_args!(
-            "cannot tell whether a prune has removed live records from {backup}: {error}"
-        )),
+    let Lacking { streams, may_be_pruned } = match found.map_err(RestoreError::from) {
+        Ok(lacking) => lacking,
+        Err(error) => {
+            let text = format!(
+                "cannot tell whether a prune has removed live records from {backup}: {error}"
+            );
+            // Corruption has its own report, and cold storage is the operator's choice.
+            if error.may_pass() {
+                completeness.incomplete(text);
+            } else {
+                completeness.removed(text);
+            }
+            return Vec::new();
+        }
+    };
+    if may_be_pruned {
+        completeness.incomplete(format_args!(
+            "{backup} lacks {}. `backup prune --keep` or the log's retention has removed them. If \
+             the log still has them, back it up to another URL",
+            describe(&streams)
+        ));
+    } else if !streams.is_empty() {
+        completeness.removed(format_args!(
+            "{backup} lacks {}. The log's retention has removed them",
+            describe(&streams)
+        ));
     }
-    found.unwrap_or_default()
+    streams
 }
 
 pub(super) fn backup_name(log: u32) -> String {

@@ -112,6 +112,8 @@ fn damage_is_named_and_everything_else_restored() {
     back_up(&mut cairnlog("backup", log), url);
     let whole = object(&mut backup("verify", url), 0);
     assert_eq!((&whole["whole"], &whole["damaged"]), (&true.into(), &Value::Array(vec![])));
+    assert_eq!(object(&mut backup("verify", url), 0)["read_bytes"], whole["bytes"]);
+    assert_eq!(object(backup("verify", url).arg("--skip-verified"), 0)["read_bytes"], 0);
     let mut objects: Vec<_> = std::fs::read_dir(url.join("segments")).unwrap().collect();
     objects.sort_by_key(|object| object.as_ref().unwrap().file_name());
     let damaged = objects[1].as_ref().unwrap();

@@ -209,6 +209,7 @@ fn a_backup_without_the_folder_of_a_log_is_not_whole() {
     node.stop();
     object(&mut backup("verify", url), 0);
     object(&mut backup("verify", url.join("logs/3")), 0);
+    object(&mut backup("list", url), 0);
 
     fs::remove_dir_all(url.join("logs/2")).unwrap();
     let found = object(&mut backup("verify", url), 1);
@@ -218,6 +219,8 @@ fn a_backup_without_the_folder_of_a_log_is_not_whole() {
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         text_of(&output.stderr)
     };
+    let said = messages(&mut backup("list", url), 1);
+    assert!(said.contains("the server has a log 2"), "{said}");
 
     let target = start(&scratch.path().join("target"));
     for (prefix, code) in [("eu/", 1), ("us/", 0)] {

@@ -44,12 +44,17 @@ fn verify_notices_a_move_to_cold_storage() {
     append(&scratch.log(), lines_of(1..6));
     back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
     object(moto.reached_by(&mut backup("verify", &url)), 0);
-    assert_eq!(object(moto.reached_by(&mut backup("verify", &url)), 0)["read_bytes"], 0);
+    let skipping = || {
+        let mut verify = backup("verify", &url);
+        moto.reached_by(verify.arg("--skip-verified"));
+        verify
+    };
+    assert_eq!(object(&mut skipping(), 0)["read_bytes"], 0);
     // S3 still responds to HEAD for such an object, with the same version.
     moto.decide(|head| {
         (head.starts_with("GET") && head.contains("/segments/")).then_some("InvalidObjectState")
     });
-    let said = refusal(moto.reached_by(&mut backup("verify", &url)), 2);
+    let said = refusal(&mut skipping(), 2);
     assert!(said.contains("cold/segments/") && said.contains("is in cold storage"), "{said}");
 }
 

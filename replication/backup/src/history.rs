@@ -25,6 +25,7 @@ use cairnlog_format::batch::BatchHeader;
 use self::walk::{Piece, Visited, Walk};
 use super::elements::ElementCursor;
 use super::fetch::{is_manifest_damaged, read_checkpoint};
+use super::lacking::is_cut_at_checkpoint;
 use super::logs::{LogStore, logs_in};
 use super::manifest::{Checkpoint, Manifest, Object, Span};
 use super::omitted::{Listing, load_listing};
@@ -111,6 +112,14 @@ impl<'a> LogBackup<'a> {
     /// Records that were dated ahead may have arrived before that time, or the store fails.
     pub fn check_time(&self, time_ms: u64) -> Result<(), RestoreError> {
         check_time(&self.store, self.log, &self.outline, time_ms)
+    }
+
+    /// Whether a prune may have removed live records: see [`is_cut_at_checkpoint`].
+    ///
+    /// # Errors
+    /// A page of the manifest cannot be read.
+    pub fn is_cut_at_checkpoint(&self) -> Result<bool, BackupError> {
+        is_cut_at_checkpoint(&self.store, &self.outline, Lsn::FIRST)
     }
 
     /// The uncompressed size of the objects.

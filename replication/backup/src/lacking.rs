@@ -47,6 +47,27 @@ pub fn lacking_records(
     }
 }
 
+/// Whether a restore to `end_lsn` may begin where a prune has cut the backup without regard to live
+/// records, as `prune --keep` did up to version 0.1.5. Such a cut is at the last segment that
+/// begins before the oldest checkpoint. At any other start, the log itself had dropped the earlier
+/// records.
+///
+/// # Errors
+/// A page of the manifest cannot be read.
+pub fn is_cut_at_checkpoint(
+    store: &dyn Store,
+    outline: &Outline,
+    end_lsn: Lsn,
+) -> Result<bool, BackupError> {
+    let first_span = outline.sparse.spans.first();
+    let cut = first_span.filter(|span| span.start.is_some() && end_lsn <= span.end_place().lsn);
+    let Some(oldest) = cut.and_then(|span| span.checkpoints.first()) else { return Ok(false) };
+    let lsn = Lsn::new(oldest.lsn);
+    let mut outline = outline.clone();
+    outline.expand_start(store, lsn)?;
+    Ok(outline.sparse.spans.first().is_some_and(|span| span.start_index_for(lsn) == 0))
+}
+
 /// The live records that a restore of the whole backup has before a cut, and lacks after it.
 /// Both outlines must show where that restore starts.
 pub(super) fn dropped_by_cut(

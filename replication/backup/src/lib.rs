@@ -54,7 +54,7 @@ pub use erase::{BackupErasure, count_key, erase, erase_copied};
 pub use fetch::{read_manifest, read_outline};
 pub use folders::url_of_lineage;
 pub use history::{LogBackup, Replayed};
-pub use lacking::lacking_records;
+pub use lacking::{is_cut_at_checkpoint, lacking_records};
 pub use logs::{LogStore, directories, directory_of, has_log, logs_in};
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span, fuzzing};
 pub use outline::Outline;

@@ -14,7 +14,7 @@ use cairnlog_backup::{LogBackup, RestoreError, Target};
 use cairnlog_engine::streams::StreamRecord;
 
 use super::generations::{self, Choice};
-use super::losses::Losses;
+use super::losses::{BackupStart, Losses};
 use super::scratch::Scratch;
 use super::search::{Scope, Search};
 use super::selection::{Selected, Wanted};
@@ -163,8 +163,13 @@ fn extract(
             spool_failure.unwrap_or_else(|| restore_failure(&args.backup.url, error))
         })?;
 
+        let start = match backup.is_cut_at_checkpoint() {
+            Ok(true) => BackupStart::Pruned,
+            Ok(false) => BackupStart::OfLog,
+            Err(error) => return Err(backup_failure(&args.backup.url, &error)),
+        };
         for (index, absent) in indices.into_iter().zip(absent) {
-            losses.add_absent(&selected[index].info, &absent);
+            losses.add_absent(&selected[index].info, &absent, start);
             selected[index].leave_out(&absent);
         }
     }

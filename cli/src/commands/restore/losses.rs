@@ -25,6 +25,15 @@ use crate::output::print_message;
 /// A stream with records takes this many LSNs: for its creation, a record and its deletion.
 const GENERATION_LSNS_MIN: u64 = 3;
 
+/// Why the backup of a log has no earlier records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BackupStart {
+    /// The log had none, or its retention had dropped them.
+    OfLog,
+    /// A prune may have removed them while they were live.
+    Pruned,
+}
+
 #[derive(Default)]
 pub(super) struct Losses {
     /// What prevents the copy, unless the user gives `--salvage`.
@@ -80,7 +89,12 @@ impl Losses {
     }
 
     /// Adds the records that a stream is known to lack.
-    pub(super) fn add_absent(&mut self, info: &StreamInfo, absent: &[AbsentRecords]) {
+    pub(super) fn add_absent(
+        &mut self,
+        info: &StreamInfo,
+        absent: &[AbsentRecords],
+        start: BackupStart,
+    ) {
         for AbsentRecords { sequences, count, cause, .. } in absent {
             let keys = if info.options.keys.is_some() { ", so keys can be missing" } else { "" };
             let text = format!(
@@ -91,8 +105,10 @@ impl Losses {
                 reason_for(*cause)
             );
             match cause {
-                UnseenCause::Dropped => self.removed.push(text),
-                UnseenCause::Compacted | UnseenCause::Gap => self.missing.push(text),
+                UnseenCause::Dropped if start == BackupStart::OfLog => self.removed.push(text),
+                UnseenCause::Dropped | UnseenCause::Compacted | UnseenCause::Gap => {
+                    self.missing.push(text);
+                }
                 UnseenCause::Lost | UnseenCause::Damaged => self.damaged.push(text),
             }
         }

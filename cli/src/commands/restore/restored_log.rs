@@ -9,7 +9,7 @@ use cairnlog_engine::streams::{RESERVED_PREFIX, StreamReader};
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::{StreamError, StreamInfo};
 
-use super::losses::Losses;
+use super::losses::{BackupStart, Losses};
 use super::scratch::Scratch;
 use super::selection::{DELETED_ADVICE, Selected, Wanted, perhaps_deleted};
 use super::spool::Spool;
@@ -56,7 +56,9 @@ pub(super) fn copy(
         let open = reader.open_sequences(&stream.info.name)?;
         let open_records = open.iter().map(|range| range.end - range.start).sum();
         losses.add_open(open_records, stream.info.pending_consumers.len());
-        losses.add_absent(&stream.info, &read(reader, stream, &open, &mut spool)?);
+        let absent = read(reader, stream, &open, &mut spool)?;
+        // The restore that built this log has reported what a prune had removed.
+        losses.add_absent(&stream.info, &absent, BackupStart::OfLog);
     }
     for reader in &readers {
         for name in reader.streams_lacking_keys()? {

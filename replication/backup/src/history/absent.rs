@@ -19,7 +19,7 @@ impl LogBackup<'_> {
     ///
     /// # Errors
     /// The store fails.
-    pub(crate) fn absent_logs(store: &dyn Store) -> Result<Vec<u32>, StoreError> {
+    pub fn absent_logs(store: &dyn Store) -> Result<Vec<u32>, StoreError> {
         match find_absent_logs(store) {
             Ok(numbers) => Ok(numbers),
             Err(RestoreError::Backup(BackupError::Store(error))) => Err(error),
