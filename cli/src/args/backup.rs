@@ -93,11 +93,16 @@ pub(crate) enum BackupCommand {
 /// `restore --to-time` accepts times between `restorable_after` and `complete_until`, except in a
 /// gap between two ranges of LSNs. The exit code is 1 if the backup lacks a log of the server, or
 /// if a prune has removed live records.
+///
+/// After a recovery, `histories` lists each history with its period, and the flag that selects it.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::BACKUP_LIST)]
 pub(crate) struct BackupListArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
+    /// Show the details of this history. [default: the present one]
+    #[arg(long, value_name = "ID", value_parser = parse_lineage)]
+    pub(crate) lineage: Option<u128>,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
@@ -198,6 +203,10 @@ pub(crate) struct RestoreArgs {
     /// 14:03, "yesterday 14:03" or 2026-12-22T14:03:00Z. A time without a zone is local time.
     #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "to_lsn")]
     pub(crate) to_time: Option<Moment>,
+    /// Restore this history, for example one that a recovery has undone. `backup list` shows the
+    /// IDs. [default: the history that the cluster had at --to-time, or else the present one]
+    #[arg(long, value_name = "ID", value_parser = parse_lineage)]
+    pub(crate) lineage: Option<u128>,
     /// Restore what is intact from a corrupt backup. Readers get an error for the lost records. The
     /// exit code is 1 if records are lost, or if the manifest is corrupt or outdated.
     #[arg(long)]
@@ -256,6 +265,12 @@ impl RestoreArgs {
     pub(crate) fn has_target(&self) -> bool {
         self.to_time.is_some() || self.to_lsn.is_some()
     }
+}
+
+/// Parses the id of a lineage, as `backup list` prints it.
+pub(crate) fn parse_lineage(text: &str) -> Result<u128, String> {
+    let lineage_id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+    lineage_id.ok_or_else(|| "expected 32 hexadecimal digits, as in `backup list`".to_owned())
 }
 
 /// Parses the URL of a backup. Errors do not repeat the value, which may contain keys.

@@ -2,13 +2,14 @@
 //!
 //! Each log of a server has its own backup under the same URL.
 //!
-//! `cairnlog recover` starts a new lineage, a history that may differ from the old one. Its backup
-//! goes to the folder `recovered/N` below the URL. A span is a part of a backup without gaps.
+//! After `cairnlog recover`, a backup has several histories: `points` selects one. A span is a part
+//! of a backup without gaps.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_backup::points::Choice;
 use cairnlog_backup::recovery::Folders;
 use cairnlog_backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogBackup,
@@ -22,7 +23,7 @@ use serde_json::{Value, json};
 use super::lacking::{self, warn_of_lacking_records};
 use super::location::{LogLocation, of_all_logs};
 use super::ownership::{keep_as_private_as, switch_to_owner_of};
-use super::{connecting, facts};
+use super::{connecting, facts, points};
 use crate::args::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs, Format,
     Location, Moment,
@@ -35,7 +36,7 @@ use crate::progress::Progress;
 /// The maximum number of concurrent object uploads.
 const UPLOADS_MAX: usize = 3;
 /// A request to a bucket is retried for this long.
-const RETRY_TIME: Duration = Duration::from_secs(10);
+pub(super) const RETRY_TIME: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(args: &BackupArgs, completeness: &Completeness) -> Result<(), Failure> {
     match &args.command {
@@ -105,7 +106,7 @@ pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
 
 /// Backs up one log incrementally.
 fn copy_log(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
-    let store = Arc::new(LogStore::new(open_newest(url)?, log.number));
+    let store = Arc::new(LogStore::new(points::read(url)?.store(), log.number));
     let copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
     match &log.location {
         Location::Directory(directory) => copy_directory(copier, directory, url),
@@ -157,12 +158,13 @@ fn run_copier(
 
 fn list(args: &BackupListArgs, completeness: &Completeness) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
-    let store = open(url)?;
+    let points = points::read(url)?;
+    let store = points::select(&points, points::choice_of(args.lineage, None))?.store;
     let mut reports = Vec::new();
     for (log, store) in logs_in(&*store).map_err(|error| backup_failure(url, &error.into()))? {
         let outline = read_outline(&store).map_err(|error| backup_failure(url, &error))?;
         let mut fields = describe(&outline);
-        let after_ms = restorable_after_ms(&store, &outline)?;
+        let after_ms = points::restorable_after_ms(&store, &outline)?;
         fields["restorable_after"] = after_ms.and_then(local_time).into();
         fields["restorable_after_ms"] = after_ms.into();
         let lacking = lacking::warn_of_lacking_in(&store, &outline, log, completeness);
@@ -170,7 +172,12 @@ fn list(args: &BackupListArgs, completeness: &Completeness) -> Result<(), Failur
         reports.push(LogReport { log, fields });
     }
     report_absent_logs(&*store, completeness)?;
-    facts::print(&combine_reports(reports), args.format)
+    let mut report = combine_reports(reports);
+    let histories = points::histories(&points)?;
+    if histories.len() > 1 {
+        report["histories"] = points::describe_all(&histories, completeness);
+    }
+    facts::print(&report, args.format)
 }
 
 /// Reports the logs that the server had, and that the backup lacks.
@@ -188,22 +195,6 @@ fn report_absent_logs(store: &dyn Store, completeness: &Completeness) -> Result<
         )),
     }
     Ok(())
-}
-
-/// The time after which the restore points of `--to-time` begin. `None` if there are none, or if
-/// it is unknown.
-fn restorable_after_ms(store: &dyn Store, outline: &Outline) -> Result<Option<u64>, Failure> {
-    let manifest = outline.sparse();
-    let oldest = manifest.spans.iter().find_map(|span| {
-        let oldest = manifest.restorable_ranges(span).into_iter().next()?;
-        Some((span, oldest.start))
-    });
-    let Some((span, start_lsn)) = oldest else { return Ok(None) };
-    if start_lsn == Lsn::FIRST {
-        return known_time(outline.first_record_ms(store));
-    }
-    let checkpoint = span.checkpoints.iter().find(|checkpoint| checkpoint.lsn >= start_lsn.get());
-    Ok(checkpoint.map(|checkpoint| checkpoint.time_ms))
 }
 
 /// Filters the result of reading the time of the log's first record. Only a temporary error of the
@@ -277,7 +268,9 @@ fn describe(outline: &Outline) -> Value {
 
 fn run_verify(args: &BackupVerifyArgs, completeness: &Completeness) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
-    let store = open(url)?;
+    let points = points::read(url)?;
+    let store = points::select(&points, Choice::Present)?.store;
+    points::note_older_folders(&points, "verified")?;
     let mut progress = Progress::of_job("verified");
     let reads_all = !args.skip_verified;
     let verified = verify(&*store, reads_all, &mut |p| progress.show(p.done_bytes, p.total_bytes));
@@ -316,7 +309,9 @@ fn run_verify(args: &BackupVerifyArgs, completeness: &Completeness) -> Result<()
 
 fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
-    let store = open(url)?;
+    let points = points::read(url)?;
+    let store = points::select(&points, Choice::Present)?.store;
+    points::note_older_folders(&points, "pruned")?;
     // Without `--keep`, the newest checkpoint is still kept.
     let checkpoints = args.keep.map_or(1, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
     let kept = Kept { checkpoints, time: args.keep_for.map(Duration::from_secs) };
@@ -405,22 +400,6 @@ fn first_restorable_lsn(manifest: &Manifest) -> Option<u64> {
     Some(restorable.start.get())
 }
 
-/// Opens the backup to read from: that of the newest lineage which has one.
-pub(super) fn open(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
-    open_at(url, None)
-}
-
-/// Like [`open`], for the history that the log had at a time.
-pub(super) fn open_at(url: &BackupUrl, time_ms: Option<u64>) -> Result<Arc<dyn Store>, Failure> {
-    Ok(open_filled(&read_folders(url)?, time_ms)?.1)
-}
-
-/// Opens the backup to write to: that of the newest lineage.
-pub(super) fn open_newest(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
-    let folders = read_folders(url)?;
-    open_folder(&folders.url_of(folders.count()))
-}
-
 pub(super) fn read_folders(url: &BackupUrl) -> Result<Folders, Failure> {
     switch_to_owner_of_backup(url);
     Folders::read(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
@@ -457,7 +436,7 @@ pub(super) fn open_folder(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
     open_store(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
 }
 
-fn switch_to_owner_of_backup(url: &BackupUrl) {
+pub(super) fn switch_to_owner_of_backup(url: &BackupUrl) {
     if let BackupUrl::Directory(path) = url {
         // Create files as the directory's owner, so that the server can continue the backup later.
         // Also, root may have fewer permissions on NFS.

@@ -3,12 +3,13 @@
 
 use std::path::Path;
 
+use cairnlog_backup::points::Choice;
 use cairnlog_backup::recovery::{Relation, Survivor, backup_extents};
 use cairnlog_backup::{BackupPlace, BackupUrl, Target};
 use cairnlog_engine::Lsn;
 use serde_json::{Value, json};
 
-use super::backup;
+use super::{backup, points};
 use crate::exit::{Context, Failure};
 
 /// The backups that a directory remembers.
@@ -59,7 +60,8 @@ pub(super) fn compare(directory: &Path, end_lsn: Lsn) -> Result<Backups, Failure
 
 /// The end of the backup, and its relation to the directory.
 fn compare_one(survivor: &Survivor, url: &str, end_lsn: Lsn) -> Result<(Lsn, Relation), Failure> {
-    let store = backup::open(&url.parse::<BackupUrl>()?)?;
+    let points = points::read(&url.parse::<BackupUrl>()?)?;
+    let store = points::select(&points, Choice::Present)?.store;
     let extents = backup_extents(&*store, Target::End).map_err(|error| error.to_string())?;
     let log_id = survivor.reader().identity().log_id;
     let Some(extent) = extents.values().find(|extent| extent.log_id == log_id) else {

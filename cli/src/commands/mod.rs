@@ -47,6 +47,7 @@ mod open;
 mod operator;
 mod ownership;
 mod partitions;
+mod points;
 mod removal;
 mod server_logs;
 mod similar;

@@ -37,14 +37,13 @@ use serde_json::{Value, json};
 
 use super::backup::{
     LogReport, backup_failure, combine_reports, known_time, local_time, note_refused_listing,
-    open_at,
 };
-use super::facts;
 use super::lacking::{self, warn_of_lacking_records};
 use super::new_history::advise_client_restart;
 use super::ownership::{keep_as_private_as, switch_to_owner_of};
 use super::server_logs::{self, ServerLog};
 use super::stream::{EXPIRY_IS_PAUSED, warn_of_lacking_keys};
+use super::{facts, points};
 use crate::args::{BY_ARRIVAL, Format, RestoreArgs};
 use crate::completeness::Completeness;
 use crate::exit::Failure;
@@ -68,9 +67,12 @@ pub(crate) fn run(args: &RestoreArgs, completeness: &Completeness) -> Result<(),
 
 fn restore_logs(args: &RestoreArgs, completeness: &Completeness) -> Result<(), Failure> {
     let url = &args.backup.url;
-    let backup = open_at(url, args.to_time.map(|moment| moment.ms()))?;
+    let points = points::read(url)?;
+    let time_ms = args.to_time.map(|moment| moment.ms());
+    let history = points::select(&points, points::choice_of(args.lineage, time_ms))?;
+    let backup = &*history.store;
     let log = args.log.unwrap_or(1);
-    let store = LogStore::new(&*backup, log);
+    let store = LogStore::new(backup, log);
     let directory = &directory_of(args.log_directory(), log);
     if log > 1 {
         check_single_log_restore(args, log, &store)?;
@@ -83,13 +85,33 @@ fn restore_logs(args: &RestoreArgs, completeness: &Completeness) -> Result<(), F
     let result =
         restore(&store, directory, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
-    let restored = result.map_err(|error| restore_failure(url, error))?;
+    let restored = result.map_err(|error| match error {
+        RestoreError::Unavailable(_) | RestoreError::TooEarly { .. } => {
+            points::with_other_histories(restore_failure(url, error), &points, &history)
+        }
+        error => restore_failure(&history.url, error),
+    })?;
     // The restore is done and cannot be repeated, so this failure must not hide its report.
     if let Err(error) = BackupPlace::restored_from(url).note_in(directory) {
         print_message(format_args!("`restore --stream` cannot reuse this directory: {error}"));
     }
     note_refused_listing(restored.refused_listing.as_deref());
+    let backed_up: Vec<u32> = logs.iter().map(|(number, _)| *number).collect();
+    report_restored(args, backup, &backed_up, &restored, options.target, completeness)
+}
 
+/// Reports what the restored logs have and lack, and the next step. `backed_up` has the numbers of
+/// the logs in the restored part of `backup`.
+fn report_restored(
+    args: &RestoreArgs,
+    backup: &dyn Store,
+    backed_up: &[u32],
+    restored: &Restored,
+    target: Target,
+    completeness: &Completeness,
+) -> Result<(), Failure> {
+    let log = args.log.unwrap_or(1);
+    let directory = &directory_of(args.log_directory(), log);
     let uses_old_manifest = restored.has_salvaged_manifest;
     if uses_old_manifest {
         completeness.incomplete(
@@ -98,18 +120,17 @@ fn restore_logs(args: &RestoreArgs, completeness: &Completeness) -> Result<(), F
         );
     }
     let mut reports = Vec::new();
-    for (index, one) in all_logs(&restored).enumerate() {
-        let has_backup = index == 0 || logs.iter().any(|(number, _)| *number == one.log);
+    for (index, one) in all_logs(restored).enumerate() {
+        let has_backup = index == 0 || backed_up.contains(&one.log);
         report_completeness(one, completeness);
-        report_early_end(one, has_backup, options.target, completeness);
+        report_early_end(one, has_backup, target, completeness);
         print_notes(one);
         let mut fields = describe(one);
         if has_backup && !uses_old_manifest && !one.has_outdated_manifest && !one.lacks_checkpoint {
-            // The first log is at the top of `store`, whatever its number is.
+            // The first log is at the top of the restored part, whatever its number is.
             let place = if index == 0 { log } else { one.log };
             let end_lsn = Some(one.unlisted.as_ref().map_or(one.end_lsn, |lsns| lsns.start));
-            let streams =
-                warn_of_lacking_records(&*backup, place, end_lsn, &|_| true, completeness);
+            let streams = warn_of_lacking_records(backup, place, end_lsn, &|_| true, completeness);
             if !streams.is_empty() {
                 fields["lacking_streams"] = lacking::to_json(&streams);
             }
@@ -121,7 +142,7 @@ fn restore_logs(args: &RestoreArgs, completeness: &Completeness) -> Result<(), F
         reports.push(LogReport { log: one.log, fields });
     }
     print_report(reports, directory, args.directory.format)?;
-    if all_logs(&restored).any(|one| one.some_expire) {
+    if all_logs(restored).any(|one| one.some_expire) {
         print_message(EXPIRY_IS_PAUSED);
     }
     if restored.is_server && args.directory.format == Format::Text {

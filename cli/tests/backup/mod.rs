@@ -2,6 +2,7 @@
 //! a bucket.
 
 mod compacting;
+mod histories;
 mod modes;
 mod paging;
 mod restoring;

@@ -14,18 +14,23 @@
 //!             it. Test: `a_lineage_finds_its_folder_and_readers_wait_until_it_is_filled`.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_datadir::lineage::is_founding_id;
+use cairnlog_datadir::wall_clock::utc;
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
-use super::logs::{LogStore, NONEXISTENT_OBJECT};
-use super::manifest::{MANIFEST, MANIFEST_COPY, SEGMENTS, hex, parse_hex};
+use super::fetch::if_usable;
+use super::logs::{LogStore, NONEXISTENT_OBJECT, logs_in};
+use super::manifest::{CHECKPOINTS, MANIFEST, MANIFEST_COPY, SEGMENTS, hex, parse_hex};
 use super::pages::read_head;
-use super::store::{BackupUrl, Store, StoreError, Version, open_store};
+use super::restore::{RestoreError, Target, backup_extents};
+use super::store::{BackupUrl, Store, StoreError, Version, list_if_allowed, open_store};
 
 const RECOVERED: &str = "recovered";
 const INDEX: &str = "recovered/index.json";
@@ -74,6 +79,44 @@ impl Folder {
     }
 }
 
+/// Why the newest folder may not have the present history. Its text lists all folders.
+#[derive(Debug)]
+pub struct Doubt {
+    reason: String,
+    /// The newest first.
+    folders: Vec<WrittenFolder>,
+}
+
+#[derive(Debug)]
+struct WrittenFolder {
+    url: BackupUrl,
+    /// `None` without a readable manifest.
+    written_ms: Option<u64>,
+}
+
+impl fmt::Display for Doubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}. To read one folder, use its URL with --from", self.reason)?;
+        for (index, WrittenFolder { url, written_ms }) in self.folders.iter().enumerate() {
+            let separator = if index == 0 { ":" } else { "," };
+            match written_ms {
+                Some(time_ms) => write!(f, "{separator} {url} (written until {})", utc(*time_ms))?,
+                None => write!(f, "{separator} {url} (no readable manifest)")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What a restore to some time gets from a folder.
+enum Reach {
+    /// Records that the lineage of the folder has appended.
+    Own,
+    /// Only records from before its recovery.
+    Inherited,
+    Nothing,
+}
+
 /// The backups at one URL.
 #[derive(Debug)]
 pub struct Folders {
@@ -84,16 +127,20 @@ pub struct Folders {
 }
 
 impl Folders {
+    /// A URL without folders.
+    pub(super) fn none(url: BackupUrl, retry_time: Duration) -> Folders {
+        Folders { url, index: Index::default(), version: None, retry_time }
+    }
+
     /// Reads the list of folders.
     ///
     /// # Errors
     /// The list cannot be read, is corrupt, or is missing although there is a folder.
     pub fn read(url: &BackupUrl, retry_time: Duration) -> Result<Folders, StoreError> {
-        let mut folders =
-            Folders { url: url.clone(), index: Index::default(), version: None, retry_time };
         if let Some(first) = without_first_folder(url) {
-            return Ok(Folders { url: first, ..folders });
+            return Ok(Folders::none(first, retry_time));
         }
+        let mut folders = Folders::none(url.clone(), retry_time);
         let store = open_store(url, retry_time)?;
         match store.get(INDEX) {
             Ok(Some((json, version))) => {
@@ -136,6 +183,110 @@ impl Folders {
     #[must_use]
     pub fn url_of(&self, number: usize) -> BackupUrl {
         if number == 0 { self.url.clone() } else { self.name_of(number) }
+    }
+
+    pub(super) fn open(&self, number: usize) -> Result<Arc<dyn Store>, StoreError> {
+        open_store(&self.url_of(number), self.retry_time)
+    }
+
+    /// The folder that has begun with this lineage of log 1. `None` for the lineage of a later
+    /// recovery, and for an unknown one.
+    pub(super) fn number_of(&self, lineage_id: u128) -> Result<Option<usize>, BackupError> {
+        let index = self.index.folders.iter().rposition(|folder| folder.has_lineage(1, lineage_id));
+        if let Some(index) = index {
+            return Ok(Some(index + 1));
+        }
+        // The list omits the first backup.
+        let is_first = self.count() == 0 || lineage_in(&*self.open(0)?)? == Some(lineage_id);
+        Ok(is_first.then_some(0))
+    }
+
+    /// Whether a folder has no manifest and no records, because it was deleted or never written.
+    pub(super) fn is_empty(&self, number: usize) -> Result<bool, BackupError> {
+        let store = self.open(number)?;
+        for (_, store) in logs_in(&*store)? {
+            for name in [MANIFEST, MANIFEST_COPY] {
+                if if_usable(store.head(name).map_err(BackupError::from))?.flatten().is_some() {
+                    return Ok(false);
+                }
+            }
+            for folder in [SEGMENTS, CHECKPOINTS] {
+                if !list_if_allowed(&store, folder)?.is_empty() {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Checks that the newest folder has all records with which it began, and that no server has
+    /// continued an older one.
+    pub(super) fn doubt(&self) -> Result<Option<Doubt>, BackupError> {
+        let Some(newest) = self.index.folders.last() else { return Ok(None) };
+        let mut folders = Vec::new();
+        for number in (0..=self.count()).rev() {
+            let written_ms = last_written_ms(&*self.open(number)?)?;
+            folders.push(WrittenFolder { url: self.name_of(number), written_ms });
+        }
+
+        let newest_url = self.name_of(self.count());
+        if let Some(log) = first_incomplete_log(&*self.open(self.count())?, newest)? {
+            let reason = format!(
+                "the cluster was recovered, and its backup in {newest_url} lacks records of log \
+                 {log}: the first copy has not finished, or objects were deleted"
+            );
+            return Ok(Some(Doubt { reason, folders }));
+        }
+        // The reader reports a corrupt manifest, which is no reason to take an older folder.
+        let Some(newest_ms) = folders[0].written_ms else { return Ok(None) };
+        let Some(later) = folders.iter().find(|folder| folder.written_ms > Some(newest_ms)) else {
+            return Ok(None);
+        };
+        let reason = format!(
+            "a cluster has written {} after the recovered cluster last wrote {newest_url}, so that \
+             recovery may have been abandoned",
+            later.url
+        );
+        Ok(Some(Doubt { reason, folders }))
+    }
+
+    /// The folder whose lineage the cluster had at a time. If that folder no longer reaches the
+    /// time, a later one that has inherited its records.
+    pub(super) fn number_at(&self, time_ms: u64) -> Result<usize, BackupError> {
+        let mut chosen = self.count();
+        if chosen == 0 {
+            return Ok(0);
+        }
+        for number in (0..=self.count()).rev() {
+            if self.has_undone(number, Some(time_ms)) {
+                chosen = number - 1;
+                continue;
+            }
+            match self.reach(number, time_ms)? {
+                Reach::Own => return Ok(number),
+                Reach::Inherited => chosen = number,
+                Reach::Nothing => {}
+            }
+        }
+        Ok(chosen)
+    }
+
+    fn reach(&self, number: usize, time_ms: u64) -> Result<Reach, BackupError> {
+        let extents = match backup_extents(&*self.open(number)?, Target::Time(time_ms)) {
+            Ok(extents) => extents,
+            Err(RestoreError::Backup(error)) => {
+                return if_usable::<()>(Err(error)).map(|_| Reach::Nothing);
+            }
+            Err(_) => return Ok(Reach::Nothing),
+        };
+        let Some(folder) = number.checked_sub(1).and_then(|index| self.index.folders.get(index))
+        else {
+            return Ok(Reach::Own);
+        };
+        let is_inherited = extents.iter().all(|(log, extent)| {
+            folder.logs.get(log).is_some_and(|start| extent.end_lsn.get() <= start.end_lsn)
+        });
+        Ok(if is_inherited { Reach::Inherited } else { Reach::Own })
     }
 
     /// The folder to restore from, to its end or to a time (FOLDERS-2).
@@ -247,13 +398,57 @@ pub fn url_of_lineage(
         return Ok((url.clone(), Vec::new()));
     }
     let folders = Folders::read(url, retry_time)?;
-    let found = folders.index.folders.iter().rposition(|folder| folder.has_lineage(1, lineage_id));
-    if found.is_none() && folders.count() > 0 && !expects_backup {
+    let newest = folders.count();
+    let number = match folders.number_of(lineage_id)? {
+        Some(number) => number,
+        None if expects_backup || folders.open(newest)?.head(MANIFEST)?.is_some() => newest,
         // FOLDERS-3
-        return Err(BackupError::AnotherLineage);
-    }
-    let number = found.map_or(0, |index| index + 1);
+        None => return Err(BackupError::AnotherLineage),
+    };
     Ok((folders.url_of(number), (0..number).map(|older| folders.name_of(older)).collect()))
+}
+
+/// The lineage of the log at the top of a store. `None` if neither manifest can be read.
+pub(super) fn lineage_in(store: &dyn Store) -> Result<Option<u128>, BackupError> {
+    for name in [MANIFEST, MANIFEST_COPY] {
+        if let Some(head) = if_usable(read_head(store, name))? {
+            return Ok(Some(head.recent.lineage_id));
+        }
+    }
+    Ok(None)
+}
+
+/// When a server or a command last copied to log 1 of a folder, by its own clock.
+fn last_written_ms(store: &dyn Store) -> Result<Option<u64>, BackupError> {
+    let Some(head) = if_usable(read_head(store, MANIFEST))? else { return Ok(None) };
+    let renewed_ms = head.lease.map_or(0, |lease| lease.renewed_ms);
+    Ok(Some(renewed_ms.max(head.recent.complete_ms)))
+}
+
+/// A log whose backup in `store` lacks records with which the lineage of `folder` began.
+fn first_incomplete_log(store: &dyn Store, folder: &Folder) -> Result<Option<u32>, BackupError> {
+    for (log, start) in &folder.logs {
+        if *log > 1 && start.end_lsn <= Lsn::FIRST.get() {
+            continue;
+        }
+        let log_store = LogStore::new(store, *log);
+        let head = match read_head(&log_store, MANIFEST) {
+            Err(BackupError::Missing) if log_store.head(MANIFEST_COPY)?.is_none() => {
+                return Ok(Some(*log));
+            }
+            head => if_usable(head)?,
+        };
+        // The reader reports a corrupt manifest.
+        let Some(head) = head else { continue };
+        if !folder.has_lineage(*log, head.recent.lineage_id) {
+            // A later recovery has replaced the lineage, and may have gone back before its start.
+            return Ok(None);
+        }
+        if head.recent.end_place().is_none_or(|end| end.lsn.get() < start.end_lsn) {
+            return Ok(Some(*log));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether the store refuses even a name that does not exist. S3 does that without the permission
@@ -308,8 +503,10 @@ mod tests {
             |lineage_id, expects| url_of_lineage(&url, lineage_id, expects, Duration::ZERO);
         let older = vec![BackupUrl::Directory(scratch.path().join("recovered/0"))];
         assert_eq!(url_of(7, false).unwrap(), (BackupUrl::Directory(folder.clone()), older));
-        for other in [8, cairnlog_datadir::lineage::founding_id().unwrap()] {
-            assert_eq!(url_of(other, true).unwrap(), (url.clone(), Vec::new()));
+        let founding_id = cairnlog_datadir::lineage::founding_id().unwrap();
+        assert_eq!(url_of(founding_id, true).unwrap(), (url.clone(), Vec::new()));
+        assert_eq!(url_of(8, true).unwrap(), url_of(7, true).unwrap(), "a later recovery");
+        for other in [8, founding_id] {
             assert!(matches!(url_of(other, false), Err(BackupError::AnotherLineage)));
         }
         assert_eq!(read().unwrap().lineages_of(1), [7]);

@@ -36,6 +36,7 @@ mod outline;
 mod pages;
 mod parallel;
 mod plan;
+pub mod points;
 mod prune;
 pub mod recovery;
 mod remote;

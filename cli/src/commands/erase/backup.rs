@@ -15,7 +15,8 @@ use cairnlog_engine::Lsn;
 use super::quoted;
 use super::report::Report;
 use crate::args::EraseArgs;
-use crate::commands::backup::{backup_failure, open_newest};
+use crate::commands::backup::backup_failure;
+use crate::commands::points;
 use crate::exit::Failure;
 use crate::progress::Progress;
 
@@ -79,6 +80,7 @@ pub(super) fn erase(
     end_lsn: Lsn,
     report: &mut Report,
 ) {
+    report_older_folders(args, url, log, report);
     if report.is_backup_unfinished(url.to_string(), log) {
         // The leader has the same URL in `backup_to`, and may still be erasing there.
         return;
@@ -97,10 +99,31 @@ pub(super) fn erase(
     }
 }
 
+/// Reports the older folders at a URL, which keep their records. The nodes remember only those of
+/// their own `backup_to`.
+fn report_older_folders(args: &EraseArgs, url: &BackupUrl, log: u32, report: &mut Report) {
+    let remaining = points::read(url)
+        .and_then(|points| points.remaining_folders().map_err(|error| backup_failure(url, &error)));
+    let blocked = |reason| ErasureProgress::because(ErasureState::Blocked, reason);
+    match remaining {
+        Ok(folders) => {
+            let urls = folders.iter().map(|folder| folder.url.to_string());
+            for older in urls.filter(|older| !is_skipped(args, older)) {
+                let reason = explain_older_backup(&older);
+                report.set_backup(older, log, blocked(reason), None);
+            }
+        }
+        Err(failure) => {
+            let reason = failure.message.unwrap_or_default();
+            report.set_backup(url.to_string(), log, blocked(reason), None);
+        }
+    }
+}
+
 /// Reports records with the key that an erased backup still has.
 fn check_key(url: &BackupUrl, log: u32, key: &[u8], end_lsn: Lsn, report: &mut Report) {
-    let count = open_newest(url).and_then(|store| {
-        backup::count_key(&LogStore::new(store, log), &report.key_streams(), key, end_lsn)
+    let count = points::read(url).and_then(|points| {
+        backup::count_key(&LogStore::new(points.store(), log), &report.key_streams(), key, end_lsn)
             .map_err(|error| backup_failure(url, &error))
     });
     let problem = match count {
@@ -124,7 +147,7 @@ fn erase_log(
     source: &mut dyn Source,
     end_lsn: Lsn,
 ) -> Result<Option<BackupErasure>, Failure> {
-    let whole = open_newest(url)?;
+    let whole = points::read(url)?.store();
     let store = Arc::new(LogStore::new(Arc::clone(&whole), log));
     let mut progress = Progress::of_job("read in the backup");
     let result =

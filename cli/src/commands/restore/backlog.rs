@@ -20,8 +20,8 @@ use super::generations::{flag_for, is_copy, time_of};
 use super::losses::Losses;
 use super::search::{Found, Search, SearchedLog};
 use super::selection::Wanted;
-use crate::args::{Cluster, RestoreArgs};
-use crate::commands::{backup, connecting};
+use crate::args::Cluster;
+use crate::commands::connecting;
 use crate::exit::Failure;
 use crate::progress::Progress;
 
@@ -30,8 +30,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns when the backup has what the servers have now, or after [`WAIT_MAX`].
-pub(super) fn wait(args: &RestoreArgs, cluster: &Cluster) -> Result<(), Failure> {
-    let store = backup::open(&args.backup.url)?;
+pub(super) fn wait(store: &dyn Store, cluster: &Cluster) -> Result<(), Failure> {
     let status = connecting::run(async {
         let client = connecting::connect(cluster).await?;
         let text = client.status().await?;
@@ -45,7 +44,7 @@ pub(super) fn wait(args: &RestoreArgs, cluster: &Cluster) -> Result<(), Failure>
     for replica in replicas_of(&status) {
         // A follower stores a record before it learns of the commit.
         let wanted_lsn = replica.status.durable_lsn.max(replica.status.commit_lsn);
-        let log_store = LogStore::new(&*store, replica.log);
+        let log_store = LogStore::new(store, replica.log);
         while start.elapsed() < WAIT_MAX && ends_before(&log_store, wanted_lsn)? {
             sleep(POLL_INTERVAL);
         }

@@ -10,6 +10,7 @@
 
 use std::io;
 
+use cairnlog_backup::points::HistoryKind;
 use cairnlog_backup::{LogBackup, RestoreError, Target};
 use cairnlog_engine::streams::StreamRecord;
 
@@ -24,6 +25,7 @@ use crate::args::{Cluster, RestoreArgs};
 use crate::commands::backup::{self, backup_failure};
 use crate::commands::lacking::describe_absent_log;
 use crate::commands::new_history::advise_consumer_restart;
+use crate::commands::points;
 use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::progress::Progress;
@@ -36,7 +38,8 @@ pub(super) fn run(
     let wanted = Wanted::of(args)?;
     let scratch = Scratch::open(args)?;
     let mut losses = Losses::default();
-    let result = if scratch.has_log && !args.has_target() && !args.keeps_offsets() {
+    let has_choice = args.has_target() || args.lineage.is_some();
+    let result = if scratch.has_log && !has_choice && !args.keeps_offsets() {
         restored_log::copy(&wanted, &scratch, args, cluster, &mut losses)
     } else {
         copy_from_backup(&wanted, &scratch, args, cluster, &mut losses)
@@ -61,32 +64,29 @@ fn copy_from_backup(
     cluster: &Cluster,
     losses: &mut Losses,
 ) -> Result<(), Failure> {
-    if args.keeps_offsets() && !args.has_target() {
-        backlog::wait(args, cluster)?;
-    }
     let url = &args.backup.url;
     let earlier_target = scratch.earlier_target(args);
     let time_ms = match earlier_target {
         Some(Target::Time(time_ms)) => Some(time_ms),
         _ => args.to_time.map(|moment| moment.ms()),
     };
-    let store = backup::open_at(url, time_ms)?;
+    let points = points::read(url)?;
+    let history = points::select(&points, points::choice_of(args.lineage, time_ms))?;
+    let store = &*history.store;
+    // The servers continue only the present history.
+    let is_present = history.kind == HistoryKind::Present;
+    if is_present && args.keeps_offsets() && !args.has_target() {
+        backlog::wait(store, cluster)?;
+    }
     let backups =
-        LogBackup::all(&*store, args.salvage).map_err(|error| backup_failure(url, &error))?;
+        LogBackup::all(store, args.salvage).map_err(|error| backup_failure(url, &error))?;
     backup::note_refused_listing(backups[0].refused_listing.as_deref());
     let target = match earlier_target {
         Some(target) => target,
-        None => choose_target(args, &*store)?,
+        None => choose_target(args, store)?,
     };
 
-    // A salvage reports all damage before the target.
-    let is_whole = target == Target::End || args.salvage;
-    let scope = if is_whole { Scope::WholeBackup } else { Scope::NearTarget };
-    let mut search = Search::run(&backups, wanted, target, scope, url)?;
-    if scope == Scope::NearTarget && generations::needs_deletions(&search, wanted) {
-        drop(search);
-        search = Search::run(&backups, wanted, target, Scope::WholeBackup, url)?;
-    }
+    let search = search(&backups, wanted, target, args)?;
     scratch.note_source(args, target)?;
     if !scratch.has_point(target) {
         streams::print_source_report(&search, args)?;
@@ -104,7 +104,9 @@ fn copy_from_backup(
     }
     if selected.is_empty() {
         streams::print_empty_report(args)?;
-        return Err(wanted.not_found(search.explain_absence(), &|name| search.find(name).is_some()));
+        let has_stream = |name: &str| search.find(name).is_some();
+        let failure = wanted.not_found(search.explain_absence(), &has_stream);
+        return Err(points::with_other_histories(failure, &points, &history));
     }
     if let Some(warning) = wanted.other_partitions(search.newest_info(wanted.first_partition())) {
         losses.removed(warning);
@@ -115,7 +117,7 @@ fn copy_from_backup(
     if args.keeps_offsets() {
         exact::check(&selected, args, cluster)?;
     }
-    if target == Target::End {
+    if is_present && target == Target::End {
         backlog::add_later_records(search, wanted, &choice.streams, cluster, losses)?;
     } else {
         drop(search);
@@ -129,6 +131,24 @@ fn copy_from_backup(
     } else {
         streams::copy(&selected, &mut spool, args, cluster)
     }
+}
+
+/// Replays as much of the backup as the choice among the generations needs.
+fn search<'a>(
+    backups: &'a [LogBackup<'a>],
+    wanted: &Wanted,
+    target: Target,
+    args: &RestoreArgs,
+) -> Result<Search<'a>, Failure> {
+    let url = &args.backup.url;
+    // A salvage reports all damage before the target.
+    if target != Target::End && !args.salvage {
+        let near = Search::run(backups, wanted, target, Scope::NearTarget, url)?;
+        if !generations::needs_deletions(&near, wanted) {
+            return Ok(near);
+        }
+    }
+    Search::run(backups, wanted, target, Scope::WholeBackup, url)
 }
 
 /// Reads the records of the chosen streams into the spool, and notes those that the backup lacks.
