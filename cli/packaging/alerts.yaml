@@ -132,7 +132,7 @@ groups:
           page: run/emergencies.md#a-transaction-is-stuck
       # All kinds of problems that need an operator and have no rule of their own.
       - alert: CairnlogProblem
-        expr: cairnlog_problem{kind!~"not_ready|refuses|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low|fragile|backup_old|transaction_stuck|cleaning_behind"} == 1
+        expr: cairnlog_problem{kind!~"not_ready|refuses|replaced|split_brain|foreign|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low|fragile|backup_old|transaction_stuck|cleaning_behind"} == 1
         for: 15m
         annotations:
           summary: A problem of the kind {{ $labels.kind }} persists. `cairnlog status` has the reason.

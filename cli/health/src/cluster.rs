@@ -207,7 +207,7 @@ impl<'a> ClusterHealth<'a> {
             "the node belongs to another cluster: its log ID is {own_id:032x}, but other nodes \
              have {other:032x}. Check its --dir and --peer"
         );
-        Some(Problem::new(1, Kind::NotReady, &text))
+        Some(Problem::new(1, Kind::Foreign, &text))
     }
 }
 

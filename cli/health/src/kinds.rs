@@ -111,6 +111,15 @@ kinds! {
     NotReady: "not_ready", AtRisk, Node, JOURNAL, FIRST_CHECKS;
     /// The log rejects appends.
     Refuses: "refuses", AtRisk, Node, DISK_USAGE, "run/disk-space.md#the-disk-is-full";
+    /// A new cluster has replaced that of the node.
+    Replaced: "replaced", AtRisk, Cluster, RESTART, "advanced/recovery.md#an-old-node-returns";
+    /// Two clusters continue the log, so both have stopped.
+    SplitBrain: "split_brain", AtRisk, Cluster, "cairnlog promote --force --dir DIR --keep-members",
+        "advanced/recovery.md#split-brain-two-clusters-continue-one-log";
+    /// The node has the data of another cluster than its peers.
+    Foreign: "foreign", AtRisk, Cluster, RESTART, NODE_DOWN;
+    /// The setting `peer` lacks a member.
+    StalePeer: "stale_peer", Attention, Node, RESTART, "run/nodes.md#add-a-node";
     /// The node has reached its limit of client connections.
     ClientsRefused: "clients_refused", Attention, Node,
         "cairnlog clients", "run/monitor.md#find-a-noisy-client";
@@ -196,6 +205,12 @@ impl Kind {
     /// The name in JSON and in metrics.
     pub fn name(self) -> &'static str {
         self.properties().name
+    }
+
+    /// Whether a node with this problem cannot serve the clients of its cluster. A node of another
+    /// cluster may report itself as ready.
+    pub fn is_unready(self) -> bool {
+        matches!(self, Kind::NotReady | Kind::Foreign)
     }
 
     /// The kinds that can be the cause of this one, the worst first. If a log also has one of them,

@@ -49,6 +49,23 @@ impl Problem {
     }
 }
 
+/// A known cause for which a replica is not ready. It has better advice than [`Kind::NotReady`].
+pub(super) struct Stop<'a> {
+    pub(super) kind: Kind,
+    reason: &'a str,
+}
+
+impl<'a> Stop<'a> {
+    pub(super) fn of(status: &'a Status) -> Option<Stop<'a>> {
+        let stop = |kind, reason: &'a Option<String>| Some(Stop { kind, reason: reason.as_ref()? });
+        // A conflict of lineages also sets `refuses_because`.
+        stop(Kind::Replaced, &status.replaced_because)
+            .or_else(|| stop(Kind::SplitBrain, &status.split_brain_because))
+            .or_else(|| stop(Kind::Refuses, &status.refuses_because))
+            .or_else(|| stop(Kind::Foreign, &status.foreign_because))
+    }
+}
+
 /// The report of one node.
 #[derive(Debug)]
 pub struct NodeHealth {
@@ -128,10 +145,18 @@ impl Checker<'_> {
         if !status.is_ready {
             self.add(Kind::NotReady, not_ready);
         }
-        if let Some(reason) = &status.refuses_because {
-            let text = format!("appends are rejected: {reason}");
-            let problem = Problem::new(self.replica.log, Kind::Refuses, &text);
+        if let Some(Stop { kind, reason }) = Stop::of(status) {
+            let prefix = if kind == Kind::Refuses { "appends are rejected: " } else { "" };
+            let problem = Problem::new(self.replica.log, kind, &format!("{prefix}{reason}"));
             self.problems.push(Problem { is_duplicate: not_ready.contains(reason), ..problem });
+        }
+        if !status.missing_from_peer.is_empty() {
+            let text = format!(
+                "the setting `peer` lacks the members {}, so `recover` cannot tell whether they \
+                 still run: add them",
+                json!(status.missing_from_peer)
+            );
+            self.add(Kind::StalePeer, &text);
         }
         if let Some(reason) = status.clients_refused_because.as_deref() {
             self.add(Kind::ClientsRefused, reason);
@@ -441,6 +466,7 @@ mod tests {
 
     fn troubled() -> Value {
         json!({"role": "leader", "ready": false, "not_ready_because": "late", "members": [1, 2],
+            "missing_from_peer": [2],
             "log_bytes": 90, "headroom_bytes": 1, "disk_total_bytes": 100,
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
             "mismatches": [{"segment": 3}],
@@ -472,7 +498,9 @@ mod tests {
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
         let node = samples::status(node);
         let health = NodeHealth::of(&node);
-        for kind in Kind::of_nodes() {
+        // These exclude `Refuses`. The tests of the verdict have them.
+        let stops = [Kind::Replaced, Kind::SplitBrain, Kind::Foreign];
+        for kind in Kind::of_nodes().filter(|kind| !stops.contains(kind)) {
             let concerns_node =
                 matches!(kind, Kind::Certificate | Kind::RefusedFile | Kind::UnassignedPartitions)
                     || settings::KINDS.contains(&kind);

@@ -19,6 +19,7 @@ use cairnlog_client::Status;
 use serde_json::{Value, json};
 
 use super::kinds::Scope;
+use super::problems::Stop;
 use super::{ClusterHealth, Kind, Level, Problem, format_log_numbers, replicas_of};
 
 /// An election that takes longer than this is an outage.
@@ -277,7 +278,12 @@ impl Cause {
     fn advice(&self) -> String {
         let lead = match self.kind {
             Kind::NoQuorum | Kind::Unreachable => "Next, on each missing node",
-            Kind::WithoutKafka | Kind::SettingsDiffer => "Next, after you correct the setting",
+            Kind::WithoutKafka | Kind::SettingsDiffer | Kind::StalePeer => {
+                "Next, after you correct the setting"
+            }
+            Kind::Replaced => "Next, to join the new cluster, set `adopt = true` and run",
+            Kind::SplitBrain => "Next, on one stopped node of the cluster to keep",
+            Kind::Foreign => "Next, after you correct or empty the wrong directory",
             _ => "Next",
         };
         format!("{lead}: {}", self.kind.properties().next)
@@ -405,10 +411,10 @@ fn without_advice(reason: &str) -> &str {
     parts.map_or(reason, |(facts, _)| facts)
 }
 
-/// Whether the node rejects appends to this log, for example because its disk is full.
-fn refuses(node: &Status, log: u32) -> bool {
-    let replica = replicas_of(node).into_iter().find(|replica| replica.log == log);
-    replica.is_some_and(|replica| replica.status.refuses_because.is_some())
+/// The known cause for which this log of the node is not ready, such as a full disk.
+fn stop_kind(node: &Status, log: u32) -> Option<Kind> {
+    let replica = replicas_of(node).into_iter().find(|replica| replica.log == log)?;
+    Some(Stop::of(replica.status)?.kind)
 }
 
 /// The kind of the cause to which a report belongs. `reports` are those of its log.
@@ -424,8 +430,8 @@ fn root_kind(report: &Report<'_>, reports: &[&Report<'_>]) -> Kind {
             .find(is_reported)
             .unwrap_or(problem.kind);
     }
-    if refuses(node, problem.log) {
-        return Kind::Refuses;
+    if let Some(kind) = stop_kind(node, problem.log) {
+        return kind;
     }
     // Another kind with the same text, such as `certificate`, has the better advice.
     let mut others = reports.iter().map(|other| &other.problem);
@@ -443,7 +449,8 @@ fn is_explained(
     let of_kind = |kind: Kind| reports.iter().filter(move |other| other.problem.kind == kind);
     if matches!(problem.kind, Kind::Follower | Kind::Fragile) {
         // A node knows better than its leader why it cannot serve.
-        let unready = of_kind(Kind::NotReady).map(|other| other.node.node_id);
+        let unready = reports.iter().filter(|other| other.problem.kind.is_unready());
+        let unready = unready.map(|other| other.node.node_id);
         return missing.iter().copied().chain(unready).any(|node_id| {
             [' ', ','].iter().any(|end| problem.text.contains(&format!("node {node_id}{end}")))
         });

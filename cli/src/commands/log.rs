@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use cairnlog_datadir::wall_clock::now_ms;
-use cairnlog_health::{ClusterHealth, Kind, Problem};
+use cairnlog_health::{ClusterHealth, Problem};
 use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs, Status};
 use serde_json::{Value, json};
 
@@ -214,7 +214,7 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
         problem
     };
     let problems = problems_of(health, log);
-    let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
+    let not_ready = problems.iter().find(|entry| entry.problem.kind.is_unready());
     json!({
         "log": log,
         "leader": status.leader,
@@ -268,7 +268,7 @@ fn format_retention(status: &Status) -> String {
 
 /// Summarizes the worst problem of a log. `cairnlog status` lists all problems.
 fn summarize_state(problems: &[NodeProblem]) -> String {
-    let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
+    let not_ready = problems.iter().find(|entry| entry.problem.kind.is_unready());
     let Some(worst) = not_ready.or(problems.first()) else { return "ready".to_owned() };
     let state = format!("on node {}: {}", worst.node_id, worst.problem.text);
     match problems.len() {

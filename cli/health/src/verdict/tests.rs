@@ -214,3 +214,24 @@ fn a_backup_is_old_five_minutes_after_its_interval() {
     assert_eq!(aged(1, 900_001), "at_risk; backup_old {1}");
     assert_eq!(aged(2, 900_001), "none");
 }
+
+#[test]
+fn a_stopped_node_has_the_advice_for_its_cause() {
+    let stopped = |field: &str| {
+        let mut changes = json!({"role": "learner", "leader": null, "ready": false,
+            "not_ready_because": "the reason", field: "the reason"});
+        if field == "foreign_because" {
+            changes["log_id"] = json!("7f");
+        } else {
+            changes["refuses_because"] = json!("the reason");
+        }
+        let follower = json!({"followers": [{"node_id": 3, "in_service": false}]});
+        outline(&[node(1, &follower), healthy(2), node(3, &changes)], &[])
+    };
+    assert_eq!(stopped("replaced_because"), "at_risk; replaced {3}");
+    assert_eq!(stopped("split_brain_because"), "at_risk; split_brain {3}");
+    assert_eq!(stopped("foreign_because"), "at_risk; foreign {3}");
+
+    let stale = node(2, &json!({"missing_from_peer": [3]}));
+    assert_eq!(outline(&[healthy(1), stale, healthy(3)], &[]), "attention; stale_peer {2}");
+}

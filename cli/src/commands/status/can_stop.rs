@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairnlog_client::Survival;
-use cairnlog_health::{ClusterHealth, Kind, format_estimate};
+use cairnlog_health::{ClusterHealth, format_estimate};
 use cairnlog_replication::Status;
 use cairnlog_server::frontend::IN_SYNC_MS;
 
@@ -242,7 +242,7 @@ impl<'a> Question<'a> {
             };
             let mut problems = self.health.problems(status).into_iter();
             let not_ready =
-                problems.find(|problem| problem.log == log && problem.kind == Kind::NotReady);
+                problems.find(|problem| problem.log == log && problem.kind.is_unready());
             if let Some(problem) = not_ready {
                 sentences.push(format!("node {voter} is not ready: {}", problem.text));
             }

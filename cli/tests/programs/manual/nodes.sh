@@ -24,7 +24,8 @@ run add-a-node
 ssh root@10.0.0.4 'grep -x "kafka_partitions = 3" /etc/cairnlog/serve.toml'
 eventually has_status 4 .members '[1,2,3,4]'
 run remove-a-node
-for node in 1 2 4; do eventually has_status $node '[.members, .problems]' '[[1,2,4],[]]'; done
+for node in 1 2; do eventually has_status $node '[.members, .problems[].kind]' '[[1,2,4],"stale_peer"]'; done
+eventually has_status 4 '[.members, .problems]' '[[1,2,4],[]]'
 eventually responds 4 shop.token orders%2Feu 200
 
 # Node 4 can lead, although the others do not have it in `peer`.

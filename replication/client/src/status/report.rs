@@ -294,6 +294,18 @@ pub struct Status {
     /// Why the log last refused records, for example because the disk is full. `None` if it has
     /// accepted records since.
     pub refuses_because: Option<String>,
+    /// Set if the log is stopped because a new cluster has replaced that of this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_because: Option<String>,
+    /// Set if the log is stopped because two clusters continue it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub split_brain_because: Option<String>,
+    /// Set if the log has no leader, and other nodes run with the data of another cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_because: Option<String>,
+    /// The members that this node's setting `peer` lacks. Only the status of log 1 has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_from_peer: Vec<u64>,
     /// Why this node has refused clients within the last minute. Only the status of log 1 has it.
     pub clients_refused_because: Option<String>,
     /// Whether the cluster is still being created.

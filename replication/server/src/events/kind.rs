@@ -156,8 +156,8 @@ kinds! {
     PeerMisbehaved: Error, "peer_misbehaved", "the peer violated the protocol";
     /// A peer has another log, or another lineage of this one. They exchange no records. `node`.
     PeerIsStrange: Error, "peer_is_strange",
-        "cannot replicate with the peer: it has a different log, or its history has diverged. To \
-         replace the outdated node's log, restart that node with `serve --adopt`";
+        "cannot replicate with the peer: it has the data of another cluster, or its history has \
+         diverged. `cairnlog status` shows the next step";
     /// A node was refused: its release is older than 0.1.5. `node`.
     PeerTooOld: Error, "peer_too_old",
         "the peer is older than 0.1.5, and was refused: upgrade all nodes to 0.1.5 first, or stop \

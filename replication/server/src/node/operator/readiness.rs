@@ -287,7 +287,9 @@ impl<'a> Readiness<'a> {
     /// The text for a node that knows no leader.
     pub(in crate::node) fn explain_no_leader(&self) -> String {
         let status = self.status;
-        let reason = if status.members.is_empty() {
+        let reason = if let Some(reason) = self.explain_foreign_nodes() {
+            reason
+        } else if status.members.is_empty() {
             self.explain_no_members()
         } else {
             status
@@ -302,15 +304,30 @@ impl<'a> Readiness<'a> {
         format!("there is no leader: {reason}{which_log}")
     }
 
+    /// The text for a node without a leader whose missing nodes run with another log. `None` if a
+    /// majority of the members is connected, because an election then needs no others.
+    pub(super) fn explain_foreign_nodes(&self) -> Option<String> {
+        let status = self.status;
+        let config = &self.context.config;
+        let mut foreign = self.context.peers.foreign();
+        foreign.retain(|node| status.members.contains(node) || config.peers.contains_key(node));
+        let has_leader = status.role == Role::Leader || self.context.has_recent_heartbeat(status);
+        let has_majority = status.absent(config.node).len() * 2 < status.members.len();
+        if foreign.is_empty() || has_leader || has_majority {
+            return None;
+        }
+        Some(format!(
+            "this node's data belongs to a different cluster than that of {}. Check `dir` and the \
+             mounted volume. To let a node join the others, move its data directory elsewhere, and \
+             restart it",
+            list_of(&foreign)
+        ))
+    }
+
     /// The text for a node whose cluster has no members yet.
     fn explain_no_members(&self) -> String {
-        let foreign = self.context.peers.foreign();
-        if !foreign.is_empty() {
-            return format!(
-                "this node's data belongs to a different cluster than that of {}. To join that \
-                 cluster, move this node's data directory elsewhere, and restart the node",
-                list_of(&foreign)
-            );
+        if let Some(reason) = self.explain_foreign_nodes() {
+            return reason;
         }
         let unreachable_nodes = self.context.unreachable_nodes();
         if !unreachable_nodes.is_empty() {

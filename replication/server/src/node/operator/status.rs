@@ -13,6 +13,7 @@ use cairnlog_datadir::dates_ahead::{DatesAhead, NotedDates};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Stats;
 use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_protocol::lineages::Conflict;
 use cairnlog_protocol::node_id::NodeId;
 
 use super::at_risk::AtRisk;
@@ -97,6 +98,17 @@ impl NodeContext {
         self.peers.is_connected(peer)
     }
 
+    /// The members of log 1 that the setting `peer` lacks. `recover` could not ask them whether
+    /// they still run. A standby need not know all members.
+    fn missing_from_peer(&self, protocol: &NodeStatus) -> Vec<u64> {
+        let config = &self.config;
+        if self.log_number() > 1 || !protocol.members.contains(&config.node) {
+            return Vec::new();
+        }
+        let others = protocol.members.iter().filter(|node| **node != config.node);
+        others.filter(|node| !config.peers.contains_key(node)).map(|node| node.get()).collect()
+    }
+
     /// `None` on a witness, which stores no records.
     fn record_bytes_max(&self) -> Option<usize> {
         (!self.config.is_witness()).then_some(self.config.engine.record_bytes_max)
@@ -117,6 +129,10 @@ impl Log {
             .backlogs
             .falls_behind_because()
             .or_else(|| self.backup.falls_behind_because().map(str::to_owned));
+        status.replaced_because = explain_conflict(&protocol, Conflict::GivenUp);
+        status.split_brain_because = explain_conflict(&protocol, Conflict::Disputed);
+        status.foreign_because = Readiness::new(self, &protocol).explain_foreign_nodes();
+        status.missing_from_peer = self.context.missing_from_peer(&protocol);
         status.headroom_bytes = self.replica().headroom_bytes();
         if let Some(at_risk) = AtRisk::of(&status, protocol.second_copy) {
             status.at_risk_records = Some(at_risk.records);
@@ -219,6 +235,11 @@ impl Log {
         });
         statuses.collect()
     }
+}
+
+/// The cause and the next step, if the node has this conflict.
+fn explain_conflict(protocol: &NodeStatus, conflict: Conflict) -> Option<String> {
+    (protocol.conflict == Some(conflict)).then(|| conflict.to_string())
 }
 
 fn why_it_refuses(protocol: &NodeStatus) -> Option<String> {
