@@ -16,6 +16,7 @@ mod envelopes;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod failover;
+mod founding;
 mod gaps;
 mod history;
 mod holes;
@@ -27,6 +28,7 @@ mod pair;
 mod producers;
 mod quorum;
 mod reading;
+mod replaced;
 mod replicated_kv;
 mod replicated_state;
 mod retention;

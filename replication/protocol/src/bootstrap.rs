@@ -68,6 +68,8 @@ impl Bootstrap {
     /// Handles a message from a peer. Returns what to do next; `None` to wait for more messages.
     pub fn handle_message(&mut self, from: NodeId, message: &Message) -> Option<Step> {
         match message {
+            // A node outside the list, such as a new standby, matters only if it has a log.
+            Message::Empty { .. } if !self.configured.contains(&from) => None,
             Message::Empty { configured } if *configured == self.configured => {
                 self.empty.insert(from);
                 if self.is_founder() { Some(Step::Found) } else { None }
@@ -85,7 +87,7 @@ impl Bootstrap {
     }
 
     /// Whether this node has the lowest number, and all others are connected and have no log.
-    fn is_founder(&self) -> bool {
+    pub fn is_founder(&self) -> bool {
         let mut others = self.configured.iter().filter(|node| **node != self.own);
         self.configured.first() == Some(&self.own) && others.all(|node| self.empty.contains(node))
     }
@@ -155,6 +157,7 @@ mod tests {
         assert_eq!(first.handle_message(node(3), &greeting), None, "node 2 has disconnected");
         let other = Message::Empty { configured: nodes(2) };
         assert_eq!(first.handle_message(node(2), &other), Some(Step::Disagrees(node(2))));
+        assert_eq!(first.handle_message(node(4), &other), None, "node 4 is not in the list");
         assert_eq!(first.handle_message(node(2), &greeting), Some(Step::Found));
         assert_eq!(second.handle_message(node(1), &greeting), None);
         assert_eq!(

@@ -22,6 +22,8 @@
 //!   stops no node. Test: `a_new_superblock_gives_up_no_lineage`.
 //! - LINEAGE-4. Merging reports only adds knowledge, and their order does not matter. Test:
 //!   `knowledge_merges_in_any_order`.
+//! - LINEAGE-5. While log 1 of a server has a conflict, its other logs are stopped too, because the
+//!   new cluster may lack them. Test: `a_conflict_of_log_1_stops_another_log`.
 //!
 //! At most [`LINEAGES_MAX`] lineages are tracked.
 
@@ -65,12 +67,12 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Conflict::GivenUp => {
-                "this node accepts no appends, because `promote --force`, `rollback` or \
-                 `restore` has created a new cluster that excludes this node. To join the \
-                 new cluster, restart this node with `serve --adopt`, which keeps its old records \
-                 in a renamed directory. To keep this node's history instead, stop this node, run \
-                 `promote --force --dir DIR` on its directory, start it, and restart all other \
-                 nodes with `serve --adopt`"
+                "this node accepts no appends, because `recover`, `promote --force`, `rollback` or \
+                 `restore` has created a new cluster that excludes this node. To join the new \
+                 cluster, restart this node with `serve --adopt`, which keeps its old records in a \
+                 renamed directory. To keep this node's history instead, stop this node and the \
+                 new cluster, run `recover --from-directory` here, start this node, and restart \
+                 all other nodes with `serve --adopt`"
             }
             Conflict::Disputed => {
                 "split brain: two separate clusters claim this log after `promote --force`, \
@@ -200,9 +202,18 @@ impl Lineages {
 }
 
 impl Node {
-    /// Why this node must not lead, vote or acknowledge: another lineage continues its log.
+    /// Why this node must not lead, vote or acknowledge: another lineage continues its log, or
+    /// log 1 of its server.
     pub fn lineage_conflict(&self) -> Option<Conflict> {
-        self.lineages.conflict(self.lineage_id)
+        self.lineages.conflict(self.lineage_id).or(self.first_log_conflict)
+    }
+
+    /// On a log other than log 1: handles the [`Node::lineage_conflict`] of log 1 in the same
+    /// server (LINEAGE-5). Only log 1 stores and spreads that conflict.
+    pub fn handle_first_log_conflict(&mut self, conflict: Option<Conflict>) {
+        let previous_conflict = self.lineage_conflict();
+        self.first_log_conflict = conflict;
+        self.apply_conflict(previous_conflict);
     }
 
     /// Merges what a peer, a client or this node's own file knows of the lineages. Stores changes,
@@ -215,7 +226,11 @@ impl Node {
                 self.send_lineages(peer);
             }
         }
+        self.apply_conflict(previous_conflict);
+    }
 
+    /// Stops or resumes this node, if its conflict has changed.
+    fn apply_conflict(&mut self, previous_conflict: Option<Conflict>) {
         let conflict = self.lineage_conflict();
         if conflict == previous_conflict {
             return;

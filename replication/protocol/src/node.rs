@@ -30,7 +30,7 @@ use super::idle::NewestHeartbeat;
 use super::inbound::Inbound;
 use super::leader::Leader;
 use super::lease::LeaderLease;
-use super::lineages::Lineages;
+use super::lineages::{Conflict, Lineages};
 use super::members::Members;
 use super::message::Message;
 use super::node_id::NodeId;
@@ -109,7 +109,6 @@ pub struct Node {
     pub(super) partial_checkpoint: Option<PartialCheckpoint>,
     /// The newest durable promise.
     promised: Promise,
-    /// The promise that is being written, if any.
     pending_promise: Option<PendingPromise>,
     /// The greatest epoch that any node has mentioned.
     pub(super) max_known_epoch: Epoch,
@@ -130,10 +129,10 @@ pub struct Node {
     pub(super) newest_heartbeat: NewestHeartbeat,
     /// The last result of [`Node::next_number`].
     last_number: u64,
-    /// The lineage of this log.
     pub(super) lineage_id: u128,
     /// What is known of all lineages of this log.
     pub lineages: Lineages,
+    pub(super) first_log_conflict: Option<Conflict>,
     actions: VecDeque<Action>,
 }
 
@@ -164,6 +163,7 @@ impl Node {
             last_number: 0,
             lineage_id: own_summary.lineage_id,
             lineages: Lineages::of(own_summary),
+            first_log_conflict: None,
             actions: VecDeque::new(),
         };
         node.assume_recent_leader(own_summary, now_ms);

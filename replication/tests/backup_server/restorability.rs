@@ -1,17 +1,16 @@
 //! What the status says that a backup can restore.
 
-use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_backup::recovery::{FolderStart, Folders};
 use cairnlog_backup::{Copier, DirectorySource, Kept, open_store, prune, verify};
 use cairnlog_client::{BackupStatus, Restorability};
 use cairnlog_datadir::wall_clock::now_ms;
-use cairnlog_engine::{Config, Lsn};
+use cairnlog_engine::Config;
 use cairnlog_replication::Server;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{alone, append, client_of, is_verified, url_of};
 use crate::common::clocked::clocked_tests;
@@ -184,13 +183,24 @@ async fn pruned_records_that_the_log_still_has_count_as_lost() {
     server.shutdown().await.unwrap();
 }
 
+/// Lists the folder of a recovery into this lineage, as version 0.1.5 does.
+fn add_folder(backup: &Path, lineage_id: u128) {
+    let start = json!({"lineage_id": format!("{lineage_id:032x}"), "end_lsn": 1});
+    let index = json!({"folders": [{"logs": {"1": start}, "undone_ms": null}]});
+    fs::create_dir_all(backup.join("recovered")).unwrap();
+    fs::write(backup.join("new"), index.to_string()).unwrap();
+    fs::rename(backup.join("new"), backup.join("recovered/index.json")).unwrap();
+}
+
 async fn a_lost_list_of_folders_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = alone(folder.path());
     // The lineage of a recovered cluster.
     config.engine.lineage_id = Some(7);
-    let mut folders = Folders::read(&url_of(folder.path()), Duration::ZERO).unwrap();
-    folders.add(BTreeMap::from([(1, FolderStart::new(7, Lsn::FIRST))]), None).unwrap();
+    let url = config.backup.take();
+    start_again(&config).await.shutdown().await.unwrap();
+    config.backup = url;
+    add_folder(&folder.path().join("backup"), 7);
     let server = start_again(&config).await;
     until_state(&server, Restorability::Restorable).await;
 

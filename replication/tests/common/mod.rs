@@ -107,6 +107,12 @@ pub(crate) async fn start_cluster(configs: &[ServerConfig]) -> Vec<Server> {
     servers
 }
 
+pub(crate) async fn stop_all(servers: Vec<Server>) {
+    for server in servers {
+        server.shutdown().await.unwrap();
+    }
+}
+
 pub(crate) async fn until(what: &str, mut ready: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !ready() {

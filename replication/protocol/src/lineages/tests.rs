@@ -117,3 +117,21 @@ fn knowledge_merges_in_any_order() {
         assert!(all.iter().all(|theirs| !known.merge(1, theirs)));
     }
 }
+
+/// LINEAGE-5.
+#[test]
+fn a_conflict_of_log_1_stops_another_log() {
+    let mut leader = new_leader_of_three();
+    leader.handle_first_log_conflict(Some(Conflict::Disputed));
+    let done = actions(&mut leader);
+    assert!(done.contains(&Action::StopLeading), "{done:?}");
+    leader.campaign(3000);
+    let mine = Summary::empty(LEADERS);
+    leader.handle_message(3000, node(2), Message::RequestVote(promise(9)), &mine);
+    assert_eq!(leader.role(), RoleKind::Learner);
+    assert_eq!(sent(&actions(&mut leader)).len(), 0);
+
+    leader.handle_first_log_conflict(None);
+    assert_eq!(leader.role(), RoleKind::Follower);
+    assert!(!leader.lineages.has_given_up());
+}

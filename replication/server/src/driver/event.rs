@@ -12,7 +12,7 @@ use cairnlog_engine::replica::LogPosition;
 use cairnlog_protocol::action::ReadRequest;
 use cairnlog_protocol::anti_entropy::repair::RepairStep;
 use cairnlog_protocol::grant::{ActivationResult, EpochGrant};
-use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::lineages::{Conflict, Lineages};
 use cairnlog_protocol::members::MembershipChange;
 use cairnlog_protocol::message::Message;
 use cairnlog_protocol::node_id::NodeId;
@@ -156,6 +156,8 @@ pub(crate) enum Event {
     OfferLeadership(NodeId),
     /// A client reports the lineages that it knows. The response lists those that this node knows.
     Lineages(Lineages, oneshot::Sender<Lineages>),
+    /// On another log: the conflict of lineages that stops log 1 of this server, if there is one.
+    FirstLogConflict(Option<Conflict>),
     /// The leader of an epoch has committed everything below this LSN. A client-facing component of
     /// this node learned the LSN from one of the leader's responses.
     LeaderCommitted { leader: NodeId, epoch: Epoch, commit_lsn: Lsn },

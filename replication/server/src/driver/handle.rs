@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_protocol::lineages::Conflict;
 use cairnlog_protocol::node_id::NodeId;
 use cairnlog_protocol::pacing::SUSPENSION_MS;
 use parking_lot::Mutex;
@@ -24,6 +25,7 @@ pub(crate) struct Handle {
     pub(super) append_checks: watch::Receiver<u64>,
     pub(super) ack_progress: watch::Receiver<AckProgress>,
     pub(super) leaders: watch::Receiver<Option<(Epoch, NodeId)>>,
+    pub(super) conflicts: watch::Receiver<Option<Conflict>>,
     pub(super) status: Arc<Mutex<NodeStatus>>,
     /// When [`Event::FollowersAwaited`] must be sent again.
     pub(super) next_awaited_ms: Arc<AtomicU64>,
@@ -74,6 +76,22 @@ impl Handle {
     /// The current leader and its epoch, as far as this node knows. Closed when the loop has ended.
     pub(crate) fn leaders(&self) -> watch::Receiver<Option<(Epoch, NodeId)>> {
         self.leaders.clone()
+    }
+
+    /// Stops this loop's log whenever a conflict of lineages stops log 1, whose loop is `first`
+    /// (LINEAGE-5). The present conflict is queued before this function returns.
+    pub(crate) fn follow_conflicts_of(&self, first: &Handle) {
+        let mut conflicts = first.conflicts.clone();
+        let events = self.events.clone();
+        self.send(Event::FirstLogConflict(*conflicts.borrow_and_update()));
+        // The task ends with the loop of log 1.
+        tokio::spawn(async move {
+            while conflicts.changed().await.is_ok() {
+                let conflict = *conflicts.borrow_and_update();
+                // The send fails only if the loop has ended.
+                let _ = events.send(Event::FirstLogConflict(conflict));
+            }
+        });
     }
 
     /// Whether this node acknowledges appends without a quorum. `None` unless it leads `epoch`.

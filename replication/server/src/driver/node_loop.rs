@@ -42,7 +42,7 @@ use cairnlog_protocol::bootstrap;
 use cairnlog_protocol::divergence::Summary;
 use cairnlog_protocol::drain::Intake;
 use cairnlog_protocol::failover::Failover;
-use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::lineages::{Conflict, Lineages};
 use cairnlog_protocol::manual_election::ManualElection;
 use cairnlog_protocol::message::Message;
 use cairnlog_protocol::node::Node;
@@ -102,6 +102,7 @@ pub(crate) struct NodeLoop {
     pub(crate) ack_progress: watch::Sender<AckProgress>,
     /// Publishes the current leader and its epoch.
     leaders: watch::Sender<Option<(Epoch, NodeId)>>,
+    conflicts: watch::Sender<Option<Conflict>>,
     pub(crate) status: Arc<Mutex<NodeStatus>>,
     status_source: StatusSource,
     /// When the status is published next; 0 for at once.
@@ -162,6 +163,7 @@ impl NodeLoop {
             next_log_check_ms: now_ms + LOG_CHECK_INTERVAL_MS,
             ack_progress: watch::Sender::new(AckProgress::default()),
             leaders: watch::Sender::new(None),
+            conflicts: watch::Sender::new(None),
             status: Arc::new(Mutex::new(status)),
             status_source,
             status_due_ms: 0,
@@ -188,6 +190,7 @@ impl NodeLoop {
             append_checks: self.append_checks.subscribe(),
             ack_progress: self.ack_progress.subscribe(),
             leaders: self.leaders.subscribe(),
+            conflicts: self.conflicts.subscribe(),
             status: Arc::clone(&self.status),
             next_awaited_ms: Arc::default(),
             clock,
@@ -336,6 +339,7 @@ impl NodeLoop {
                 self.failover.offer_leadership(self.now_ms, to, &self.node)
             }
             Event::Lineages(reported, response) => self.exchange_lineages(&reported, response),
+            Event::FirstLogConflict(conflict) => self.node.handle_first_log_conflict(conflict),
             Event::LeaderCommitted { leader, epoch, commit_lsn } => {
                 self.node.handle_committed(leader, epoch, commit_lsn);
             }

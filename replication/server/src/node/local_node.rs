@@ -82,7 +82,22 @@ impl LocalNode {
     pub(super) fn report_waiting_for(&self, text: &str) {
         let event = Event::new(EventKind::WaitsForOthers).text("reason", text.to_owned());
         self.context.event_sink.emit(event);
+        self.set_waiting_for(text);
+    }
+
+    /// Like [`LocalNode::report_waiting_for`], but without an event.
+    pub(super) fn set_waiting_for(&self, text: &str) {
         *self.waiting_reason.lock() = format!("waiting for {text}");
+    }
+
+    /// Reports why the node cannot create its log until an operator acts. Warns once per reason.
+    pub(super) fn report_obstacle(&self, reason: String) {
+        let previous = std::mem::replace(&mut *self.waiting_reason.lock(), reason.clone());
+        // Some reasons contain a time, and would otherwise be new on every attempt.
+        let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        if words(&previous) != words(&reason) {
+            self.context.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+        }
     }
 
     pub(super) fn waiting_reason(&self) -> String {

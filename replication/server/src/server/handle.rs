@@ -22,13 +22,13 @@ use super::memory::ClientMemory;
 use super::node_client::NodeClient;
 use super::predecessor::retry_while_in_use;
 use super::refusals::Refusals;
-use super::{Process, logs, renewal, session};
+use super::{Process, dropped_logs, logs, renewal, session};
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::node::ServerError;
 use crate::node::config::ServerConfig;
-use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
+use crate::node::opening::{FailureReporter, NodeTask, Opening, founding, open_or_create_if_alone};
 use crate::node::{Host, LocalNode};
 use crate::traffic::changes::ChangeLog;
 use crate::traffic::{ListenerKind, Traffic};
@@ -50,6 +50,7 @@ pub struct Server {
 impl Server {
     /// Starts a node. Needs a Tokio runtime with I/O and time. A node of a new cluster returns at
     /// once and waits for the others in the background; [`Status::is_forming`] is true meanwhile.
+    /// So does a single server without a log that cannot read its backup's store.
     /// If the address or the directory is in use, waits up to 4 s for it.
     ///
     /// # Errors
@@ -66,6 +67,7 @@ impl Server {
             let event = Event::new(EventKind::Starting).text("version", VERSION).node(config.node);
             event_sink.emit(event.text("directory", config.directory.display().to_string()));
 
+            founding::check_no_recovery(&config)?;
             // Bind before the log is opened, so that an unusable address leaves no directory
             // behind.
             let endpoint = retry_while_in_use(|| ready(bind(&config)), is_in_use).await?;
@@ -75,7 +77,8 @@ impl Server {
             let storage = if config.is_witness() {
                 None
             } else {
-                let open = || open_or_create_if_alone(&config, &event_sink, true);
+                let may_begin = founding::may_found_alone(&config).await?;
+                let open = || open_or_create_if_alone(&config, &event_sink, may_begin);
                 retry_while_in_use(open, is_in_use).await?
             };
             endpoint.store_secret().await;
@@ -145,6 +148,7 @@ impl Server {
         Opening { node, failing, task: Arc::clone(&task), may_begin: true }.begin(storage)?;
 
         tokio::spawn(logs::manage_logs(Arc::downgrade(&process), process.logs.known.clone()));
+        dropped_logs::spawn(&process);
         tokio::spawn(session::accept(Arc::clone(&process)));
         renewal::spawn(&process);
         Ok(Server { process, local_addr, failed: Arc::new(failed.into()), task })

@@ -21,7 +21,6 @@
 //! Bounds: [`LOGS_MAX`](super::changing_logs::LOGS_MAX) logs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -35,6 +34,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Process;
+use super::closed_size::local_copy_bytes;
 use super::node_client::NodeClient;
 use super::spreading::{Goal, Spreading};
 use crate::events::queue::EventSink;
@@ -119,6 +119,11 @@ impl Logs {
     /// The lowest-numbered log that has not caught up since this node started.
     pub(super) fn first_late_log(&self) -> Option<u32> {
         self.late.lock().first().copied()
+    }
+
+    /// Lets the node become ready without this log.
+    pub(super) fn stop_waiting_for(&self, log: u32) {
+        self.late.lock().remove(&log);
     }
 
     /// Drops the nodes, so that their logs can close.
@@ -207,7 +212,7 @@ impl Process {
 }
 
 /// Upgrades the reference. `None` if the process is gone or shutting down.
-fn upgrade_if_running(process: &Weak<Process>) -> Option<Arc<Process>> {
+pub(super) fn upgrade_if_running(process: &Weak<Process>) -> Option<Arc<Process>> {
     process.upgrade().filter(|process| !process.node.context.is_shutting_down())
 }
 
@@ -289,7 +294,7 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
         let Some(error) = failure else { return };
         let Some(process) = upgrade_if_running(&weak_process) else { return };
 
-        process.logs.late.lock().remove(&number);
+        process.logs.stop_waiting_for(number);
         // A log that was open keeps its directory locked, so it cannot be opened again.
         let was_open = slot.node.log().is_some();
         if was_started {
@@ -306,23 +311,6 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
         drop(process);
         sleep(REOPEN_DELAY).await;
     }
-}
-
-/// The size of this node's replica of a closed log. If the disk hangs, returns `UNKNOWN_BYTES`, so
-/// that the log is not mistaken for lost.
-async fn local_copy_bytes(directory: PathBuf) -> u64 {
-    let measuring = tokio::task::spawn_blocking(move || segment_bytes(&directory));
-    match timeout(CHECK_INTERVAL, measuring).await {
-        Ok(bytes) => bytes.unwrap_or_default(),
-        Err(_) => UNKNOWN_BYTES,
-    }
-}
-
-/// The total size of the segment files in a directory. Entries that cannot be read are skipped.
-fn segment_bytes(directory: &Path) -> u64 {
-    let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "seg"));
-    segments.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
 /// Periodically applies the list of logs to an open log, and updates its readiness, until the log
@@ -342,7 +330,7 @@ async fn maintain(
         let number = node.context.log_number();
         let is_late = process.logs.late.lock().contains(&number);
         if is_late && !delays_readiness(node, started).await {
-            process.logs.late.lock().remove(&number);
+            process.logs.stop_waiting_for(number);
         }
 
         if let Some(log) = node.log() {

@@ -77,6 +77,7 @@ impl NodeLoop {
         // Publish the leader after the progress: a task that wakes at a new leader reads from the
         // progress which epoch this node leads.
         publish_if_changed(&self.leaders, self.node.epoch_and_leader());
+        publish_if_changed(&self.conflicts, self.node.lineage_conflict());
 
         if is_due {
             self.publish_status(now_ms);

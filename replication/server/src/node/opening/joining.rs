@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::pin::pin;
 use std::time::Duration;
 
 use cairnlog_datadir::lineage::{Adoption, Choice, random, set_aside};
@@ -20,8 +21,8 @@ use cairnlog_protocol::node_id::NodeId;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Opening;
 use super::storage::{NewLog, create, free_bytes, new_lineage_id};
+use super::{Opening, founding};
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind};
 use crate::node::peers::LogIdentity;
@@ -39,14 +40,25 @@ impl Opening {
     /// Creates an empty log: either a new log on which all nodes agree, or a replica of the log
     /// that the other nodes already have.
     pub(super) async fn bootstrap(&self) -> Result<Storage, ServerError> {
-        self.node.report_waiting_for("the other nodes, to form or join the cluster");
+        let context = &self.node.context;
+        if context.config.has_other_replicas() {
+            self.node.report_waiting_for("the other nodes, to form or join the cluster");
+        }
         let mut events = self.receive_peer_events(None);
-        let new_log = self.agree_on_log(&mut events).await?;
+        let mut ending = context.ending.subscribe();
+        let new_log = tokio::select! {
+            new_log = self.agree_on_log(&mut events) => Some(new_log?),
+            _ = ending.wait_for(|ending| *ending) => None,
+        };
+        // A node that shuts down must not create the log.
+        let Some(new_log) = new_log else { return pending().await };
         // If this node may not create a new log, it is about to copy an existing log in full.
         if !self.may_begin {
             self.wait_for_free_space().await;
         }
-        create(&self.node.context, new_log).await
+        // A recovery may have begun while this node waited.
+        founding::check_no_recovery(&context.config)?;
+        create(context, new_log).await
     }
 
     /// Lets this task receive the messages of the peers, until the event loop starts.
@@ -63,10 +75,19 @@ impl Opening {
         events: &mut UnboundedReceiver<PeerEvent>,
     ) -> Result<NewLog, ServerError> {
         let context = &self.node.context;
-        let configured: BTreeSet<NodeId> = context.config.replicas().collect();
+        let mut configured: BTreeSet<NodeId> = context.config.replicas().collect();
+        configured.insert(context.config.node);
         let mut bootstrap = Bootstrap::new(context.config.node, configured);
+        let mut is_safe = pin!(founding::wait_until_safe(&self.node, Instant::now()));
         loop {
-            let step = match next_event(events).await {
+            let event = tokio::select! {
+                biased;
+                event = next_event(events) => event,
+                () = &mut is_safe, if self.may_begin && bootstrap.is_founder() => {
+                    return self.found();
+                }
+            };
+            let step = match event {
                 PeerEvent::Connected(connection) => {
                     connection.send(bootstrap.greeting());
                     continue;
@@ -78,20 +99,15 @@ impl Opening {
                 PeerEvent::Message { peer, message } => bootstrap.handle_message(peer, &message),
             };
             match step {
-                // `Step::Found` asks this node to found (create) the new log.
                 Some(Step::Found) if !self.may_begin => {
                     self.node.report_waiting_for("a node that has a replica of this log");
                 }
-                Some(Step::Found) => {
-                    let log_id = match context.config.engine.log_id {
-                        Some(configured_id) => configured_id,
-                        None => random()?,
-                    };
-                    let lineage_id = new_lineage_id(&context.config)?;
-                    context.peers.broadcast(&Message::Found { log_id, lineage_id });
-                    return Ok(NewLog { log_id, lineage_id });
-                }
                 Some(Step::Join { log_id, lineage_id }) => {
+                    if context.log_number() == 1 {
+                        // The founder still takes this node for empty, and may not reach the node
+                        // that has the log.
+                        context.peers.broadcast(&Message::Found { log_id, lineage_id });
+                    }
                     return Ok(NewLog { log_id, lineage_id });
                 }
                 Some(Step::Disagrees(peer)) => {
@@ -101,9 +117,21 @@ impl Opening {
                     );
                     self.node.report_waiting_for(&reason);
                 }
-                None => {}
+                Some(Step::Found) | None => {}
             }
         }
+    }
+
+    /// Chooses the ids of a new log, and sends them to the other nodes.
+    fn found(&self) -> Result<NewLog, ServerError> {
+        let context = &self.node.context;
+        let log_id = match context.config.engine.log_id {
+            Some(configured_id) => configured_id,
+            None => random()?,
+        };
+        let lineage_id = new_lineage_id(&context.config)?;
+        context.peers.broadcast(&Message::Found { log_id, lineage_id });
+        Ok(NewLog { log_id, lineage_id })
     }
 
     /// Waits until the disk has space for a replica of the log. If the disk of this log is not

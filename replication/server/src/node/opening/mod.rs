@@ -4,11 +4,13 @@
 //! | --- | --- |
 //! | `storage` | opens the log in a directory, or creates it there |
 //! | `joining` | agrees with the other nodes on the log that this node must have |
+//! | `founding` | decides when a new log 1 may be created |
 //! | `starting` | starts the event loop and the tasks of an open log |
 //!
 //! Crash: a crash while the log is being created leaves an empty directory, or an empty log of a
 //! cluster that is not formed yet. The next start continues from either state.
 
+pub(crate) mod founding;
 mod joining;
 mod starting;
 mod storage;

@@ -63,6 +63,12 @@ impl Opening {
         let (handle, task) = event_loop::start(setup, context.catch_up_throttle())?;
         *self.task.lock() = Some(task);
         self.monitor_event_loop(&handle);
+        // This comes before any peer or client can reach the loop.
+        if let Some(first_node) = context.sibling(1)
+            && let Some(first_log) = first_node.log()
+        {
+            handle.follow_conflicts_of(&first_log.handle);
+        }
         let handler = PeerHandler::Replica { handle: handle.clone(), quorum_store };
         let own_log = LogIdentity { log_id: identity.log_id, directory: identity.incarnation };
         context.peers.set_handler(handler, Some(own_log));

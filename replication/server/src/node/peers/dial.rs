@@ -7,11 +7,15 @@
 //! addresses of the others, but they do not need its address. Test: `members_are_added_and_removed`
 //! in tests/quorum.rs.
 //!
+//! If those others have all lost their disks, they found a new log unless this node reaches them
+//! first. So it dials *eagerly* while they may be about to start without knowing it.
+//!
 //! The dialing node replaces a connection before its maximum age, and when either node has a new
 //! certificate. Otherwise the gap could look like the loss of a leader. Tests:
 //! `s3_a_connection_is_replaced_before_it_ends` in tests/callers.rs, and
 //! `nodes_replace_their_connections_after_a_renewal` in cli/tests/certificates/ending.rs.
 
+use std::future::pending;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +23,12 @@ use std::time::Duration;
 use cairnlog_client::transport::{PeerConnection, TransportError};
 use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::certificates::Renewals;
 use crate::events::{Event, EventKind};
 use crate::node::NodeContext;
+use crate::node::config::ServerConfig;
 
 /// The first pause between two attempts to connect. It doubles with each attempt.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -35,6 +40,11 @@ const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 /// An event reports a peer after this many failed attempts in a row. Nodes start one after the
 /// other, so the first failures are normal.
 const FAILURES_BEFORE_REPORT: u32 = 3;
+
+/// An eager attempt to connect begins this often, and has this time for its handshake.
+pub(in crate::node) fn eager_period(config: &ServerConfig) -> Duration {
+    Duration::from_millis(200).max(4 * config.round_trip)
+}
 
 /// The maximum age of one connection: `longest` minus a random jitter of up to 25%, so that
 /// connections do not all expire at once.
@@ -85,15 +95,17 @@ impl DialBackoff {
 
 /// Keeps a connection to a peer, until the node shuts down.
 async fn keep_connected(context: Arc<NodeContext>, peer: NodeId) {
-    let mut ending = context.ending.subscribe();
     let mut failures = DialFailures::default();
     let mut backoff = DialBackoff::for_peer(&context, peer);
-    // The timeout serves as a sleep that a shutdown interrupts.
-    while timeout(backoff.advance(), ending.wait_for(|ending| *ending)).await.is_err() {
-        if context.peers.is_connected(peer) {
-            continue;
-        }
-        match dial(&context, peer).await {
+    // In the first round, a running peer has not had the time to dial this node.
+    let mut is_first = true;
+    while !context.is_shutting_down() {
+        let is_eager = !std::mem::take(&mut is_first) && may_found_another_log(&context, peer);
+        let attempt = tokio::select! {
+            attempt = dial_after(&context, peer, backoff.advance()) => attempt,
+            dialed = dial_eagerly(&context, peer), if is_eager => Some(Ok(dialed)),
+        };
+        match attempt {
             Some(Ok(dialed)) => {
                 failures = DialFailures::default();
                 if serve_and_replace(&context, dialed).await {
@@ -101,10 +113,57 @@ async fn keep_connected(context: Arc<NodeContext>, peer: NodeId) {
                 }
             }
             Some(Err(error)) => failures.count_and_report(&context, peer, &error),
-            // The node is shutting down, which ends the loop.
             None => {}
         }
     }
+}
+
+/// Connects to a peer after a pause. `None` if the peer is connected by then, or if the node shuts
+/// down.
+async fn dial_after(
+    context: &NodeContext,
+    peer: NodeId,
+    pause: Duration,
+) -> Option<Result<Dialed, TransportError>> {
+    let mut ending = context.ending.subscribe();
+    // The timeout serves as a sleep that a shutdown interrupts.
+    let is_ending = timeout(pause, ending.wait_for(|ending| *ending)).await.is_ok();
+    if is_ending || context.peers.is_connected(peer) {
+        return None;
+    }
+    dial(context, peer).await
+}
+
+/// Whether `peer` could start with an empty directory, and found a new log 1 without this node.
+/// That needs a second absent node, and a `peer` setting that lacks this node.
+fn may_found_another_log(context: &NodeContext, peer: NodeId) -> bool {
+    let config = &context.config;
+    let peers = &context.peers;
+    let absent: Vec<NodeId> =
+        config.other_replicas().filter(|node| !peers.is_connected(*node)).collect();
+    let is_known_there =
+        peers.replicas_configured_on(peer).is_some_and(|nodes| nodes.contains(&config.node));
+    let has_first_log = context.log_number() == 1 && peers.state.lock().log_id.is_some();
+    has_first_log && absent.len() > 1 && absent.contains(&peer) && !is_known_there
+}
+
+/// Begins a short attempt in each [`eager_period`], because one long attempt repeats its first
+/// packet more and more rarely. Leaves a peer that refuses the handshake to the usual attempts.
+async fn dial_eagerly(context: &NodeContext, peer: NodeId) -> Dialed {
+    let period = eager_period(&context.config);
+    // This pause limits the rate if the peer closes each connection at once.
+    sleep(RETRY_MIN).await;
+    while may_found_another_log(context, peer) {
+        let next_attempt = Instant::now() + period;
+        match timeout(period, dial(context, peer)).await {
+            Ok(Some(Ok(dialed))) => return dialed,
+            // The name of a container exists only while it runs.
+            Err(_) | Ok(Some(Err(TransportError::UnknownName(_)))) => {}
+            Ok(Some(Err(_)) | None) => break,
+        }
+        sleep_until(next_attempt).await;
+    }
+    pending().await
 }
 
 /// The consecutive failed attempts to connect to a peer.

@@ -228,10 +228,12 @@ impl Peers {
         PeerHandler::None
     }
 
-    /// Whether a node that is not configured here may connect. Only a running replica of a cluster
-    /// accepts such nodes.
+    /// Whether a node that is not configured here may connect. Only a replica of a cluster accepts
+    /// such nodes, also before it has a log: that node may have the only one.
     fn accepts_unconfigured(&self, peer: NodeId, state: &PeersState) -> bool {
-        if !matches!(state.handler, PeerHandler::Replica { .. }) || self.configured.is_empty() {
+        let is_replica =
+            matches!(state.handler, PeerHandler::Replica { .. } | PeerHandler::Joining(_));
+        if !is_replica || self.configured.is_empty() {
             return false;
         }
         let mut nodes = self.configured.clone();
