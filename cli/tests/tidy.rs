@@ -35,9 +35,8 @@ const STREAMS: &str =
 const FRONTEND: &str = "memory incoming network tls scope tokens permissions access monitor route
     known_ends log_limits log_handle node_streams history
     notes leader_notes issued append transactions receipt ordered describe
-    consumers tree basins read counting read_index consumed prefix descriptions many claims chunks
-    live session
-    clients state";
+    ranking consumers tree basins read counting read_index consumed prefix descriptions many
+    claims chunks live session clients state";
 
 /// A folder whose modules are in an order.
 struct OrderedFolder {
@@ -79,7 +78,7 @@ const HTTP: &[&[&str]] = &[
 /// accepts and returns, and the types of its fields. None of it gives access to a node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
     Command Envelope ErrorKind Event EventKind Header Level Lsn NewRecord OptionsChange Role
-    ConsumerInfo Epoch KeyOptions Outcome ProducerBatch Status
+    ConsumerInfo Epoch KeyOptions Outcome Status
     CertificateReport FollowerStatus JobStatus PeerLink SlowConsumer StandbyStatus TransactionStatus
     StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
 

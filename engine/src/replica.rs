@@ -52,9 +52,7 @@ pub use crate::checkpoint::CheckpointSchedule;
 pub use crate::format::superblock::{LeaderId, Missing};
 pub use crate::jobs::{Job, Jobs};
 pub use crate::log::CompactionHolds;
-pub use crate::replica::segment_repair::{
-    RepairedSegment, SegmentRepair, SegmentRepairError, Wanted,
-};
+pub use crate::replica::segment_repair::{SegmentRepair, SegmentRepairError, Wanted};
 pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
 pub use crate::stats::{Backlogs, JobBacklog};
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};

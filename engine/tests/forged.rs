@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::offline::{
-    ForkError, ForkReader, Inspected, Salvage, Salvaged, inspect_on, verify_on,
+    ForkError, ForkReader, Inspected, Salvaged, inspect_on, salvage_on, verify_on,
 };
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Log, LogReader, Lsn};
@@ -201,8 +201,8 @@ fn a_malformed_batch_is_one_error() {
     let mut bytes = disk.read_file(name);
     forge_lengths(&mut bytes[last..]);
     disk.write_file(name, &bytes);
-    let mut salvage = Salvage::open_on(&disk, Lsn::FIRST).unwrap();
-    assert!(matches!(salvage.next_found(), Ok(Some(Salvaged::Record(_)))));
-    assert!(matches!(salvage.next_found(), Err(ReadError::Corrupt(_))));
-    assert!(salvage.next_found().unwrap().is_none());
+    let mut salvage = salvage_on(&disk, Lsn::FIRST).unwrap();
+    assert!(matches!(salvage.next(), Some(Ok(Salvaged::Record(_)))));
+    assert!(matches!(salvage.next(), Some(Err(ReadError::Corrupt(_)))));
+    assert!(salvage.next().is_none());
 }

@@ -10,15 +10,13 @@
 //!
 //! - **Every node serves every operation.** A node uses its own replica of the log if it can: for
 //!   appends and claims if it leads, and for reads if it has the records. Otherwise it forwards the
-//!   operation to another node. An operation is retried for 10 s while the leader changes. Only
-//!   [`rank_consumers`] is never forwarded.
+//!   operation to another node. An operation is retried for 10 s while the leader changes.
 //! - **An append is atomic and is stored once,** even if the leader changes in the meantime. If it
 //!   fails, [`ClientError::outcome`](crate::ClientError::outcome) reports whether it may have been
 //!   stored.
-//! - **Reads are linearizable.** The description (metadata) of a stream, a list of streams, or a
-//!   read of all streams with a prefix includes every record that was acknowledged at `quorum`
-//!   before it began, on any node. Without a leader it fails. The exception is
-//!   [`NodeStreams::look_in_copy`].
+//! - **Reads are linearizable.** The description (metadata) of a stream, or a list of streams,
+//!   includes every record that was acknowledged at `quorum` before the call, on any node. Without
+//!   a leader it fails. The exception is [`NodeStreams::look_in_copy`].
 //! - **A description identifies one stream.** An operation that is given a
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
 //!   committed deletion or trim makes it fail.
@@ -33,11 +31,9 @@
 //! | task | methods of [`NodeStreams`] | types |
 //! | --- | --- | --- |
 //! | append, create, delete | [`append_with_receipt`], [`append`] | [`Receipt`] |
-//! | describe streams | [`look`], [`look_again`], [`list`] | [`StreamUse`] |
+//! | describe streams | [`look`], [`look_again`], [`look_many`], [`list`] | [`StreamUse`] |
 //! | read a stream | [`read_records`] | [`ReadCursor`], [`RecordView`] |
-//! | use many streams at once | [`look_many`], [`read_many`] | [`MergedVisitor`] |
 //! | wait for records | [`wait_for_records`], [`watch`] | [`StreamWatch`] |
-//! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
 //! | share records among workers | [`claim_with_records`], [`keep_claim`] | [`ClaimedRecords`] |
 //!
 //! For health checks and metrics, [`Server::monitor`](crate::Server::monitor) returns a
@@ -48,7 +44,7 @@
 //!
 //! | task | types |
 //! | --- | --- |
-//! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`], [`TrustedNetwork`] |
+//! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`TrustedNetwork`] |
 //! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
 //! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
 //! | serve a long poll | [`ChunkReader::long_poll`], [`PollOutcome`] |
@@ -98,9 +94,6 @@
 //! [`look`]: NodeStreams::look
 //! [`look_again`]: NodeStreams::look_again
 //! [`look_many`]: NodeStreams::look_many
-//! [`read_many`]: NodeStreams::read_many
-//! [`open_prefix`]: NodeStreams::open_prefix
-//! [`rank_consumers`]: NodeStreams::rank_consumers
 //! [`read_records`]: NodeStreams::read_records
 //! [`wait_for_records`]: NodeStreams::wait_for_records
 //! [`watch`]: NodeStreams::watch
@@ -108,9 +101,8 @@
 pub use cairnlog_server::frontend::{
     AccessError, AccessPolicy, Caller, Chunk, ChunkError, ChunkReader, ChunkRequest,
     ClaimedRecords, Cutoff, Encoder, InvalidNetwork, InvalidTokens, LastRecord, MemoryBudget,
-    MemoryExhausted, MergeStep, MergedVisitor, NodeMonitor, NodeStreams, OpenClaim, OwnedRecord,
-    PartReceipt, Permission, PermissionDenied, Permissions, PollOutcome, PrefixBatch,
-    PrefixPosition, PrefixReader, PrefixRecord, ReadCursor, ReadLimits, ReadProgress, Receipt,
-    RecordView, ReplicatedState, Reservation, Resources, StreamUse, StreamWatch, Tail, Token,
-    TokenFileError, Tokens, TrustedNetwork, UnstableRecord,
+    MemoryExhausted, NodeMonitor, NodeStreams, OwnedRecord, PartReceipt, Permission,
+    PermissionDenied, Permissions, PollOutcome, ReadCursor, ReadLimits, ReadProgress, Receipt,
+    RecordView, ReplicatedState, Reservation, Resources, StreamUse, StreamWatch, Tail,
+    TokenFileError, TrustedNetwork,
 };

@@ -136,11 +136,11 @@ pub use cairnlog_client::make_development_certificates;
 pub use cairnlog_client::{
     Ack, AppendAnswers, AppendOptions, AppendSubmitter, Appended, AppendedToStreams, Appender,
     BranchInfo, Claim, ClaimOptions, Client, ClientConfig, ClientError, Command, CongestionControl,
-    ConsumerInfo, Envelope, EnvelopeError, Epoch, ErrorKind, Header, Headers, KeyOptions,
-    LogChange, LogLimits, Lsn, LsnRange, MembershipChange, NewLogs, NewRecord, NodeId,
-    OptionsChange, Outcome, ProducerBatch, ReadOptions, Reader, Record, Role, SlowConnect, Status,
-    StreamAppend, StreamError, StreamInfo, StreamOptions, StreamPlace, StreamReadOptions,
-    StreamReader, StreamRecord, StreamSettings, TimestampMode, TransportError, Visibility, Why,
+    ConsumerInfo, Envelope, Epoch, ErrorKind, Header, Headers, KeyOptions, LogChange, LogLimits,
+    Lsn, LsnRange, MembershipChange, NewLogs, NewRecord, NodeId, OptionsChange, Outcome,
+    ReadOptions, Reader, Record, Role, SlowConnect, Status, StreamAppend, StreamError, StreamInfo,
+    StreamOptions, StreamReadOptions, StreamReader, StreamRecord, StreamSettings, TimestampMode,
+    TransportError, Visibility, Why,
 };
 #[cfg(feature = "server")]
 pub use cairnlog_server::{Coordination, Event, EventKind, Server, ServerConfig, ServerError};

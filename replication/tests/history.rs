@@ -6,12 +6,12 @@ use cairnlog_client::wire::json::JsonBody;
 use cairnlog_client::wire::messages::{Request, Response};
 use cairnlog_client::wire::request::Outcome;
 use cairnlog_datadir::lineage::{go_on_alone, roll_back};
-use cairnlog_replication::frontend::{PrefixPosition, PrefixReader};
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, ErrorKind, Lsn, ReadOptions,
     Server, ServerConfig, StreamAppend, StreamError, StreamReadOptions, StreamReader,
     StreamSettings,
 };
+use cairnlog_server::frontend::{PrefixPosition, PrefixReader};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
@@ -63,7 +63,7 @@ impl Single {
     }
 
     async fn prefix_reader(&self, position: &PrefixPosition) -> Option<PrefixReader> {
-        self.server.streams().open_prefix("a", position.clone()).await.unwrap()
+        PrefixReader::open(&self.server.streams(), "a", position.clone()).await.unwrap()
     }
 }
 
@@ -141,7 +141,7 @@ async fn readers_stop_only_beyond_a_rollback() {
     assert!(matches!(error, ClientError::Final(_)) && error.kind() == changed(cut_lsn.get()));
 
     assert!(node.prefix_reader(&position).await.is_none());
-    let resumed = node.server.streams().resume_position(&position).await.unwrap().unwrap();
+    let resumed = position.resumed(&node.server.streams()).await.unwrap().unwrap();
     assert_eq!(bodies(&mut node.prefix_reader(&resumed).await.unwrap()).await, [b"x", b"y", b"z"]);
 
     assert!(!node.client.keep_claim(&claim, 30).await.unwrap());

@@ -3,11 +3,12 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::frontend::{MergeStep, MergedVisitor, ReadCursor, RecordView, StreamUse};
+use cairnlog_replication::frontend::{ReadCursor, RecordView, StreamUse};
 use cairnlog_replication::{
     AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Command, KeyOptions, NewRecord,
     OptionsChange, Server, ServerConfig, StreamAppend, StreamReadOptions, StreamSettings,
 };
+use cairnlog_server::frontend::{MergeStep, MergedVisitor, read_many};
 use tempfile::TempDir;
 
 use crate::common::clocked::clocked_tests;
@@ -203,7 +204,7 @@ async fn a_front_end_stops_at_an_end_in_a_hole() {
         // As if the description were older than the hole.
         info.sequences.end = 7;
         let (offsets, errors) =
-            streams.read_many(&[(&info, 0)], Offsets(Vec::new())).await.unwrap();
+            read_many(&streams, &[(&info, 0)], Offsets(Vec::new())).await.unwrap();
         assert_eq!((offsets.0, errors), (vec![1, 2], Vec::new()));
     }
     nodes.stop().await;

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use cairnlog_datadir::lineage::{go_on_alone, roll_back};
 use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_replication::frontend::{NodeStreams, PrefixPosition, ReadCursor, StreamUse};
+use cairnlog_replication::frontend::{NodeStreams, ReadCursor, StreamUse};
 use cairnlog_replication::{
     Ack, AppendOptions, ClaimOptions, Client, ClientConfig, ClientError, Coordination, LogChange,
     LogLimits, MembershipChange, NewLogs, Role, Server, ServerConfig, Status, StreamAppend,
     StreamError, StreamInfo, StreamReadOptions, StreamSettings, make_development_certificates,
 };
+use cairnlog_server::frontend::{PrefixPosition, PrefixReader};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{electing, node, some_leader, start_again, start_all, until, until_committed};
@@ -304,7 +305,7 @@ async fn workers_get_records_of_all_logs() {
         assert_eq!(tokio::join!(wait, append).0.stream, name);
     }
     let mut reader =
-        streams.open_prefix("jobs/", PrefixPosition::default()).await.unwrap().unwrap();
+        PrefixReader::open(&streams, "jobs/", PrefixPosition::default()).await.unwrap().unwrap();
     let mut names = Vec::new();
     while names.len() < 4 {
         let until = tokio::time::Instant::now() + Duration::from_secs(60);
@@ -313,7 +314,9 @@ async fn workers_get_records_of_all_logs() {
     }
     // No log hides the others.
     assert_eq!(names, ["jobs/old", "jobs/new", "jobs/old", "jobs/new"]);
-    assert!(streams.open_prefix("jobs/", reader.position().clone()).await.unwrap().is_some());
+    assert!(
+        PrefixReader::open(&streams, "jobs/", reader.position().clone()).await.unwrap().is_some()
+    );
     server.shutdown().await.unwrap();
 }
 

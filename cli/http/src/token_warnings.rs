@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use cairnlog_kafka::topic_stream;
-use cairnlog_server::frontend::{NameSet, Operation, Permissions, ROOT_BASIN, Scope, Token};
+use cairnlog_server::frontend::{
+    NameSet, Operation, Permissions, ROOT_BASIN, Scope, Token, forwarded_token,
+};
 
 /// The permissions for groups and transactional ids are stored as prefixes that begin with this.
 const RESERVED_PREFIX: &str = "__cairnlog/";
@@ -73,7 +75,7 @@ pub(crate) fn scope_warnings(id: &str, scope: &Scope, issuer: &Permissions) -> V
 
 /// The prefixes for which the issuer has any permission.
 fn issuer_prefixes(issuer: &Permissions) -> Vec<String> {
-    match issuer.to_forwarded() {
+    match forwarded_token(issuer) {
         Some(token) => [token.read, token.append, token.manage].concat(),
         None => vec![String::new()],
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairnlog_replication::{ClientError, StreamError, StreamInfo};
 use cairnlog_server::frontend::{
     AccessPolicy, ConsumerFilter, Frontend, MemoryBudget, NodeMonitor, NodeStreams, Permission,
-    Permissions, Requester, Reservation, Resources,
+    Permissions, Requester, Reservation, Resources, forwarded_token,
 };
 use parking_lot::Mutex;
 use ring::rand::{SystemRandom, generate};
@@ -348,7 +348,7 @@ impl Client {
             Ok(granted) => format!(
                 "the token has no permission for {what}, which `cairnlog token {flag}` grants \
                  (token {:?})",
-                granted.to_forwarded().unwrap_or_default().name
+                forwarded_token(granted).unwrap_or_default().name
             ),
             Err(reason) => reason.clone(),
         }

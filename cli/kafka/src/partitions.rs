@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use cairnlog_replication::{Event, EventKind, KeyOptions, OptionsChange, StreamAppend, StreamInfo};
-use cairnlog_server::frontend::{Permission, Permissions, StreamUse};
+use cairnlog_server::frontend::{Permission, StreamUse, forwarded_token};
 use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};
@@ -164,7 +164,7 @@ impl Partitions {
         let mut event = Event::new(EventKind::TopicDeleted)
             .text("topic", self.name.clone())
             .text("address", client.peer.to_string());
-        let token = client.permissions.as_ref().ok().and_then(Permissions::to_forwarded);
+        let token = client.permissions.as_ref().ok().and_then(forwarded_token);
         if let Some(name) = client.certificate.clone().or(token.map(|token| token.name)) {
             event = event.text("token", name);
         }

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use cairnlog_replication::ProducerBatch;
+use cairnlog_server::frontend::ProducerBatch;
 use cairnlog_server::frontend::{InTransaction, ProducerEpoch, now_ms};
 
 use super::broker::{Broker, Client, random_number};

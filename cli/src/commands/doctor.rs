@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::{
-    Backend, BackendChoice, Disk, DurableWrite, OsDisk, check_locks, free_bytes, has_copies,
+    BackendChoice, Disk, DurableWrite, OsDisk, check_locks, free_bytes, has_copies,
 };
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::offline::leaves_directory_empty;
@@ -229,20 +229,17 @@ impl Report {
                 return self.add_finding(Rating::Fail, "backend", text);
             }
         };
-        let probe = disk.probe();
-        let reason = &*probe.backend_reason;
-        if probe.backend == Backend::Uring {
-            self.add_value("backend", "io_uring");
-            self.add_finding(Rating::Ok, "backend", "io_uring");
+        let name = disk.backend_name();
+        let reason = disk.backend_reason();
+        self.add_value("backend", name);
+        if name == "io_uring" {
+            self.add_finding(Rating::Ok, "backend", name);
         } else {
-            let name = disk.backend_name();
             let reason = if reason.is_empty() {
-                "io_uring is not available on this system, so use \
-                                                 Linux in production"
+                "io_uring is not available on this system, so use Linux in production"
             } else {
                 reason
             };
-            self.add_value("backend", name);
             self.add_finding(Rating::Warn, "backend", format!("{name}: {reason}"));
         }
         self.add_value("backend_reason", reason);

@@ -6,8 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_client::wire::largest::{Largest, UsageKind, UsageQuery};
 use cairnlog_client::wire::usage::{DiskUsage, ReplicaUsage};
-use cairnlog_engine::streams::server::{Largest, UsageKind, UsageQuery};
 use futures_util::future::join_all;
 use serde_json::json;
 
@@ -90,7 +90,8 @@ fn measure_directory(
 
 fn add_directory(report: &mut Report, log: &ServerLog, query: &UsageQuery) -> Result<(), Failure> {
     let reader = open::stream_reader(&log.directory)?;
-    let (usage, largest) = reader.usage(query)?;
+    let usage = reader.usage()?;
+    let largest = Largest::of(reader.sizes(&query.prefix), query);
     let replica = ReplicaUsage { node_id: None, log: log.number, usage };
     report.commands.push(if reader.is_replicated() {
         server_command(&replica, "--server ADDR")

@@ -21,7 +21,7 @@ pub enum BackendChoice {
 
 /// The queue in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backend {
+pub(super) enum Backend {
     /// io_uring.
     Uring,
     /// Blocking system calls.

@@ -23,16 +23,15 @@ mod traits;
 #[cfg(all(target_os = "linux", feature = "uring"))]
 mod uring;
 
+pub use backend::BackendChoice;
 pub(crate) use backend::BlockingQueue;
-pub use backend::{Backend, BackendChoice};
 pub use buffer::{ALIGNMENT, Aligned, Appendable, Shared};
 pub(crate) use buffer::{Pool, release_maps_unused_for};
 pub(crate) use error_codes::{device_error, is_lack_of_inodes, is_medium_error, is_process_error};
 pub use filesystem::{check_locks, direct_block_bytes, has_copies};
 pub use heap::{keep_heap_for_append, limit_arenas, trim_heap};
 pub use os::{
-    CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe, disk_space, free_bytes,
-    sync_directory,
+    CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, disk_space, free_bytes, sync_directory,
 };
 pub use priority::set_thread_nice;
 pub(crate) use process::Process;

@@ -78,11 +78,11 @@ impl DurableWrite {
 
 /// Properties of the machine, probed when the disk is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Probe {
+struct Probe {
     /// The queue in use.
-    pub backend: Backend,
+    backend: Backend,
     /// Why io_uring is not in use. Empty if it is, or if blocking calls were requested.
-    pub backend_reason: String,
+    backend_reason: String,
 }
 
 /// How a file is opened.
@@ -188,12 +188,6 @@ impl OsDisk {
             lacks_ring: AtomicBool::new(false),
             write_then_sync: Arc::new(AtomicBool::new(!supports_dsync)),
         })
-    }
-
-    /// Properties of the machine, probed at open.
-    #[must_use]
-    pub fn probe(&self) -> &Probe {
-        &self.probe
     }
 
     /// The method of durable writes in use.

@@ -10,9 +10,9 @@ pub use crate::directory::lost_blocks::UnreadableRange;
 pub use crate::segment::fork::{ForkError, ForkReader};
 pub use inspect::{Inspected, inspect, inspect_on};
 pub use repair::{
-    DirectoryKind, RepairError, RepairReport, RepairStep, Salvage, Salvaged, repair, repair_copy,
-    repair_copy_on, repair_if, repair_on,
+    DirectoryKind, RepairError, RepairReport, RepairStep, Salvaged, repair, repair_copy,
+    repair_copy_on, repair_if, repair_on, salvage, salvage_on,
 };
 #[cfg(feature = "streams")]
-pub use repair::{SalvagedFromStream, StreamSalvage};
+pub use repair::{SalvagedFromStream, salvage_stream, salvage_stream_on};
 pub use verify::{DamagedFile, VerifyReport, verify, verify_on};

@@ -44,9 +44,9 @@ use crate::log::take_lock;
 use crate::recovery::open_existing;
 use crate::{IoFailure, Lsn, LsnRange, OpenError, Verdict};
 
-pub use salvage::{Salvage, Salvaged};
+pub use salvage::{Salvaged, salvage, salvage_on};
 #[cfg(feature = "streams")]
-pub use stream_salvage::{SalvagedFromStream, StreamSalvage};
+pub use stream_salvage::{SalvagedFromStream, salvage_stream, salvage_stream_on};
 
 /// One step of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]

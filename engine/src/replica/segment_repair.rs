@@ -89,15 +89,6 @@ pub struct Wanted {
     pub to: u64,
 }
 
-/// The result of a repair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RepairedSegment {
-    /// A new, intact file has replaced the segment.
-    Mended,
-    /// The segment turned out to be intact. Nothing was changed.
-    WasWhole,
-}
-
 /// The repair of a damaged segment, started by
 /// [`Replica::repair_segment`](crate::replica::Replica::repair_segment). While
 /// [`SegmentRepair::wanted`] returns a range, fetch it and pass it to [`SegmentRepair::supply`].
@@ -346,13 +337,13 @@ impl SegmentRepair {
         self.shared.scrubber.record_digest_mismatch(&self.segment);
     }
 
-    /// Replaces the damaged file by the new one.
+    /// Replaces the damaged file by the new one. A file that turns out to be intact stays.
     ///
     /// # Errors
     /// [`SegmentRepairError::Refused`] if a range is still wanted, or if the result differs from
     /// the segment that this replica sealed. In the second case the next repair of the segment
     /// fetches everything.
-    pub fn finish(mut self) -> Result<RepairedSegment, SegmentRepairError> {
+    pub fn finish(mut self) -> Result<(), SegmentRepairError> {
         if self.wanted.is_some() {
             return Err(SegmentRepairError::Refused(Fault::Short));
         }
@@ -382,12 +373,12 @@ impl SegmentRepair {
 
         if self.fetched_bytes == 0 && self.is_old_file_intact()? {
             self.shared.damage.forget(self.segment.number());
-            return Ok(RepairedSegment::WasWhole);
+            return Ok(());
         }
         let written = self.rewriter.finish(&header, Sealing::Sealed, &|_| ());
         written.map_err(map_segment_error("make a copy of", header.segment))?;
         self.publish(TableEntry { header, trailer, digest: sealed_digest })?;
-        Ok(RepairedSegment::Mended)
+        Ok(())
     }
 
     /// The digest that was computed when the segment was sealed, if it is still known.

@@ -10,7 +10,7 @@ use super::logs::{KnownLogs, LogList};
 use super::reading::StreamRecords;
 use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::StoredTable;
-use super::replica_streams::largest::{Largest, UsageQuery};
+use super::replica_streams::sizes::{StreamSize, sizes_in};
 use super::replica_streams::usage::LogUsage;
 use super::shared::{Streams, timeline_in};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, StreamInfo};
@@ -272,12 +272,17 @@ impl StreamReader {
         Ok(live.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default())
     }
 
-    /// Measures the directory, and ranks the selected streams by size.
+    /// Measures the directory.
     ///
     /// # Errors
     /// The log or its directory cannot be read.
-    pub fn usage(&self, query: &UsageQuery) -> Result<(LogUsage, Largest), StreamError> {
-        LogUsage::of_snapshot(&self.streams, query)
+    pub fn usage(&self) -> Result<LogUsage, StreamError> {
+        LogUsage::of_snapshot(&self.streams)
+    }
+
+    /// The sizes of the streams with this prefix, in the order of their names.
+    pub fn sizes(&self, prefix: &str) -> impl Iterator<Item = StreamSize> {
+        sizes_in(&self.streams, prefix)
     }
 
     /// The streams that keep the last record of each key, but whose oldest records the log has

@@ -1,7 +1,7 @@
 //! The readers of a directory, and what an unreadable block at its end means for them.
 
 use cairnlog_engine::errors::{Fault, ReadError};
-use cairnlog_engine::offline::{Salvage, Salvaged, verify_on};
+use cairnlog_engine::offline::{Salvaged, salvage_on, verify_on};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{LogReader, Lsn, Verdict};
 use cairnlog_format::segment::file_name;
@@ -64,11 +64,10 @@ fn a_salvage() {
     let damaged = plain_log(Form::Bare);
     damaged.flip_bit(&file_name(3), 8 * 20_000);
     let salvage = |disk: &SimDisk| -> Result<_, Error> {
-        let mut salvage = Salvage::open_on(disk, Lsn::FIRST)?;
         let mut digest = Digest::default();
         let mut lost = Vec::new();
-        while let Some(found) = salvage.next_found()? {
-            match found {
+        for found in salvage_on(disk, Lsn::FIRST)? {
+            match found? {
                 Salvaged::Record(record) => digest.add(&record),
                 Salvaged::Lost(lsns) => lost.push(lsns),
             }

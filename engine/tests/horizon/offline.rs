@@ -4,7 +4,7 @@ use std::io::Read;
 use std::ops::ControlFlow;
 
 use cairnlog_engine::offline::{
-    Inspected, RepairStep, Salvage, Salvaged, inspect_on, repair_copy_on, repair_on,
+    Inspected, RepairStep, Salvaged, inspect_on, repair_copy_on, repair_on, salvage_on,
 };
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::CompactionWait;
@@ -24,10 +24,9 @@ fn stored_lsns(disk: &SimDisk) -> Vec<Lsn> {
 
 /// The LSNs of the records that a salvage finds, and the number of lost ranges.
 fn salvaged(disk: &SimDisk) -> (Vec<Lsn>, usize) {
-    let mut salvage = Salvage::open_on(disk, Lsn::FIRST).unwrap();
     let (mut lsns, mut losses) = (Vec::new(), 0);
-    while let Some(found) = salvage.next_found().unwrap() {
-        match found {
+    for found in salvage_on(disk, Lsn::FIRST).unwrap() {
+        match found.unwrap() {
             Salvaged::Record(record) => lsns.push(record.lsn),
             Salvaged::Lost(_) => losses += 1,
         }

@@ -1,6 +1,6 @@
 //! Readers of streams in a damaged directory.
 
-use cairnlog_engine::offline::{SalvagedFromStream, StreamSalvage};
+use cairnlog_engine::offline::{SalvagedFromStream, salvage_stream_on};
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
 
 use super::*;
@@ -41,10 +41,10 @@ fn spoil(disk: &SimDisk, stream: &str, sequence: u64) {
 
 /// The numbers of the records, and the other items.
 fn salvage(disk: &SimDisk, stream: &str) -> (Vec<u64>, Vec<SalvagedFromStream>) {
-    let mut salvage = StreamSalvage::open_on(disk, stream).unwrap().unwrap();
     let mut sequences = Vec::new();
     let mut losses = Vec::new();
-    while let Some(found) = salvage.next_found().unwrap() {
+    for found in salvage_stream_on(disk, stream).unwrap().unwrap() {
+        let found = found.unwrap();
         if let SalvagedFromStream::Record(record) = &found {
             assert_eq!(&**record, text(stream, record.sequence).as_bytes());
             sequences.push(record.sequence);

@@ -1,8 +1,9 @@
 //! A leader whose followers have little capacity.
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::{ConsumerFilter, ReplicaStreams, StreamSubmission};
-use cairnlog_engine::streams::{ConsumerQuery, StreamAppend, StreamError, StreamSettings};
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
 
 use crate::common::replicas::{LOG, Node};
 
@@ -121,11 +122,13 @@ fn committed_consumers_leave_out_pending_changes() {
     assert!(leader.accepts(StreamAppend::to_log().committing("mirror", 1)));
     let commit_lsn = leader.node.log().durable_lsn();
     leader.node.replica.set_commit_lsn(commit_lsn);
-    let prefixes = [String::new()];
-    let mut query = ConsumerQuery::default();
-    query.max = 9;
-    let ranked = leader.streams.rank_consumers(1, &prefixes, &query).expect("nothing fails");
-    assert_eq!(ranked.total, 2);
+    let consumers_before = |lsn| {
+        let mut found = Vec::new();
+        leader.streams.scan_consumers(lsn, &[String::new()], |one| found.push(format!("{one:?}")));
+        found
+    };
+    let committed = consumers_before(Lsn::MAX);
+    assert_eq!(committed.len(), 2);
     let of_log = leader.streams.log_consumers();
 
     assert!(leader.accepts_record());
@@ -133,7 +136,6 @@ fn committed_consumers_leave_out_pending_changes() {
     assert!(leader.accepts(StreamAppend::to("b").committing("late", 0)));
     assert!(leader.accepts(StreamAppend::to_log().committing("mirror", 2)));
 
-    let earlier = leader.streams.rank_consumers_before(commit_lsn, 1, &prefixes, &query);
-    assert_eq!(earlier.expect("nothing fails"), ranked);
+    assert_eq!(consumers_before(commit_lsn), committed);
     assert_eq!(leader.streams.committed_log_consumers(), of_log);
 }

@@ -3,9 +3,7 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::replica::{
-    CompactionHolds, RepairedSegment, SegmentRepairError, WantedCheckpoint,
-};
+use cairnlog_engine::replica::{CompactionHolds, SegmentRepairError, WantedCheckpoint};
 use cairnlog_engine::sim::{SimDisk, read_segment};
 use cairnlog_engine::streams::server::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::streams::{CompactionWait, StreamAppend, StreamError, StreamSettings};
@@ -168,8 +166,7 @@ fn the_horizon_rises_before_a_compacted_batch_is_accepted() {
         assert_eq!(slower.replica.horizon_lsn(), horizon_lsn);
         assert!(!slower.replica.has_compacted(1), "compaction is still paused");
 
-        let repaired = mend(&slower, &compacted, SEGMENT).expect("the horizon has risen");
-        assert_eq!(repaired, RepairedSegment::Mended);
+        mend(&slower, &compacted, SEGMENT).expect("the horizon has risen");
         assert_repaired(&slower);
         assert_repaired(&slower.reopened());
     }

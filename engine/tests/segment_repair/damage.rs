@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::errors::{Fault, OpenError, ReadError};
 use cairnlog_engine::offline::repair_on;
-use cairnlog_engine::replica::{LogPosition, RepairedSegment, Replica};
+use cairnlog_engine::replica::{LogPosition, Replica};
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::{Log, Lsn, Verdict};
 use cairnlog_format::segment::file_name;
@@ -25,8 +25,7 @@ fn d6_damage_without_parity_is_repaired_from_another_replica() {
             let [damage] = &node.log().damage()[..] else { panic!("{:?}", node.log().damage()) };
             assert_eq!((damage.segment, node.replica.damaged_segments()), (segment, vec![segment]));
             found += 1;
-            let mended = mend(&node, &other, segment);
-            assert_eq!(mended.expect("the other one has it"), RepairedSegment::Mended);
+            mend(&node, &other, segment).expect("the other one has it");
             assert!(node.segment(segment) == other.segment(segment), "{segment}, {sector}");
             assert!(node.log().damage().is_empty());
         }
@@ -52,7 +51,7 @@ fn d6_damage_beyond_parity_is_repaired_from_another_replica() {
         }
         node.scrub();
         assert_eq!(node.replica.damaged_segments(), [2]);
-        assert_eq!(mend(&node, &other, 2).expect("the other one has it"), RepairedSegment::Mended);
+        mend(&node, &other, 2).expect("the other one has it");
         assert_mended(&node, &other);
         assert_eq!(node.log().stats().units_damaged, 0, "the segment matches its parity again");
     }
@@ -87,7 +86,7 @@ fn d15_a_missing_segment_is_fetched_from_another_replica() {
         node.scrub();
         assert_eq!(node.replica.damaged_segments(), [2], "{:?}", node.log().damage());
         assert!(node.log().read(Lsn::FIRST).is_ok(), "records of other segments are readable");
-        assert_eq!(mend(&node, &other, 2).expect("the other one has it"), RepairedSegment::Mended);
+        mend(&node, &other, 2).expect("the other one has it");
         assert_mended(&node, &other);
         let kept = node.disk.files().len() - replaced.len();
         assert_eq!(kept, 1, "the damaged file was copied, or the missing one created");
@@ -196,13 +195,13 @@ fn damage_found_by_a_reader_is_reported() {
     assert!(!node.reads_all());
     let [damage] = &node.log().damage()[..] else { panic!("{:?}", node.log().damage()) };
     assert_eq!((damage.segment, damage.offset), (2, batch as u64));
-    assert_eq!(mend(&node, &other, 2).expect("the other one has it"), RepairedSegment::Mended);
+    mend(&node, &other, 2).expect("the other one has it");
     node.disk.remove_file(&file_name(1));
     let reader = node.replica.read_raw(LogPosition::START).expect("the log starts there");
     let error = reader.expect("the log is intact").next(1000).expect_err("the file is missing");
     assert!(matches!(error, ReadError::Missing { segment: 1, .. }), "{error}");
     assert_eq!(node.replica.damaged_segments(), [1]);
-    assert_eq!(mend(&node, &other, 1).expect("the other one has it"), RepairedSegment::Mended);
+    mend(&node, &other, 1).expect("the other one has it");
     assert_mended(&node, &other);
 }
 
@@ -216,7 +215,7 @@ fn d15_a_segment_removed_during_a_read_is_missing() {
     node.disk.remove_file(&file_name(1));
     node.scrub();
     assert_eq!(node.replica.damaged_segments(), [1]);
-    assert_eq!(mend(&node, &other, 1).expect("the other one has it"), RepairedSegment::Mended);
+    mend(&node, &other, 1).expect("the other one has it");
     assert!(records.all(|record| record.is_ok()));
     node.scrub();
     assert_mended(&node, &other);
@@ -227,7 +226,7 @@ fn d15_a_segment_removed_during_a_read_is_missing() {
 fn an_intact_segment_is_not_replaced() {
     let [node, other] = pair(Parity::Off);
     let before = (node.disk.files(), node.segment(2));
-    assert_eq!(mend(&node, &other, 2).expect("the segment is intact"), RepairedSegment::WasWhole);
+    mend(&node, &other, 2).expect("the segment is intact");
     assert_eq!((node.disk.files(), node.segment(2)), before);
     assert_eq!(node.log().stats().segments_spliced, 0);
 }

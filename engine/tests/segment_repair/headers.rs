@@ -1,7 +1,7 @@
 //! Damaged segment headers and epoch starts, whose content can be derived from other structures.
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::replica::{LogPosition, RepairedSegment, Wanted};
+use cairnlog_engine::replica::{LogPosition, Wanted};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_format::segment::data_end;
 
@@ -31,7 +31,7 @@ fn a_damaged_header_is_derived_from_the_first_batch() {
         assert_eq!(node.replica.damaged_segments(), [segment]);
         let repair = node.replica.repair_segment(segment).expect("the segment is sealed");
         assert_eq!(repair.wanted(), None, "nothing has to be fetched");
-        assert_eq!(repair.finish().expect("the header was derived"), RepairedSegment::Mended);
+        repair.finish().expect("the header was derived");
         assert_mended(&node, &other);
     }
 }
@@ -71,7 +71,7 @@ fn a_header_is_not_derived_from_an_epoch_start() {
     node.scrub();
     let repair = node.replica.repair_segment(2).expect("the segment is sealed");
     assert_eq!(repair.wanted().map(|wanted| wanted.at.offset), Some(0), "the header is missing");
-    assert_eq!(fetch(repair, &other, 9000).expect("the other one has it"), RepairedSegment::Mended);
+    fetch(repair, &other, 9000).expect("the other one has it");
     assert!(node.segment(2) == other.segment(2));
 }
 
@@ -101,10 +101,7 @@ fn a_damaged_header_is_fetched_from_another_replica() {
         let asked = Wanted { at: LogPosition { link: wanted.at.link ^ 1, ..wanted.at }, ..wanted };
         assert_eq!(ask(&other, asked, 512), None, "the position is in another log");
         assert_eq!(ask(&node, wanted, 512), None, "a replica does not send a derived header");
-        assert_eq!(
-            fetch(repair, &other, 20_000).expect("the other one has it"),
-            RepairedSegment::Mended
-        );
+        fetch(repair, &other, 20_000).expect("the other one has it");
         assert_mended(&node, &other);
         let before = LogPosition { ..LogPosition::START };
         let mut reader = node.replica.read_raw(before).expect("readable").expect("whole");
@@ -140,7 +137,7 @@ fn a_repaired_epoch_start_is_listed_again() {
     node = Node::open(disk, &config);
     assert_eq!(epochs(&node).len(), 1, "{:?}", epochs(&node));
     node.scrub();
-    assert_eq!(mend(&node, &other, 1).expect("the other one has it"), RepairedSegment::Mended);
+    mend(&node, &other, 1).expect("the other one has it");
     assert_eq!((&epochs(&node)[..2], epochs(&node).len()), (&all[..], 3));
     assert_mended(&node, &other);
 }

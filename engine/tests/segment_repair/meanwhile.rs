@@ -1,7 +1,7 @@
 //! Power cuts, lost writes, appends and other repairs during the repair of a segment.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::replica::{RepairedSegment, SegmentRepairError};
+use cairnlog_engine::replica::SegmentRepairError;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_format::parity::file_name as parity_name;
 use cairnlog_format::segment::{file_name, parse_file_name};
@@ -75,7 +75,7 @@ fn d11_a_lost_write_while_a_segment_is_repaired() {
         node.scrub();
         node.disk.lose_nth_write(nth);
         match mend(&node, &other, 2) {
-            Ok(mended) => assert_eq!(mended, RepairedSegment::Mended),
+            Ok(()) => assert_eq!(node.log().stats().segments_spliced, 1),
             Err(SegmentRepairError::Io(_)) => {
                 refused += 1;
                 assert_eq!(node.replica.damaged_segments(), [2]);

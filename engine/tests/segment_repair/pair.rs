@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::replica::{
-    LeaderId, Promise, RepairedSegment, Replica, SegmentRepair, SegmentRepairError, Wanted,
+    LeaderId, Promise, Replica, SegmentRepair, SegmentRepairError, Wanted,
 };
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::{Config, Log};
@@ -149,7 +149,7 @@ pub(crate) fn fetch(
     mut repair: SegmentRepair,
     other: &Node,
     bytes_max: usize,
-) -> Result<RepairedSegment, SegmentRepairError> {
+) -> Result<(), SegmentRepairError> {
     while let Some(wanted) = repair.wanted() {
         let bytes = ask(other, wanted, bytes_max).expect("the other log contains this position");
         repair.supply(&bytes)?;
@@ -157,11 +157,7 @@ pub(crate) fn fetch(
     repair.finish()
 }
 
-pub(crate) fn mend(
-    node: &Node,
-    other: &Node,
-    segment: u64,
-) -> Result<RepairedSegment, SegmentRepairError> {
+pub(crate) fn mend(node: &Node, other: &Node, segment: u64) -> Result<(), SegmentRepairError> {
     fetch(node.replica.repair_segment(segment)?, other, 20_000)
 }
 

@@ -3,7 +3,7 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
 use cairnlog_engine::offline::repair_on;
-use cairnlog_engine::replica::{LogPosition, RepairedSegment, SegmentRepairError};
+use cairnlog_engine::replica::{LogPosition, SegmentRepairError};
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_format::parity::file_name as parity_name;
 use cairnlog_format::segment::file_name;
@@ -46,7 +46,7 @@ fn batches_that_do_not_fit_are_refused() {
     let error = repair.supply(&bytes).expect_err("the bytes have a gap");
     assert!(matches!(error, SegmentRepairError::Refused(_)), "{error}");
     assert_eq!(repair.wanted(), None, "no other batch is damaged");
-    assert_eq!(repair.finish().expect("the segment is complete"), RepairedSegment::Mended);
+    repair.finish().expect("the segment is complete");
     assert_mended(&node, &other);
 }
 
@@ -89,7 +89,7 @@ fn batches_of_another_history_are_refused() {
         refused.unwrap_or_else(|| finished.expect_err("the batches are of another history"));
     assert!(matches!(error, SegmentRepairError::Refused(_)), "{error}");
     assert!(node.segment(3) == before, "the file is unchanged");
-    assert_eq!(mend(&node, &other, 3).expect("the other one has it"), RepairedSegment::Mended);
+    mend(&node, &other, 3).expect("the other one has it");
     assert_mended(&node, &other);
 }
 
@@ -111,7 +111,7 @@ fn a_segment_with_a_lost_range_is_repaired() {
         other.flip(2, at + 100);
         other.scrub();
         assert_eq!(other.log().damage().len(), 1);
-        assert_eq!(mend(&other, &one, 2).expect("the other one has it"), RepairedSegment::Mended);
+        mend(&other, &one, 2).expect("the other one has it");
         assert_eq!(other.log().damage(), []);
         assert!(other.segment(2) == one.segment(2));
     }
@@ -153,15 +153,12 @@ fn d12_segments_of_another_history_are_replaced() {
         (wanted.at.offset, wanted.to),
         (512, *other.batches(1).last().expect("some") as u64 + 3584)
     );
-    assert_eq!(fetch(repair, &other, 9000).expect("the other one has it"), RepairedSegment::Mended);
+    fetch(repair, &other, 9000).expect("the other one has it");
     for segment in 2..=SEALED {
         let repair = node.replica.repair_segment(segment).expect("the segment is sealed");
         let wanted = repair.wanted().expect("the local copy does not continue the log");
         assert_eq!(ask(&theirs, wanted, 9000), None, "the other history does not have it");
-        assert_eq!(
-            fetch(repair, &other, 9000).expect("the other one has it"),
-            RepairedSegment::Mended
-        );
+        fetch(repair, &other, 9000).expect("the other one has it");
     }
     assert_mended(&node, &other);
     // If a file is half of one history and half of the other, no replica contains the position
@@ -174,7 +171,7 @@ fn d12_segments_of_another_history_are_replaced() {
     assert_eq!(ask(&other, wanted, 9000), None);
     repair.ignore_local_copy();
     assert_eq!(node.replica.damaged_segments(), [1]);
-    assert_eq!(mend(&node, &other, 1).expect("the other one has it"), RepairedSegment::Mended);
+    mend(&node, &other, 1).expect("the other one has it");
     assert_mended(&node, &other);
 }
 
@@ -197,7 +194,7 @@ fn d12_damage_with_a_valid_checksum_is_repaired() {
     node.scrub();
     let [damage] = &node.log().damage()[..] else { panic!("{:?}", node.log().damage()) };
     assert_eq!((damage.segment, damage.fault), (2, Fault::Digest));
-    assert_eq!(mend(&node, &other, 2).expect("the other one has it"), RepairedSegment::Mended);
+    mend(&node, &other, 2).expect("the other one has it");
     assert_mended(&node, &other);
 }
 

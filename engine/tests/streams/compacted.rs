@@ -4,7 +4,7 @@ use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::errors::{ChangeError, ReadError};
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::server::{LivingCheck, MissingRecords, ReplicaStreams, UsageQuery};
+use cairnlog_engine::streams::server::{LivingCheck, MissingRecords, ReplicaStreams};
 use cairnlog_engine::streams::{CompactionWait, StreamsSummary};
 use cairnlog_format::segment::parse_file_name;
 
@@ -394,12 +394,12 @@ fn freed_bytes_are_not_dead_again_before_the_first_scrub() {
     erase(&log);
     log.close().unwrap();
     let (_replica, streams) = as_replica(&disk);
-    let (usage, _) = streams.usage(&UsageQuery::default()).unwrap();
+    let usage = streams.usage().unwrap();
     assert!(usage.dead_bytes < 100_000, "{usage:?}");
 }
 
 #[test]
-fn a_ranking_counts_each_stream_once_although_it_unlocks_the_table() {
+fn the_sizes_have_each_stream_once_although_the_table_is_unlocked() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     for number in 0..600 {
@@ -409,9 +409,9 @@ fn a_ranking_counts_each_stream_once_although_it_unlocks_the_table() {
     }
     log.close().unwrap();
     let (_replica, streams) = as_replica(&disk);
-    let query = UsageQuery { readable: vec!["many/".to_owned()], ..UsageQuery::default() };
-    let (_, largest) = streams.usage(&query).unwrap();
-    assert_eq!((largest.entries[0].streams, largest.entries[0].bytes), (600, 600));
+    let sizes = Vec::from_iter(streams.sizes("many/"));
+    assert!(sizes.is_sorted_by(|earlier, later| earlier.name < later.name));
+    assert_eq!(Vec::from_iter(sizes.iter().map(|size| size.bytes)), [1; 600]);
 }
 
 /// Every six hours, 100 streams begin. One stays for ever, and the others expire. Nothing is called

@@ -1,7 +1,7 @@
 //! Which streams can keep only the last record of each key, and what that frees on the disk.
 
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::server::{LivingCheck, ReplicaStreams, UsageQuery};
+use cairnlog_engine::streams::server::{LivingCheck, ReplicaStreams};
 use cairnlog_engine::streams::{KeyOptions, LogEntry, LogList};
 
 use super::compacted::{index_bytes, missing_records};
@@ -105,7 +105,7 @@ fn holes_count_as_dead_bytes_until_compaction() {
     let disk = SimDisk::new(1);
     let usage = || {
         let reader = StreamReader::open_on(sim(&disk)).unwrap();
-        reader.usage(&UsageQuery::default()).unwrap().0
+        reader.usage().unwrap()
     };
     let log = log_with_updates(&disk);
     log.delete("b").unwrap();

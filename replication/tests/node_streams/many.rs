@@ -2,7 +2,7 @@
 
 use cairnlog_replication::{Ack, OptionsChange, StreamAppend, StreamSettings};
 use cairnlog_server::frontend::{
-    ConsumerFilter, MergeStep, MergedVisitor, RecordView, StreamUse, TOPIC_NOTE,
+    ConsumerFilter, MergeStep, MergedVisitor, RecordView, StreamUse, TOPIC_NOTE, read_many,
 };
 
 use super::{create, describe, of, texts};
@@ -59,13 +59,13 @@ async fn many_streams_read_like_single_ones() {
         let collect =
             |records_left| Texts { by_stream: vec![Vec::new(); infos.len()], records_left };
 
-        let (read, errors) = streams.read_many(&reads, collect(usize::MAX)).await.unwrap();
+        let (read, errors) = read_many(streams, &reads, collect(usize::MAX)).await.unwrap();
         assert_eq!(errors, []);
         for (info, merged) in infos.iter().zip(read.by_stream) {
             assert_eq!(*info, describe(streams, &info.name).await);
             assert_eq!(merged, texts(streams, info).await[2..], "{}", info.name);
         }
-        let (read, _) = streams.read_many(&reads, collect(40)).await.unwrap();
+        let (read, _) = read_many(streams, &reads, collect(40)).await.unwrap();
         assert!(read.by_stream.iter().all(|texts| !texts.is_empty()), "no stream starves");
         assert_eq!(streams.list_topics(|info| info.name).await.unwrap(), ["branch"]);
     }

@@ -8,6 +8,7 @@ use cairnlog_replication::frontend::{NodeStreams, ReadCursor, Receipt, StreamUse
 use cairnlog_replication::{
     Ack, ClaimOptions, Lsn, NewRecord, OptionsChange, Role, Server, StreamAppend, StreamSettings,
 };
+use cairnlog_server::frontend::open_claims;
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{electing, some_leader, start_again, start_all, start_cluster, until};
@@ -280,7 +281,7 @@ async fn open_claims_are_equal_on_every_node() {
 
     let info = leader.look("jobs/a", StreamUse::Look).await.unwrap();
     for server in &servers {
-        let open = server.streams().claims_of(&info).await.unwrap();
+        let open = open_claims(&server.streams(), &info).await.unwrap();
         assert_eq!(open.len(), 1);
         assert_eq!(open[0].claim, expected);
     }
@@ -307,7 +308,7 @@ async fn a_claim_on_the_leader_opens_no_connection() {
     let claim = claimed.unwrap().unwrap().claim;
     assert_eq!(streams.keep_claim(&claim, 60).await, Ok(true));
     let info = streams.look("jobs/a", StreamUse::Look).await.unwrap();
-    let open = streams.claims_of(&info).await.unwrap();
+    let open = open_claims(&streams, &info).await.unwrap();
     assert_eq!(open.len(), 1);
     assert!(open[0].left_ms > 30_000);
     assert_eq!(client_connections(server), 0);

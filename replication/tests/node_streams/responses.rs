@@ -5,13 +5,12 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{
-    NodeStreams, PrefixPosition, PrefixRecord, ReadCursor, StreamUse,
-};
+use cairnlog_replication::frontend::{NodeStreams, ReadCursor, StreamUse};
 use cairnlog_replication::{
     Ack, AppendOptions, AppendedToStreams, ClaimOptions, Client, ClientConfig, ClientError,
     NewLogs, Outcome, Server, StreamAppend, StreamError, StreamSettings,
 };
+use cairnlog_server::frontend::{PrefixPosition, PrefixReader, PrefixRecord};
 use tokio::time::{Instant, timeout};
 
 use crate::common::clocked::clocked_tests;
@@ -67,7 +66,7 @@ async fn read_prefix(
     prefix: &str,
     place: &mut PrefixPosition,
 ) -> Vec<String> {
-    let mut reader = streams.open_prefix(prefix, place.clone()).await.unwrap().unwrap();
+    let mut reader = PrefixReader::open(streams, prefix, place.clone()).await.unwrap().unwrap();
     let mut all = Vec::new();
     loop {
         let batch = reader.next_batch(1000, 1 << 20, Instant::now()).await.unwrap();
@@ -202,7 +201,7 @@ async fn a_node_without_a_majority_lists_nothing() {
     let streams = leader.streams();
     fill(&streams, "shop/a", &["one"]).await;
     let mut reader =
-        streams.open_prefix("shop/", PrefixPosition::default()).await.unwrap().unwrap();
+        PrefixReader::open(&streams, "shop/", PrefixPosition::default()).await.unwrap().unwrap();
     assert_eq!(reader.next_batch(10, 1000, Instant::now()).await.unwrap().records.len(), 1);
     for follower in servers {
         follower.shutdown().await.unwrap();
@@ -261,7 +260,7 @@ async fn a_witness_reads_a_prefix() {
         let read = read_prefix(&server.streams(), "shop/", &mut place).await;
         assert_eq!(read, [format!("shop/b {number} next")]);
     }
-    let mut reader = streams.open_prefix("shop/", place).await.unwrap().unwrap();
+    let mut reader = PrefixReader::open(&streams, "shop/", place).await.unwrap().unwrap();
     let until = Instant::now() + Duration::from_secs(60);
     let (waited, _) =
         tokio::join!(reader.next_batch(10, 1000, until), fill(&streams, "shop/c", &["new"]));
@@ -277,7 +276,7 @@ async fn a_follower_follows_a_prefix() {
     let follower = servers[(leader + 1) % 3].streams();
     fill(&writer, "other", &["x"]).await;
     let mut reader =
-        follower.open_prefix("shop/", PrefixPosition::default()).await.unwrap().unwrap();
+        PrefixReader::open(&follower, "shop/", PrefixPosition::default()).await.unwrap().unwrap();
     let wait_until = Instant::now() + Duration::from_secs(3600);
 
     for round in 0..12 {

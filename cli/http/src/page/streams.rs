@@ -5,7 +5,9 @@
 use axum::http::Uri;
 use cairnlog_kafka::operator::Operator;
 use cairnlog_kafka::{partition_of_stream, topic_of_stream};
-use cairnlog_server::frontend::{ConsumerFilter, ConsumerQuery, Permission, StreamUse, TOPIC_NOTE};
+use cairnlog_server::frontend::{
+    ConsumerFilter, ConsumerQuery, Permission, StreamUse, TOPIC_NOTE, list_consumers, open_claims,
+};
 use serde_json::{Value, json};
 
 use super::operator::{find_topic, log_limits, parameter};
@@ -34,7 +36,7 @@ pub(super) async fn rank_consumers(
         })?;
     }
 
-    let page = context.streams.rank_consumers(context.permissions, &query).await?;
+    let page = list_consumers(context.streams, context.permissions, &query).await?;
     let has_more = page.consumers.len() > PAGE_ROWS;
     let last = page.consumers.keys().nth(PAGE_ROWS - 1);
     let next = has_more.then(|| json!(last).to_string());
@@ -67,7 +69,7 @@ pub(super) async fn describe(
 
     let streams = context.streams.with_consumers(ConsumerFilter::All);
     let info = streams.look(&name, StreamUse::Look).await?;
-    let claims = context.streams.claims_of(&info).await?;
+    let claims = open_claims(context.streams, &info).await?;
     let claims: Value = claims.iter().map(|open| json!([open.claim, open.left_ms])).collect();
     let (first, partition) = partition_of_stream(&name);
     let is_partition = partition > 0 || info.options.notes.contains_key(TOPIC_NOTE);

@@ -75,10 +75,10 @@ async fn open(
     prefix: &str,
     position: PrefixPosition,
 ) -> Result<PrefixReader, HttpError> {
-    if let Some(reader) = streams.open_prefix(prefix, position.clone()).await? {
+    if let Some(reader) = PrefixReader::open(streams, prefix, position.clone()).await? {
         return Ok(reader);
     }
-    let Some(resumed) = streams.resume_position(&position).await? else {
+    let Some(resumed) = position.resumed(streams).await? else {
         let message = "records after this cursor were deleted by retention: omit `after` to read \
             from the oldest record";
         return Err(HttpError::new(StatusCode::GONE, message));

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
 use cairnlog_server::frontend::{
     MemoryBudget, MergeStep, MergedVisitor, RecordView, Reservation, keep_heap_for_append,
+    read_many,
 };
 use tokio::task::spawn_blocking;
 
@@ -304,7 +305,7 @@ impl Response {
             indices.iter().map(|index| (&*sources[*index].info, sources[*index].from)).collect();
         self.round = Round { unreached: indices.len(), indices, share_bytes };
         let errors = loop {
-            let (response, errors) = client.streams().read_many(&reads, self).await?;
+            let (response, errors) = read_many(client.streams(), &reads, self).await?;
             self = response;
             let Some(bytes) = self.lacking_bytes.take() else { break errors };
             self.reservation = self.memory.reserve_anew(self.reservation, bytes).await?;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use cairnlog_replication::{Command, StreamInfo};
-use cairnlog_server::frontend::{MergeStep, MergedVisitor, RecordView};
+use cairnlog_server::frontend::{MergeStep, MergedVisitor, RecordView, read_many};
 
 use crate::broker::Client;
 
@@ -37,7 +37,7 @@ pub(super) async fn finished<'a>(
     commits: &[(&'a StreamInfo, u64)],
 ) -> BTreeSet<(&'a str, u64)> {
     let offsets = commits.iter().map(|(_, offset)| *offset).collect();
-    let read = client.streams().read_many(commits, Skipper { offsets });
+    let read = read_many(client.streams(), commits, Skipper { offsets });
     let mut finished = BTreeSet::new();
     if let Ok((skipper, _)) = Box::pin(read).await {
         for (&(info, offset), skipped) in commits.iter().zip(skipper.offsets) {

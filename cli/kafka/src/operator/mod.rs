@@ -13,7 +13,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_server::frontend::{Frontend, NodeMonitor, Permission, Permissions};
+use cairnlog_server::frontend::{
+    Frontend, NodeMonitor, Permission, Permissions, forwarded_permissions, forwarded_token,
+};
 use serde::Serialize;
 use serde_json::{Value, from_value};
 use tokio::runtime::Handle;
@@ -69,7 +71,7 @@ impl Operator {
         request: &R,
     ) -> Result<R::Response, OperatorError> {
         let call =
-            Call { token: permissions.to_forwarded(), is_from_web: true, ..Call::of(request) };
+            Call { token: forwarded_token(permissions), is_from_web: true, ..Call::of(request) };
         // Boxed, so that the caller's future does not have the size of all handlers.
         R::decode(&Box::pin(self.route(call, peer)).await?)
     }
@@ -80,7 +82,7 @@ impl Operator {
         permissions: &Permissions,
         request: &R,
     ) -> BTreeMap<u64, Result<R::Response, String>> {
-        let call = Call { token: permissions.to_forwarded(), ..Call::of(request) };
+        let call = Call { token: forwarded_token(permissions), ..Call::of(request) };
         let responses = self.monitor.administer_peers(&call.encode(), OTHERS_TIMEOUT).await;
         let decode = |text: String| R::decode(&text).map_err(|error| error.text);
         responses.into_iter().map(|(node, text)| (node.get(), text.and_then(decode))).collect()
@@ -135,7 +137,7 @@ impl Operator {
             certificate: call.certificate,
             listener: 0,
             own_address: Address { host: String::new(), port: 0 },
-            permissions: Ok(Permissions::of_forwarded(call.token)),
+            permissions: Ok(forwarded_permissions(call.token)),
         };
         self.handle(&client, &call.name, call.request).await
     }

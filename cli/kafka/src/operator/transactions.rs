@@ -6,7 +6,7 @@
 use cairnlog_replication::{ClientError, Epoch, Lsn, Outcome, StreamAppend, StreamError};
 use cairnlog_server::frontend::{
     Permission, Permissions, TransactionFault, TransactionInfo, TransactionQuery,
-    TransactionRequest, now_ms,
+    TransactionRequest, forwarded_token, now_ms,
 };
 use serde::{Deserialize, Serialize};
 
@@ -151,7 +151,7 @@ pub(super) async fn oldest_in(
     }
     let permissions = client.permissions.clone().unwrap_or_else(|_| Permissions::none());
     let request = FindOldest { topic: topic.name.clone() };
-    let call = Call { token: permissions.to_forwarded(), ..Call::of(&request) };
+    let call = Call { token: forwarded_token(&permissions), ..Call::of(&request) };
     FindOldest::decode(&client.broker.cluster.monitor.administer_leader(call.encode()).await?)
 }
 

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use cairnlog_replication::{Epoch, NewRecord, ProducerBatch, StreamAppend};
-use cairnlog_server::frontend::{InTransaction, MemoryBudget, Reservation};
+use cairnlog_replication::{Epoch, NewRecord, StreamAppend};
+use cairnlog_server::frontend::{InTransaction, MemoryBudget, ProducerBatch, Reservation};
 
 use super::retries::{Checksum, checksum_of};
 use crate::broker::Client;

@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::offline::{RepairError, Salvage, Salvaged};
+use cairnlog_engine::offline::{RepairError, Salvaged, salvage};
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_engine::{LogReader, Lsn, LsnRange, Records, Verdict};
 use cairnlog_format::stream_runs::RecordOrigin;
@@ -268,13 +268,12 @@ impl DirectoryRead<'_, '_> {
             return Err(Failure::no(verdict).with_note(SALVAGE_HINT));
         }
         let next = self.records.next_lsn().max(self.from);
-        let salvage = Salvage::open(self.directory, next);
-        let mut salvage = salvage.map_err(|error| match error {
+        let mut items = salvage(self.directory, next).map_err(|error| match error {
             RepairError::Open(error) => Failure::open(self.directory, &error),
             error => Failure::no(format!("{verdict}; cannot salvage the later records: {error}")),
         })?;
         while !self.printer.is_done() {
-            match salvage.next_found()? {
+            match items.next().transpose()? {
                 Some(Salvaged::Record(record)) if record.lsn < self.to => {
                     self.printer.print(&record.borrowed().into())?;
                 }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use cairnlog_engine::offline::{RepairError, SalvagedFromStream, StreamSalvage};
+use cairnlog_engine::offline::{RepairError, SalvagedFromStream, salvage_stream};
 use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_engine::{LogReader, Lsn};
 
@@ -67,7 +67,7 @@ pub(super) fn print_stream(
     printer: &mut Printer<'_>,
     completeness: &Completeness,
 ) -> Result<(), Failure> {
-    let salvage = StreamSalvage::open(directory, name).map_err(|error| match error {
+    let salvage = salvage_stream(directory, name).map_err(|error| match error {
         RepairError::Open(error) => Failure::open(directory, &error),
         error => Failure::no(format!("cannot salvage the records: {error}")),
     })?;
@@ -77,8 +77,8 @@ pub(super) fn print_stream(
     let to = args.to.map_or(u64::MAX, Lsn::get);
     let mut next = 0;
     while next < to && !printer.is_done() {
-        let Some(found) = salvage.next_found()? else { break };
-        match found {
+        let Some(found) = salvage.next() else { break };
+        match found? {
             SalvagedFromStream::Record(record) => {
                 next = record.sequence + 1;
                 if (from..to).contains(&record.sequence) {

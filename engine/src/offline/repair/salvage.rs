@@ -5,6 +5,7 @@
 //!
 //! Bounds: one read buffer, one batch, and the result of the survey.
 
+use std::iter;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -29,10 +30,36 @@ pub enum Salvaged {
     Lost(LsnRange),
 }
 
-/// All valid records of a log in LSN order, including records after the damage at which ordinary
-/// readers stop.
+/// Reads all valid records of a log from `from` on in LSN order, including records after the damage
+/// at which ordinary readers stop. No other process may have the log open.
+///
+/// # Errors
+/// As for [`repair`](super::repair). An item is an error if data has become unreadable since this
+/// call, or if a batch is malformed. The next item continues after it.
+pub fn salvage(
+    directory: &Path,
+    from: Lsn,
+) -> Result<impl Iterator<Item = Result<Salvaged, ReadError>> + use<>, RepairError> {
+    salvage_on(&open_existing(directory)?, from)
+}
+
+/// Like [`salvage()`], on any disk.
+///
+/// # Errors
+/// As for [`salvage()`].
+pub fn salvage_on(
+    disk: &dyn Disk,
+    from: Lsn,
+) -> Result<impl Iterator<Item = Result<Salvaged, ReadError>> + use<>, RepairError> {
+    check_not_locked(disk)?;
+    let plan = read_reliably(disk, Patience::Brief, &|| (), Plan::make)?.value;
+    let mut salvage = Salvage::of(&plan, from);
+    Ok(iter::from_fn(move || salvage.next_found().transpose()))
+}
+
+/// The position of a salvage in the log.
 #[derive(Debug)]
-pub struct Salvage {
+pub(super) struct Salvage {
     /// The parts that remain to be read.
     parts: std::vec::IntoIter<Part>,
     /// Records below this LSN are skipped.
@@ -67,24 +94,6 @@ struct IntactRange {
 }
 
 impl Salvage {
-    /// Starts reading at `from`. No other process may have the log open.
-    ///
-    /// # Errors
-    /// As for [`repair`](super::repair).
-    pub fn open(directory: &Path, from: Lsn) -> Result<Salvage, RepairError> {
-        Salvage::open_on(&open_existing(directory)?, from)
-    }
-
-    /// Like [`Salvage::open`], on any disk.
-    ///
-    /// # Errors
-    /// As for [`repair`](super::repair).
-    pub fn open_on(disk: &dyn Disk, from: Lsn) -> Result<Salvage, RepairError> {
-        check_not_locked(disk)?;
-        let plan = read_reliably(disk, Patience::Brief, &|| (), Plan::make)?.value;
-        Ok(Salvage::of(&plan, from))
-    }
-
     pub(super) fn of(plan: &Plan, from: Lsn) -> Salvage {
         let mut parts = Vec::new();
         for Surveyed { header, source, regions, end, .. } in &plan.segments {
@@ -98,11 +107,7 @@ impl Salvage {
     }
 
     /// The next item; `None` at the end.
-    ///
-    /// # Errors
-    /// If data has become unreadable since the survey, or a batch is malformed. The next call
-    /// continues after it.
-    pub fn next_found(&mut self) -> Result<Option<Salvaged>, ReadError> {
+    fn next_found(&mut self) -> Result<Option<Salvaged>, ReadError> {
         loop {
             if let Some(record) = self.next_in_batch()? {
                 return Ok(Some(Salvaged::Record(record)));

@@ -6,6 +6,7 @@
 //! Bounds: those of `salvage`, and one table of streams.
 
 use std::collections::VecDeque;
+use std::iter;
 use std::ops::Range;
 use std::path::Path;
 
@@ -32,9 +33,40 @@ pub enum SalvagedFromStream {
     Unknown(LsnRange),
 }
 
-/// All valid records of one stream, including those after damage.
+/// Reads all valid records of one stream, including those after damage. No other process may have
+/// the log open.
+///
+/// # Errors
+/// The outer error, and those of the items, are as for [`salvage`](super::salvage()). The inner one
+/// says that the intact records do not describe this stream.
+pub fn salvage_stream(
+    directory: &Path,
+    name: &str,
+) -> Result<Result<impl Iterator<Item = Found> + use<>, StreamError>, RepairError> {
+    salvage_stream_on(&open_existing(directory)?, name)
+}
+
+/// Like [`salvage_stream`], on any disk.
+///
+/// # Errors
+/// As for [`salvage_stream`].
+pub fn salvage_stream_on(
+    disk: &dyn Disk,
+    name: &str,
+) -> Result<Result<impl Iterator<Item = Found> + use<>, StreamError>, RepairError> {
+    check_not_locked(disk)?;
+    let open = |disk: &dyn Disk| -> Result<_, RepairError> {
+        Ok(StreamSalvage::of(disk, &Plan::make(disk)?, name))
+    };
+    let opened = read_reliably(disk, Patience::Brief, &|| (), open)?.value;
+    Ok(opened.map(|mut salvage| iter::from_fn(move || salvage.next_found().transpose())))
+}
+
+type Found = Result<SalvagedFromStream, ReadError>;
+
+/// The position of a salvage in one stream.
 #[derive(Debug)]
-pub struct StreamSalvage {
+struct StreamSalvage {
     stream: SalvagedStream,
     pieces: Salvage,
     found: VecDeque<SalvagedFromStream>,
@@ -47,33 +79,6 @@ pub struct StreamSalvage {
 }
 
 impl StreamSalvage {
-    /// Starts reading at the oldest record of a stream. No other process may have the log open.
-    ///
-    /// # Errors
-    /// The outer error is as for [`repair`](super::repair). The inner one says that the intact
-    /// records do not describe this stream.
-    pub fn open(
-        directory: &Path,
-        name: &str,
-    ) -> Result<Result<StreamSalvage, StreamError>, RepairError> {
-        StreamSalvage::open_on(&open_existing(directory)?, name)
-    }
-
-    /// Like [`StreamSalvage::open`], on any disk.
-    ///
-    /// # Errors
-    /// As for [`StreamSalvage::open`].
-    pub fn open_on(
-        disk: &dyn Disk,
-        name: &str,
-    ) -> Result<Result<StreamSalvage, StreamError>, RepairError> {
-        check_not_locked(disk)?;
-        let open = |disk: &dyn Disk| -> Result<_, RepairError> {
-            Ok(StreamSalvage::of(disk, &Plan::make(disk)?, name))
-        };
-        Ok(read_reliably(disk, Patience::Brief, &|| (), open)?.value)
-    }
-
     /// The first pass: builds the table of streams, and looks up the stream `name` in it.
     fn of(disk: &dyn Disk, plan: &Plan, name: &str) -> Result<StreamSalvage, StreamError> {
         let mut table = newest_table(disk, plan)?;
@@ -104,10 +109,7 @@ impl StreamSalvage {
     }
 
     /// The next item; `None` at the end.
-    ///
-    /// # Errors
-    /// As for [`Salvage::next_found`].
-    pub fn next_found(&mut self) -> Result<Option<SalvagedFromStream>, ReadError> {
+    fn next_found(&mut self) -> Result<Option<SalvagedFromStream>, ReadError> {
         while self.found.is_empty() && self.next_sequence < self.stream.sequences().end {
             match self.pieces.next_piece()? {
                 Some(Piece::Batch(header, bytes)) => {

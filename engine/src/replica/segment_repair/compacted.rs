@@ -17,7 +17,7 @@
 
 use std::io;
 
-use super::{RepairedSegment, SegmentRepair, SegmentRepairError, back_up_once, map_segment_error};
+use super::{SegmentRepair, SegmentRepairError, back_up_once, map_segment_error};
 use crate::Lsn;
 use crate::directory::files::Target;
 use crate::format::version::Fault;
@@ -71,7 +71,7 @@ impl SegmentRepair {
         &mut self,
         header: SegmentHeader,
         digest: Digest,
-    ) -> Result<RepairedSegment, SegmentRepairError> {
+    ) -> Result<(), SegmentRepairError> {
         let number = self.segment.number();
         let extent = self.rewriter.extent;
         if !extent.has_bounds_of(&self.segment.extent()) {
@@ -93,7 +93,7 @@ impl SegmentRepair {
         let (rewritten, digest) =
             self.write_packed(&fetched, digest).map_err(map_segment_error("pack", number))?;
         self.install(rewritten, fetched.header, digest)?;
-        Ok(RepairedSegment::Mended)
+        Ok(())
     }
 
     /// Copies the fetched batches to a packed file. Returns it with its digest.

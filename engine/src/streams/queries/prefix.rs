@@ -20,7 +20,7 @@ use crate::streams::table::StreamTable;
 use crate::{Epoch, Lsn};
 
 /// The name of a stream, and a record of that stream.
-pub type FolderRecord = (Arc<str>, StreamRecord);
+type FolderRecord = (Arc<str>, StreamRecord);
 
 /// # For servers
 ///

@@ -19,8 +19,8 @@
 mod committed;
 mod consumed;
 mod fencing;
-pub(super) mod largest;
 mod removing;
+pub(super) mod sizes;
 mod stored_bytes;
 pub(super) mod summary;
 pub(super) mod usage;

@@ -11,7 +11,6 @@ use std::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
 use super::ReplicaStreams;
-use super::largest::{Largest, UsageQuery};
 use super::stored_bytes::count_in_snapshot;
 use super::summary::Holder;
 use crate::directory::file_names::{Name, classify};
@@ -156,14 +155,10 @@ impl LogUsage {
     }
 
     /// Measures a log that this process does not write.
-    pub(in crate::streams) fn of_snapshot(
-        streams: &Streams,
-        query: &UsageQuery,
-    ) -> Result<(LogUsage, Largest), StreamError> {
+    pub(in crate::streams) fn of_snapshot(streams: &Streams) -> Result<LogUsage, StreamError> {
         let is_compaction_on = streams.with_table(StreamTable::erase_lsn).is_some();
         let removal = Removal { is_compaction_on, ..Removal::default() };
-        let usage = LogUsage::of_streams(streams, count_in_snapshot(streams)?, removal)?;
-        Ok((usage, Largest::of(streams, query)))
+        LogUsage::of_streams(streams, count_in_snapshot(streams)?, removal)
     }
 
     /// Measures the files, and splits `stored_bytes`, the length of all stream records on the disk,
@@ -244,12 +239,11 @@ fn find_hold(streams: &Streams, removal: Removal, oldest: Option<&str>, oldest_l
 }
 
 impl ReplicaStreams {
-    /// Measures the directory now, and ranks the selected streams. On a leader, the figures include
-    /// records that are not committed.
+    /// Measures the directory now. On a leader, the figures include records that are not committed.
     ///
     /// # Errors
     /// The log or its directory cannot be read.
-    pub fn usage(&self, query: &UsageQuery) -> Result<(LogUsage, Largest), StreamError> {
+    pub fn usage(&self) -> Result<LogUsage, StreamError> {
         self.follow()?;
         self.streams.index_new_batches()?;
         let shared = self.log.shared();
@@ -269,7 +263,7 @@ impl ReplicaStreams {
         };
         let stored_bytes = self.stored_bytes.lock().count(&self.streams);
         let usage = LogUsage::of_streams(&self.streams, stored_bytes, removal)?;
-        Ok((usage.with_space_of(shared), Largest::of(&self.streams, query)))
+        Ok(usage.with_space_of(shared))
     }
 }
 

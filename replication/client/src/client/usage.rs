@@ -1,11 +1,10 @@
 //! Asks a node what fills its disks.
 
-use cairnlog_engine::streams::server::UsageQuery;
-
 use super::error::ClientError;
 use super::handle::Client;
 use super::streams::decode_json;
 use crate::wire::json::JsonRequest;
+use crate::wire::largest::UsageQuery;
 use crate::wire::messages::Request;
 use crate::wire::usage::DiskUsage;
 

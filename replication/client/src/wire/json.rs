@@ -6,7 +6,7 @@
 //!      these words what a node lacks. Test: `unsupported_json_keeps_its_refusal`.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::server::{KeySearch, StreamUse, UsageQuery};
+use cairnlog_engine::streams::server::{KeySearch, StreamUse};
 use cairnlog_protocol::layout::{Decoder, Layout, Malformed, Sink, Text};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,7 @@ use super::claims::{PassClaims, RenewClaim, TakeClaim};
 use super::erasure::Copies;
 use super::gaps::ReadWithHoles;
 use super::history::ResumeOffset;
+use super::largest::UsageQuery;
 use super::prefix::Scan;
 use super::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
 use super::streams::{LogLimits, NewLogs};

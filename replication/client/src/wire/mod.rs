@@ -15,6 +15,7 @@ pub mod fuzzing;
 pub mod gaps;
 pub mod history;
 pub mod json;
+pub mod largest;
 pub mod listing;
 pub(crate) mod login;
 pub mod messages;

@@ -1,7 +1,9 @@
 //! What fills the disks: the response to `JsonRequest::DiskUsage`.
 
-use cairnlog_engine::streams::server::{Largest, LogUsage};
+use cairnlog_engine::streams::server::LogUsage;
 use serde::{Deserialize, Serialize};
+
+use super::largest::Largest;
 
 /// One log on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,11 +48,12 @@ impl DiskUsage {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::streams::server::{Hold, UsageEntry, UsageKind, UsageQuery};
+    use cairnlog_engine::streams::server::Hold;
 
     use super::*;
     use crate::golden_tests::assert_kept;
     use crate::wire::json::JsonRequest;
+    use crate::wire::largest::{UsageEntry, UsageKind, UsageQuery};
 
     #[test]
     fn usage_bytes_stay() {

@@ -126,7 +126,7 @@ impl RepairWorker {
     fn finish(&mut self) -> RepairStep {
         let Some(repair) = self.repair.take() else { return RepairStep::Failed };
         match repair.finish() {
-            Ok(_) => RepairStep::Finished,
+            Ok(()) => RepairStep::Finished,
             Err(_) => RepairStep::Failed,
         }
     }

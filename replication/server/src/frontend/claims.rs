@@ -127,22 +127,6 @@ impl NodeStreams {
         with_time_limit(self.log(info.log)?.keep_claim(claim, seconds)).await
     }
 
-    /// The claims that workers hold in a stream.
-    ///
-    /// # Errors
-    /// No leader was found before the deadline.
-    pub async fn claims_of(&self, info: &StreamInfo) -> Result<Vec<OpenClaim>, ClientError> {
-        let claims = with_time_limit(self.log(info.log)?.open_claims(&info.name)).await?;
-        let open_claims = claims.into_iter().map(|(claim, left_ms)| {
-            // Only the worker that owns a claim may know its holder token. A follower does not
-            // receive these fields from the leader, so clear them on the leader too.
-            let claim =
-                Claim { holder: None, has_failed_alone: false, skipped: 0, omitted: 0, ..claim };
-            OpenClaim { claim, left_ms }
-        });
-        Ok(open_claims.collect())
-    }
-
     /// Requests a claim from the logs until one grants it, or until [`ClaimOptions::wait`] is over.
     async fn wait_for_grant(
         &self,
@@ -262,6 +246,25 @@ impl NodeStreams {
         }
         Ok(records)
     }
+}
+
+/// The claims that workers hold in a stream.
+///
+/// # Errors
+/// No leader was found before the deadline.
+pub async fn open_claims(
+    streams: &NodeStreams,
+    info: &StreamInfo,
+) -> Result<Vec<OpenClaim>, ClientError> {
+    let claims = with_time_limit(streams.log(info.log)?.open_claims(&info.name)).await?;
+    let open = claims.into_iter().map(|(claim, left_ms)| {
+        // Only the worker that owns a claim may know its holder token. A follower does not
+        // receive these fields from the leader, so clear them on the leader too.
+        let claim =
+            Claim { holder: None, has_failed_alone: false, skipped: 0, omitted: 0, ..claim };
+        OpenClaim { claim, left_ms }
+    });
+    Ok(open.collect())
 }
 
 impl ClaimSource for WorkLog {

@@ -1,7 +1,7 @@
 //! Lists the consumers of all logs, with the greatest lag first.
 //!
 //! A node ranks the consumers in its own replica of each log, so the work does not fall on the
-//! leaders, and the other nodes may have any version.
+//! leaders.
 //!
 //! Bounds: one scan of each log at a time.
 
@@ -10,45 +10,43 @@ use std::sync::Arc;
 use cairnlog_client::client::error::ClientError;
 use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{ConsumerPage, ConsumerQuery};
 
 use super::log_handle::{LogHandle, shutting_down};
+use super::ranking::{ConsumerPage, ConsumerQuery, rank_consumers};
 use super::route::{Need, local_log, with_time_limit};
 use super::{NodeStreams, Permissions};
 
-impl NodeStreams {
-    /// Returns a page of the consumers of all streams that `permissions` allow to read, with the
-    /// greatest lag first. Consumers of a whole log require the permission to read all streams.
-    ///
-    /// Each call scans all streams, and includes the commits that were acknowledged before it. A
-    /// consumer whose lag changes between two calls may appear on two pages, or on none.
-    ///
-    /// # Errors
-    /// A log that may have a readable stream has no leader before the deadline, or this node has
-    /// no current replica of that log, as on a witness.
-    pub async fn rank_consumers(
-        &self,
-        permissions: &Permissions,
-        query: &ConsumerQuery,
-    ) -> Result<ConsumerPage, ClientError> {
-        let prefixes = permissions.readable_prefixes();
-        let mut page = ConsumerPage::default();
-        let mut ranked_logs = Vec::new();
-        for prefix in &prefixes {
-            let read_index = self.read_index(prefix).await?;
-            for number in log_numbers_for_prefix(read_index.logs(), prefix) {
-                // One scan of a log covers all prefixes.
-                if ranked_logs.contains(&number) {
-                    continue;
-                }
-                ranked_logs.push(number);
-                let log = self.log(number)?;
-                let ranked = log.rank_consumers(read_index.lsn_of(number), &prefixes, query);
-                page.merge(with_time_limit(ranked).await?, query.max);
+/// Returns a page of the consumers of all streams that `permissions` allow to read, with the
+/// greatest lag first. Consumers of a whole log require the permission to read all streams.
+///
+/// Each call scans all streams, and includes the commits that were acknowledged before it. A
+/// consumer whose lag changes between two calls may appear on two pages, or on none.
+///
+/// # Errors
+/// A log that may have a readable stream has no leader before the deadline, or this node has
+/// no current replica of that log, as on a witness.
+pub async fn list_consumers(
+    streams: &NodeStreams,
+    permissions: &Permissions,
+    query: &ConsumerQuery,
+) -> Result<ConsumerPage, ClientError> {
+    let prefixes = permissions.readable_prefixes();
+    let mut page = ConsumerPage::default();
+    let mut ranked_logs = Vec::new();
+    for prefix in &prefixes {
+        let read_index = streams.read_index(prefix).await?;
+        for number in log_numbers_for_prefix(read_index.logs(), prefix) {
+            // One scan of a log covers all prefixes.
+            if ranked_logs.contains(&number) {
+                continue;
             }
+            ranked_logs.push(number);
+            let log = streams.log(number)?;
+            let ranked = log.rank_consumers(read_index.lsn_of(number), &prefixes, query);
+            page.merge(with_time_limit(ranked).await?, query.max);
         }
-        Ok(page)
     }
+    Ok(page)
 }
 
 impl LogHandle {
@@ -75,7 +73,7 @@ impl LogHandle {
         let ranked = replica.view_before(move |streams, lsn| {
             // The scan continues if its caller is cancelled, so the scan itself holds the permit.
             let _permit = permit;
-            streams.rank_consumers_before(lsn, number, &prefixes, &query)
+            rank_consumers(streams, lsn, number, &prefixes, &query)
         });
         ranked.await?.ok_or_else(no_current_replica)
     }

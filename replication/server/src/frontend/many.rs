@@ -31,7 +31,7 @@ use crate::node::read::replays::ReplayPermit;
 /// The number of streams that one step of a list of topics describes.
 const TOPICS_PER_STEP: usize = 256;
 
-/// Receives the records of [`NodeStreams::read_many`]. It may run in another thread.
+/// Receives the records of [`read_many`]. It may run in another thread.
 pub trait MergedVisitor: Send + 'static {
     /// Takes the next record of the stream with this index in the request.
     fn visit(&mut self, index: usize, record: RecordView<'_>) -> MergeStep;
@@ -60,7 +60,7 @@ struct Wanted {
     sequences: Range<u64>,
 }
 
-/// The progress of [`NodeStreams::read_many`].
+/// The progress of [`read_many`].
 struct Merge<V> {
     visitor: V,
     has_ended: bool,
@@ -189,77 +189,6 @@ impl NodeStreams {
         logs
     }
 
-    /// Reads each stream from the given sequence number to the end in its description. The streams
-    /// of one log are read together, oldest records first, so that each batch is read once.
-    ///
-    /// Returns the visitor, and the streams whose read has failed, by their index. The visitor may
-    /// have got earlier records of these. [`StreamError::OutOfRange`] means that a repair has
-    /// marked the next record as lost. A trim or deletion during the read is a retryable error.
-    ///
-    /// # Errors
-    /// A log cannot be read at all.
-    pub async fn read_many<V: MergedVisitor>(
-        &self,
-        reads: &[(&StreamInfo, u64)],
-        visitor: V,
-    ) -> Result<(V, Vec<(usize, ClientError)>), ClientError> {
-        let mut indices_by_log: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-        for (index, (info, from)) in reads.iter().enumerate() {
-            if *from < info.sequences.end {
-                indices_by_log.entry(info.log).or_default().push(index);
-            }
-        }
-        // The logs take turns in the order of the request.
-        let mut logs: Vec<(u32, Vec<usize>)> = indices_by_log.into_iter().collect();
-        logs.sort_by_key(|(_, indices)| indices[0]);
-
-        let mut merge = Merge { visitor, has_ended: false };
-        let mut errors = Vec::new();
-        for (number, indices) in logs {
-            let log = self.log(number)?;
-            let node = log.node()?;
-            let (local, remote): (Vec<usize>, Vec<usize>) = indices
-                .into_iter()
-                .partition(|index| local_log(&node, Need::Stream(reads[*index].0)).is_some());
-            if !local.is_empty() && !merge.has_ended {
-                merge = log.read_merged(reads, &local, merge, &mut errors).await?;
-            }
-            for index in remote {
-                if merge.has_ended {
-                    break;
-                }
-                let _permit = request_permit(&node)?;
-                let (info, from) = reads[index];
-                let wanted = RemoteRead { sequences: from..info.sequences.end, is_stable: false };
-                let read = read_remotely(node.client(), info, wanted, |record| {
-                    match merge.visit(index, info.sequences.end, record) {
-                        MergeStep::Continue => ControlFlow::Continue(()),
-                        MergeStep::EndStream | MergeStep::EndAll => ControlFlow::Break(()),
-                    }
-                });
-                match Box::pin(read).await {
-                    Ok(progress) if progress.next_sequence >= info.sequences.end => {
-                        merge.visitor.reach_end(index)
-                    }
-                    Ok(_) => {}
-                    Err(error @ ClientError::Stream(_)) => errors.push((index, error)),
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-
-        for (index, error) in &mut errors {
-            if let ClientError::Stream(refusal) = &*error
-                && !self.is_lost_record(reads[*index].0, refusal).await
-            {
-                // The trim or deletion may not be committed.
-                let text = format!("the stream has changed during the read: {refusal}");
-                *error = ClientError::retryable(text);
-            }
-        }
-        Ok((merge.visitor, errors))
-    }
-
     /// Whether a read was refused because a repair has marked its record as lost. Unlike a trimmed
     /// record, that one is still in the range of a fresh description.
     async fn is_lost_record(&self, info: &StreamInfo, refusal: &StreamError) -> bool {
@@ -300,6 +229,77 @@ impl NodeStreams {
         }
         Ok(topics.into_values().collect())
     }
+}
+
+/// Reads each stream from the given sequence number to the end in its description. The streams
+/// of one log are read together, oldest records first, so that each batch is read once.
+///
+/// Returns the visitor, and the streams whose read has failed, by their index. The visitor may
+/// have got earlier records of these. [`StreamError::OutOfRange`] means that a repair has
+/// marked the next record as lost. A trim or deletion during the read is a retryable error.
+///
+/// # Errors
+/// A log cannot be read at all.
+pub async fn read_many<V: MergedVisitor>(
+    streams: &NodeStreams,
+    reads: &[(&StreamInfo, u64)],
+    visitor: V,
+) -> Result<(V, Vec<(usize, ClientError)>), ClientError> {
+    let mut indices_by_log: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    for (index, (info, from)) in reads.iter().enumerate() {
+        if *from < info.sequences.end {
+            indices_by_log.entry(info.log).or_default().push(index);
+        }
+    }
+    // The logs take turns in the order of the request.
+    let mut logs: Vec<(u32, Vec<usize>)> = indices_by_log.into_iter().collect();
+    logs.sort_by_key(|(_, indices)| indices[0]);
+
+    let mut merge = Merge { visitor, has_ended: false };
+    let mut errors = Vec::new();
+    for (number, indices) in logs {
+        let log = streams.log(number)?;
+        let node = log.node()?;
+        let (local, remote): (Vec<usize>, Vec<usize>) = indices
+            .into_iter()
+            .partition(|index| local_log(&node, Need::Stream(reads[*index].0)).is_some());
+        if !local.is_empty() && !merge.has_ended {
+            merge = log.read_merged(reads, &local, merge, &mut errors).await?;
+        }
+        for index in remote {
+            if merge.has_ended {
+                break;
+            }
+            let _permit = request_permit(&node)?;
+            let (info, from) = reads[index];
+            let wanted = RemoteRead { sequences: from..info.sequences.end, is_stable: false };
+            let read = read_remotely(node.client(), info, wanted, |record| {
+                match merge.visit(index, info.sequences.end, record) {
+                    MergeStep::Continue => ControlFlow::Continue(()),
+                    MergeStep::EndStream | MergeStep::EndAll => ControlFlow::Break(()),
+                }
+            });
+            match Box::pin(read).await {
+                Ok(progress) if progress.next_sequence >= info.sequences.end => {
+                    merge.visitor.reach_end(index)
+                }
+                Ok(_) => {}
+                Err(error @ ClientError::Stream(_)) => errors.push((index, error)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    for (index, error) in &mut errors {
+        if let ClientError::Stream(refusal) = &*error
+            && !streams.is_lost_record(reads[*index].0, refusal).await
+        {
+            // The trim or deletion may not be committed.
+            let text = format!("the stream has changed during the read: {refusal}");
+            *error = ClientError::retryable(text);
+        }
+    }
+    Ok((merge.visitor, errors))
 }
 
 impl LogHandle {

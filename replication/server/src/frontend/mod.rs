@@ -41,6 +41,7 @@ mod notes;
 mod ordered;
 mod permissions;
 mod prefix;
+mod ranking;
 mod read;
 mod read_index;
 mod receipt;
@@ -59,9 +60,7 @@ pub use cairnlog_engine::streams::server::{
     ProducerEpoch, StreamUse, TOPIC_NOTE, TransactionFault, TransactionInfo, TransactionOutcome,
     TransactionQuery, TransactionRequest,
 };
-pub use cairnlog_engine::streams::{
-    ConsumerPage, ConsumerQuery, ConsumerRank, LogList, RankedConsumer,
-};
+pub use cairnlog_engine::streams::{LogList, ProducerBatch};
 
 pub use crate::driver::node_status::IN_SYNC_MS;
 pub use crate::node::read::watch::StreamWatch;
@@ -85,21 +84,25 @@ pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
     Resources,
 };
-pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
+pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim, open_claims};
 pub use consumed::ConsumedStreams;
+pub use consumers::list_consumers;
 pub use descriptions::LastLook;
 pub use incoming::IncomingRequest;
 pub use issued::TokenError;
 pub use leader_notes::LeaderNotes;
 pub use live::PollOutcome;
-pub use many::MergedVisitor;
+pub use many::{MergedVisitor, read_many};
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use monitor::NodeMonitor;
 pub use network::{InvalidNetwork, TrustedNetwork};
 pub use node_streams::NodeStreams;
 pub use ordered::{OrderedWriter, Piece, PieceReceipt};
-pub use permissions::{Permission, PermissionDenied, Permissions};
+pub use permissions::{
+    Permission, PermissionDenied, Permissions, forwarded_permissions, forwarded_token,
+};
 pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord, UnstableRecord};
+pub use ranking::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
 pub use read::{ReadCursor, ReadProgress, RecordView};
 pub use receipt::{PartReceipt, Receipt, Tail};
 pub use scope::{GroupAccess, NameSet, Operation, OperationGroups, ROOT_BASIN, Scope};

@@ -10,8 +10,8 @@ use cairnlog_client::status::kafka_groups::KafkaGroups;
 use cairnlog_client::status::report::Status;
 use cairnlog_client::status::settings::SharedSettings;
 use cairnlog_client::status::streams::StreamsStatus;
+use cairnlog_client::wire::largest::UsageQuery;
 use cairnlog_client::wire::usage::DiskUsage;
-use cairnlog_engine::streams::server::UsageQuery;
 use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinHandle;
 

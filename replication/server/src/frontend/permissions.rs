@@ -116,20 +116,6 @@ impl Permissions {
         Permissions(Grant::Issued { token, issuer })
     }
 
-    /// A copy of what [`allows`](Self::allows) grants at present, to send with one request to
-    /// another node. The copy omits the hash of the secret. `None` stands for all permissions.
-    #[must_use]
-    pub fn to_forwarded(&self) -> Option<Token> {
-        let token = Arc::unwrap_or_clone(self.file_token().unwrap_or_default());
-        (!self.is_unrestricted()).then_some(Token { sha256: String::new(), issue: false, ..token })
-    }
-
-    /// The reverse of [`to_forwarded`](Self::to_forwarded).
-    #[must_use]
-    pub fn of_forwarded(token: Option<Token>) -> Permissions {
-        Permissions(token.map_or(Grant::Everything, |token| Grant::Forwarded(Arc::new(token))))
-    }
-
     /// The client's token, if it is an issued one.
     #[must_use]
     pub fn issued_token(&self) -> Option<&IssuedToken> {
@@ -308,6 +294,21 @@ impl Permissions {
         prefixes.dedup_by(|next, kept| next.starts_with(kept.as_str()));
         prefixes
     }
+}
+
+/// A copy of what [`Permissions::allows`] grants at present, to send with one request to another
+/// node. The copy omits the hash of the secret. `None` stands for all permissions.
+#[must_use]
+pub fn forwarded_token(permissions: &Permissions) -> Option<Token> {
+    let token = Arc::unwrap_or_clone(permissions.file_token().unwrap_or_default());
+    let token = Token { sha256: String::new(), issue: false, ..token };
+    (!permissions.is_unrestricted()).then_some(token)
+}
+
+/// The reverse of [`forwarded_token`].
+#[must_use]
+pub fn forwarded_permissions(token: Option<Token>) -> Permissions {
+    Permissions(token.map_or(Grant::Everything, |token| Grant::Forwarded(Arc::new(token))))
 }
 
 /// Whether one of the token's prefixes for `permission` is a prefix of `stream`.

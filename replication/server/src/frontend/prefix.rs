@@ -26,7 +26,6 @@ use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_client::wire::prefix::{Isolation, Located, Scan, Scanned};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamRecord;
-use cairnlog_engine::streams::server::FolderRecord as NamedRecord;
 use cairnlog_protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -36,6 +35,7 @@ use super::NodeStreams;
 use super::read_index::ReadIndex;
 use super::route::{Need, local_log, with_time_limit};
 use crate::node::Log;
+use crate::node::read::prefix::NamedRecord;
 use crate::node::read::watch::PrefixWatch;
 
 /// The shortest time from a round without records to the next round.
@@ -94,9 +94,8 @@ pub struct UnstableRecord {
     pub sequence: u64,
 }
 
-/// Reads the records of all streams whose names begin with a prefix.
-/// [`NodeStreams::open_prefix`] returns it. It skips commands, which fence or trim a stream. By
-/// default it stops before a record in an open Kafka transaction.
+/// Reads the records of all streams whose names begin with a prefix. It skips commands, which fence
+/// or trim a stream. By default it stops before a record in an open Kafka transaction.
 #[derive(Debug)]
 pub struct PrefixReader {
     streams: NodeStreams,
@@ -125,19 +124,51 @@ struct Round {
     open_transaction: Option<UnstableRecord>,
 }
 
-impl NodeStreams {
-    /// Begins to read the streams whose names begin with `prefix`. Returns `None` if the logs no
-    /// longer have all records after `position`: retention has removed some, or a restore has
-    /// replaced them. See [`resume_position`](Self::resume_position).
+impl PrefixPosition {
+    /// Where a reader of a prefix resumes, if a restore, a rollback or a forced promotion has
+    /// removed records before this position: in each such log, at the first record that may differ
+    /// from what the reader has seen. `None` if the position belongs to the history of all logs.
     ///
     /// # Errors
     /// No leader was found before the deadline.
-    pub async fn open_prefix(
+    pub async fn resumed(
         &self,
+        streams: &NodeStreams,
+    ) -> Result<Option<PrefixPosition>, ClientError> {
+        let existing_logs = streams.logs_of_prefix("").await?;
+        let mut resumed = PrefixPosition::default();
+        for (number, in_log) in &self.0 {
+            if !existing_logs.contains(number) {
+                continue;
+            }
+            let log = streams.log(*number)?;
+            let Some(lsn) = log.divergence(*in_log).await? else {
+                resumed.0.insert(*number, *in_log);
+                continue;
+            };
+            // Without a record in common, the reader begins at the oldest one.
+            let history = log.history().await?;
+            if lsn > history.first_lsn() {
+                resumed.0.insert(*number, history.position(lsn));
+            }
+        }
+        Ok((resumed != *self).then_some(resumed))
+    }
+}
+
+impl PrefixReader {
+    /// Begins to read the streams whose names begin with `prefix`. Returns `None` if the logs no
+    /// longer have all records after `position`: retention has removed some, or a restore has
+    /// replaced them. See [`PrefixPosition::resumed`].
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn open(
+        streams: &NodeStreams,
         prefix: &str,
         position: PrefixPosition,
     ) -> Result<Option<PrefixReader>, ClientError> {
-        let reader = PrefixReader::new(self, prefix, position).await?;
+        let reader = PrefixReader::new(streams, prefix, position).await?;
         let existing_logs = log_numbers_for_prefix(reader.read_index.logs(), "");
         for number in reader.position.0.keys() {
             // A log that is not in the list was lost, and another log has its prefix.
@@ -152,38 +183,6 @@ impl NodeStreams {
         Ok(Some(reader))
     }
 
-    /// Where a reader of a prefix resumes, if a restore, a rollback or a forced promotion has
-    /// removed records before its `position`: in each such log, at the first record that may differ
-    /// from what the reader has seen. `None` if the position belongs to the history of all logs.
-    ///
-    /// # Errors
-    /// No leader was found before the deadline.
-    pub async fn resume_position(
-        &self,
-        position: &PrefixPosition,
-    ) -> Result<Option<PrefixPosition>, ClientError> {
-        let existing_logs = self.logs_of_prefix("").await?;
-        let mut resumed = PrefixPosition::default();
-        for (number, in_log) in &position.0 {
-            if !existing_logs.contains(number) {
-                continue;
-            }
-            let log = self.log(*number)?;
-            let Some(lsn) = log.divergence(*in_log).await? else {
-                resumed.0.insert(*number, *in_log);
-                continue;
-            };
-            // Without a record in common, the reader begins at the oldest one.
-            let history = log.history().await?;
-            if lsn > history.first_lsn() {
-                resumed.0.insert(*number, history.position(lsn));
-            }
-        }
-        Ok((resumed != *position).then_some(resumed))
-    }
-}
-
-impl PrefixReader {
     /// A reader whose position has not been checked.
     pub(super) async fn new(
         streams: &NodeStreams,
@@ -452,7 +451,7 @@ mod tests {
         let server = start_on(&SimDisk::new(1));
         let streams = server.streams();
         create_with_record(&streams, "other").await;
-        let opened = streams.open_prefix("quiet/", PrefixPosition::default()).await;
+        let opened = PrefixReader::open(&streams, "quiet/", PrefixPosition::default()).await;
         let mut reader = opened.unwrap().unwrap();
 
         // Readers poll until the task that wakes them has noticed that the log has streams.

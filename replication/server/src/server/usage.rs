@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::largest::UsageQuery;
 use cairnlog_client::wire::request::{Failure, Outcome, Reason};
 use cairnlog_client::wire::usage::{DiskUsage, ReplicaUsage};
-use cairnlog_engine::streams::server::UsageQuery;
 use cairnlog_protocol::node_id::NodeId;
 use tokio::task::JoinSet;
 

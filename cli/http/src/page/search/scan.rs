@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo};
-use cairnlog_server::frontend::{MergeStep, MergedVisitor, RecordView};
+use cairnlog_server::frontend::{MergeStep, MergedVisitor, RecordView, read_many};
 use serde::{Deserialize, Serialize};
 
 use super::filter::{Filter, label_of};
@@ -215,7 +215,7 @@ impl Scan {
         let mut reads: Vec<_> =
             infos.iter().zip(&self.windows).map(|(info, window)| (info, window.start)).collect();
         loop {
-            let (scan, errors) = context.streams.read_many(&reads, self).await?;
+            let (scan, errors) = read_many(context.streams, &reads, self).await?;
             self = scan;
             if errors.is_empty() || self.has_overflowed() {
                 return Ok(self);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::identity;
 
 use cairnlog_replication::{Claim, ConsumerInfo, StreamInfo};
-use cairnlog_server::frontend::{ConsumerFilter, Permission, StreamUse};
+use cairnlog_server::frontend::{ConsumerFilter, Permission, StreamUse, open_claims};
 
 use super::ROWS_MAX;
 use super::messages::{
@@ -201,7 +201,7 @@ impl Claims {
             return;
         }
         self.requests += 1;
-        match client.streams().claims_of(info).await {
+        match open_claims(client.streams(), info).await {
             Ok(claims) => self.found.extend(claims.into_iter().map(|open| open.claim)),
             // The offsets are useful without claims, and each further request would wait again.
             Err(_) => self.requests = CLAIM_REQUESTS_MAX,

@@ -14,8 +14,10 @@ use cairnlog_client::client::error::ClientError;
 use cairnlog_client::client::handle::Client;
 use cairnlog_client::client::options::ReadOptions;
 use cairnlog_client::wire::prefix::{Isolation, Located, Scan, Scanned};
-use cairnlog_engine::streams::server::{FolderRecord as NamedRecord, StreamUse};
+use cairnlog_engine::streams::server::StreamUse;
 use cairnlog_engine::streams::{StreamInfo, StreamRecord};
+
+use crate::node::read::prefix::NamedRecord;
 
 /// One read on another node covers wanted records whose LSNs are at most this far apart.
 const GAP_MAX_RECORDS: u64 = 64;

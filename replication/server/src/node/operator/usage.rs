@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use cairnlog_client::wire::largest::{Largest, UsageQuery};
 use cairnlog_client::wire::request::Failure;
-use cairnlog_engine::streams::server::{Largest, LogUsage, UsageQuery};
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::server::LogUsage;
 use tokio::sync::Mutex;
 
 use crate::node::Log;
@@ -29,13 +31,11 @@ impl UsageMeter {
         let measured = log.run_blocking(move |log| {
             // The work continues if its caller is cancelled, so the work itself holds the lock.
             let _guard = guard;
-            match log.streams.get() {
-                Some(streams) => streams.usage(&query),
-                None => {
-                    LogUsage::without_streams(log.engine()).map(|usage| (usage, Largest::default()))
-                }
-            }
+            let Some(streams) = log.streams.get() else {
+                return Ok((LogUsage::without_streams(log.engine())?, Largest::default()));
+            };
+            Ok((streams.usage()?, Largest::of(streams.sizes(&query.prefix), &query)))
         });
-        measured.await?.map_err(|error| log.stream_failure(&error))
+        measured.await?.map_err(|error: StreamError| log.stream_failure(&error))
     }
 }

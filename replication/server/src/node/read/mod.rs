@@ -20,7 +20,7 @@ pub(crate) mod degraded;
 pub(super) mod following;
 pub(super) mod history;
 mod listing;
-mod prefix;
+pub(crate) mod prefix;
 pub(crate) mod replays;
 mod standby;
 mod view;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cairnlog_client::wire::prefix::{Isolation, Located, Scan, Scanned};
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::server::FolderRecord;
+use cairnlog_engine::streams::StreamRecord;
 use cairnlog_protocol::history::HistoryPosition;
 
 use crate::node::Log;
@@ -18,6 +18,9 @@ use crate::node::error::RequestError;
 const LOCATED_RECORDS_MAX: usize = 1000;
 /// The maximum total size of these records, unless one record is longer.
 const LOCATED_BYTES_MAX: usize = 1 << 20;
+
+/// The name of a stream, and a record of that stream.
+pub(crate) type NamedRecord = (Arc<str>, StreamRecord);
 
 impl Log {
     /// Scans the replica of this node, which is in `own_lineage`. `None` if only the leader can
@@ -29,7 +32,7 @@ impl Log {
         isolation: Isolation,
         own_lineage: u32,
         permit: impl Send + 'static,
-    ) -> Result<Option<Scanned<FolderRecord>>, RequestError> {
+    ) -> Result<Option<Scanned<NamedRecord>>, RequestError> {
         let Scan { prefix, from, lineage, records_max, bytes_max } = scan;
         let first_lsn = self.engine().first_lsn();
         let end_lsn = self.committed_lsn();
@@ -99,6 +102,6 @@ impl Log {
     }
 }
 
-fn place_of((stream, record): &FolderRecord) -> Located {
+fn place_of((stream, record): &NamedRecord) -> Located {
     Located { stream: stream.to_string(), sequence: record.sequence, lsn: record.record.lsn }
 }

@@ -5,18 +5,12 @@
 //! whose names are prefixes of the current name.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 
+use cairnlog_engine::streams::server::StreamSize;
 use serde::{Deserialize, Serialize};
-
-use crate::streams::names::TRANSACTIONS_PREFIX;
-use crate::streams::shared::Streams;
-use crate::streams::table::TOPIC_NOTE;
 
 /// A ranking keeps this many entries.
 const ENTRIES_MAX: usize = 1000;
-/// The table is unlocked after this many streams.
-const STREAMS_PER_LOCK: usize = 256;
 
 /// Selects the streams of a [`Largest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,32 +68,14 @@ pub struct Largest {
 }
 
 impl Largest {
-    /// Ranks the streams that `query` selects, visiting them in the order of their names.
-    pub(super) fn of(streams: &Streams, query: &UsageQuery) -> Largest {
-        let first_lsn = streams.view().first_lsn();
+    /// Ranks the streams that `query` selects. `sizes` are those of the streams with its prefix, in
+    /// the order of their names.
+    pub fn of(sizes: impl Iterator<Item = StreamSize>, query: &UsageQuery) -> Largest {
         let mut ranking = Ranking { level_bytes: query.prefix.len(), ..Ranking::default() };
-        let mut page = Vec::new();
-        let mut next = Some(query.prefix.clone());
-        while let Some(first) = next {
-            // Appends wait for the table, so the streams are ranked after it is unlocked.
-            next = streams.with_table(|table| {
-                let named = table.named_from(&first);
-                let mut selected =
-                    named.take_while(|stream| stream.name.starts_with(&query.prefix));
-                for stream in selected.by_ref().take(STREAMS_PER_LOCK) {
-                    let is_topic = stream.options().notes.contains_key(TOPIC_NOTE);
-                    let kind = if is_topic { UsageKind::Topic } else { UsageKind::Stream };
-                    page.push((Arc::clone(&stream.name), kind, stream.own_bytes_from(first_lsn)));
-                }
-                selected.next().map(|stream| stream.name.to_string())
-            });
-            for (name, kind, bytes) in page.drain(..) {
-                // A transactional id has no records.
-                if !name.starts_with(TRANSACTIONS_PREFIX)
-                    && query.readable.iter().any(|prefix| name.starts_with(prefix))
-                {
-                    ranking.add(&name, kind, bytes);
-                }
+        for StreamSize { name, is_topic, bytes } in sizes {
+            if query.readable.iter().any(|prefix| name.starts_with(prefix)) {
+                let kind = if is_topic { UsageKind::Topic } else { UsageKind::Stream };
+                ranking.add(&name, kind, bytes);
             }
         }
         ranking.finish()
