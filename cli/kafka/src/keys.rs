@@ -6,8 +6,8 @@
 //!      request. So an upgrade removes nothing.
 //!  KAFKAKEYS-2. A topic that does not report `compact` has no partition with the option. This does
 //!      not depend on `--kafka-compact`, which only allows a node to turn the option on.
-//!  KAFKAKEYS-3. An append has the field `keys` only if it changes the option, because older nodes
-//!      refuse that field.
+//!  KAFKAKEYS-3. An append has the field `keys` only if it changes the option, so that it cannot
+//!      undo a concurrent change.
 
 use cairnlog_replication::KeyOptions;
 

@@ -12,8 +12,7 @@ use super::units::seconds;
 ///
 /// A node can be stopped if the appends to every log would continue without it. If another node
 /// lags, they must continue within 3 s. The command changes nothing and reserves nothing, so stop
-/// only one node after each answer. If a leader runs an older version, the command only checks that
-/// the other nodes are ready, and says so.
+/// only one node after each answer.
 ///
 /// The exit code is 0 if the node can be stopped, and 1 if it cannot. It is 2 if no server responds,
 /// or if the cluster does not know the node.

@@ -287,7 +287,7 @@ fn replace_settings(
     streams.append(change.expecting_settings(before.clone(), info.options.keys))
 }
 
-/// Adds a change of compaction by key only if there is one, because older servers refuse it.
+/// Adds a change of compaction by key if the flags ask for one.
 fn with_keys<'a>(
     append: StreamAppend<'a>,
     present: Option<KeyOptions>,

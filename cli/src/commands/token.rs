@@ -177,7 +177,7 @@ fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
         ));
     }
     if args.certificate.is_some() {
-        // Nobody learns the secret. Older nodes refuse a file with an entry that has no hash.
+        // Every entry needs the hash of a secret, but nobody learns this one.
         let file = path.display();
         return output::print(&format!("added the entry {name:?}: copy {file} to all nodes\n"));
     }

@@ -102,9 +102,9 @@ fn a_search_crosses_holes_and_reads_all_of_a_long_record() {
 
     let mut request = json!({"source": {"stream": "prices"}});
     assert_eq!(found(&browser, request.clone(), "offset"), [3000, 2000, 1000, 0]);
-    let id = steps(&browser, request.clone())[0]["ends"][0]["id"].clone();
-    let part = json!({"partition": 0, "id": id, "start": 0, "end": 2500, "needs_times": false,
-        "last_searched": u64::MAX});
+    let end = steps(&browser, request.clone())[0]["ends"][0].clone();
+    let part = json!({"partition": 0, "id": end["id"], "created_ms": end["created_ms"], "start": 0,
+        "end": 2500, "needs_times": false, "last_searched": u64::MAX});
     for records in [0, u64::MAX] {
         request["cursor"] = json!({"parts": [part], "records": records});
         assert_eq!(found(&browser, request.clone(), "offset"), [2000, 1000, 0]);

@@ -28,9 +28,8 @@ impl Groups {
         if status.is_some_and(|status| status.kafka_addresses().is_empty()) {
             return Ok(None);
         }
-        let text = "the members of Kafka groups are unknown, because the leader is changing or has \
-                    an older version: try again, or let an upgraded node lead with `cairnlog \
-                    handover`";
+        let text = "the members of Kafka groups are unknown, because the leader is changing: try \
+                    again";
         Err(Refusal::new(ErrorCode::LEADER_NOT_AVAILABLE, text))
     }
 

@@ -123,7 +123,7 @@ impl Operator {
         if call.for_leader && self.broker.streams.led_epoch().is_none() {
             call.for_leader = false;
             match self.monitor.administer_leader(call.encode()).await {
-                // A preview changes nothing, so this node can stand in for an older leader.
+                // A preview changes nothing, so this node can stand in for a leader of 0.1.5.
                 Ok(text) if call.name == PreviewTopic::NAME && lacks_previews(&text) => {}
                 result => return Ok(result?),
             }
@@ -202,7 +202,7 @@ impl Operator {
     }
 }
 
-/// Whether this is the response of a node that is too old to know `PreviewTopic`.
+/// Whether this is the response of a node of 0.1.5, which does not know `PreviewTopic`.
 fn lacks_previews(response: &str) -> bool {
     PreviewTopic::decode(response).is_err_and(|error| error.is_unknown_request::<PreviewTopic>())
 }

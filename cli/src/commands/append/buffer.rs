@@ -233,9 +233,9 @@ impl Buffer {
         self.line_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Lowers the line size limit if the servers have rejected a line as too long: older servers
-    /// reveal their limit only in that way. Returns whether the limit has changed. The next pass
-    /// then skips the line.
+    /// Lowers the line size limit if the servers have rejected a line as too long. The status
+    /// does not always have the leader's limit: it may come from a witness. Returns whether the
+    /// limit has changed. The next pass then skips the line.
     fn lower_limit_from_error(&self, failure: &Failure) -> bool {
         let Some(limit) = failure.message.as_deref().and_then(parse_size_limit) else {
             return false;

@@ -29,9 +29,6 @@ use crate::output::print_message;
 pub(super) const CLAIM_SECONDS: u64 = 30;
 /// The maximum backoff before failed records are retried.
 const PAUSE_SECONDS_MAX: u64 = 60;
-/// Attempt 1 may batch several records, and attempt 2 runs one record alone. So from attempt 3 on,
-/// the record is known to have failed in a run with no other records.
-const FIRST_ATTEMPT_AFTER_FAILING_ALONE: u32 = 3;
 
 pub(super) struct Worker<'a> {
     pub(super) args: &'a WorkArgs,
@@ -115,9 +112,6 @@ impl Worker<'_> {
         records: &[StreamRecord],
         renewal: &Renewal,
     ) -> Result<(), Halt> {
-        // Older servers do not report whether a record has failed alone.
-        let has_failed_alone =
-            part.has_failed_alone || part.attempt >= FIRST_ATTEMPT_AFTER_FAILING_ALONE;
         // Only a run with a single record can produce a dead letter.
         let dead_letter = match (&self.source.failed, records) {
             (Some(failed), [record]) => {
@@ -128,7 +122,7 @@ impl Worker<'_> {
         // The attempts may already be exhausted: the last one ended with an expired claim, for
         // example because its worker died. Then the command is not run again.
         if let Some(letter) = &dead_letter
-            && has_failed_alone
+            && part.has_failed_alone
             && part.attempt > self.args.attempts
         {
             return self.store_dead_letter(letter).await;

@@ -90,9 +90,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// No leader was found before the deadline, or a connected server is too old to store the
-    /// positions of consumers. Retryable instead of `None` while the leader has records that it
-    /// cannot commit, as in degraded mode.
+    /// No leader was found before the deadline. Retryable instead of `None` while the leader has
+    /// records that it cannot commit, as in degraded mode.
     pub async fn claim(
         &self,
         wanted: &ClaimOptions,
@@ -127,6 +126,7 @@ impl Client {
         let request = JsonRequest::TakeClaim(TakeClaim::new(wanted, wait_ms));
         let held: Option<HeldClaim> = self.request_about_claims(&request).await?;
         match held.map(Claim::from) {
+            // A leader of 0.1.5 selects streams only by their prefix.
             Some(claim) if wanted.partitions.is_some() && !wanted.selects(&claim.stream) => {
                 // If the release fails, the claim expires.
                 let _ = self.keep_claim_in_this_log(&claim, 0).await;

@@ -477,7 +477,7 @@ mod tests {
         ]
     }
 
-    /// Older nodes refuse unknown fields, so new ones must not appear in what they are sent.
+    /// Nodes of 0.1.5 refuse unknown fields, so new ones must not appear in what they are sent.
     #[test]
     fn json_bytes_stay() {
         let appends = appends().into_iter().map(|append| {

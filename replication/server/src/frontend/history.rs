@@ -70,7 +70,7 @@ impl NodeStreams {
 
     /// Like [`resume_offset`](Self::resume_offset), for the position after an append that was not
     /// committed. The leader of `epoch` has acknowledged it, and it ends before `next_lsn`. `None`
-    /// unless a failover has removed it, or if the leader's version is too old to tell.
+    /// unless a failover has removed it.
     ///
     /// # Errors
     /// No leader was found before the deadline.

@@ -1,5 +1,9 @@
 //! What a node does only for the nodes and clients of release 0.1.5, so that a cluster can upgrade
 //! from that release node by node, and go back to it. Delete this file when [`VERSION_MIN`] rises.
+//!
+//! These parts of other files go with it: the empty sets in `peers::roster::storing`, the fields
+//! `KafkaGroups::older_nodes` and `NodeErasure::reports_backups`, the check of a claim's stream in
+//! `Client::claim`, and the fallbacks for `PreviewTopic` in Kafka's `operator` and in `topic`.
 
 use std::sync::Arc;
 

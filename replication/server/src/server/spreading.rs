@@ -11,8 +11,8 @@
 //! [`WAIT_MAX`].
 //!
 //! Invariants
-//!  SPREADING-1. No two nodes prefer each other, even if one of them is an older version, or does
-//!      not know the priority of a node that is down. Test: `no_two_nodes_prefer_each_other`.
+//!  SPREADING-1. No two nodes prefer each other, even if one of them does not know the priority of
+//!      a node that is down. Test: `no_two_nodes_prefer_each_other`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,7 +201,7 @@ fn preferred_nodes(observation: &Observation<'_>) -> Vec<NodeId> {
 }
 
 /// The rank of a member among those with its priority, from 0. The circle of priority 0 has all
-/// members, because older versions, which know no priorities, use that one (SPREADING-1).
+/// members, because an unknown priority counts as 0 (SPREADING-1).
 fn place_in_circle(observation: &Observation<'_>, node: NodeId) -> Option<usize> {
     let priority = observation.priorities.of(node);
     let mut circle = observation.status.members.clone();

@@ -65,8 +65,7 @@ enum Source {
 struct End {
     partition: i32,
     id: Lsn,
-    /// Version 0.1.4 omits it.
-    created_ms: Option<u64>,
+    created_ms: u64,
     offset: u64,
 }
 
@@ -100,7 +99,7 @@ pub(super) async fn step(
             let mut parts = Vec::new();
             for (&partition, info) in partitions.iter().zip(&infos) {
                 parts.push(search.begin(partition, info)?);
-                let created_ms = Some(info.created_ms);
+                let created_ms = info.created_ms;
                 ends.push(End { partition, id: info.id, created_ms, offset: info.stable_end() });
             }
             Cursor::new(parts, &infos)
@@ -178,7 +177,7 @@ impl Search {
         Ok(Unsearched {
             partition,
             id: info.id,
-            created_ms: Some(info.created_ms),
+            created_ms: info.created_ms,
             start,
             end,
             needs_times,
@@ -245,10 +244,10 @@ async fn describe(
 fn check_same_stream(
     info: &StreamInfo,
     id: Lsn,
-    created_ms: Option<u64>,
+    created_ms: u64,
     offset: u64,
 ) -> Result<(), HttpError> {
-    let is_same = info.id == id && created_ms.is_none_or(|time_ms| time_ms == info.created_ms);
+    let is_same = info.id == id && info.created_ms == created_ms;
     if is_same && offset <= info.sequences.end {
         return Ok(());
     }

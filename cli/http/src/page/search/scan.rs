@@ -55,8 +55,7 @@ pub(super) struct Cursor {
 pub(super) struct Unsearched {
     pub(super) partition: i32,
     pub(super) id: Lsn,
-    /// Version 0.1.4 omits it.
-    pub(super) created_ms: Option<u64>,
+    pub(super) created_ms: u64,
     pub(super) start: u64,
     pub(super) end: u64,
     /// Whether the offsets still have to be narrowed to the times of the search.

@@ -90,8 +90,8 @@ impl Request for DeleteGroup {
     type Response = GroupChange;
 }
 
-/// Reports what a [`DeleteGroup`] would delete. It is a request of its own, because an older server
-/// would ignore a new field, and delete the offsets.
+/// Reports what a [`DeleteGroup`] would delete. It is a request of its own, so that no server can
+/// mistake it for a deletion.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PreviewDeleteGroup(pub DeleteGroup);
 

@@ -39,7 +39,7 @@ pub struct ChangeTopic {
 }
 
 /// Finds what a change would do to a topic that the client may read and manage, or why it would be
-/// refused. It is a request of its own, because an older server would ignore a new field.
+/// refused. It is a request of its own, because a server of 0.1.5 would ignore a new field.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PreviewTopic(pub ChangeTopic);
 

@@ -134,10 +134,10 @@ fn no_two_nodes_prefer_each_other() {
         leader
     };
     for log in 1..=6 {
-        // To an older version, all priorities are 0.
-        let newer = without_node_1(log, 2, &[5, 0, 0]).successor();
-        let older = without_node_1(log, 3, &[0, 0, 0]).successor();
-        assert!(newer.is_some() != older.is_some(), "log {log}: {newer:?}, {older:?}");
+        // Node 3 does not know the priority of node 1.
+        let of_2 = without_node_1(log, 2, &[5, 0, 0]).successor();
+        let of_3 = without_node_1(log, 3, &[0, 0, 0]).successor();
+        assert!(of_2.is_some() != of_3.is_some(), "log {log}: {of_2:?}, {of_3:?}");
 
         // Node 2 has started while node 1 was down.
         let mut restarted = without_node_1(log, 2, &[5, 5, 5]);
