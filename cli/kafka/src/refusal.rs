@@ -134,3 +134,21 @@ impl From<MemoryExhausted> for Refusal {
         Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, error.to_string())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A producer that took the error as final would drop its batch during an upgrade.
+    #[test]
+    fn clients_retry_while_a_leader_refuses_the_level() {
+        let sent = r#"{"level_max":{"needed":9,"level_max":8}}"#;
+        let error = ClientError::Stream(serde_json::from_str(sent).unwrap());
+        assert!(needs_operator(&error));
+
+        let refusal = Refusal::from(error);
+        assert_eq!(refusal.code, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        assert!(refusal.is_retriable());
+        assert!(refusal.text.contains("`level_max` is 8"), "{}", refusal.text);
+    }
+}
