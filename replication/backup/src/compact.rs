@@ -172,7 +172,15 @@ impl<'a> Round<'a> {
         cut: &'a Cut,
     ) -> Result<Option<Round<'a>>, BackupError> {
         let checkpoint = &cut.checkpoint;
-        let live = read_checkpoint(store, checkpoint, LivingStreams::read)?;
+        let live = match read_checkpoint(store, checkpoint, LivingStreams::read) {
+            // Without compaction, a lifecycle rule may move checkpoints to cold storage.
+            Err(BackupError::Store(error))
+                if error.is_cold_storage() && has_never_compacted(store, after_cut) =>
+            {
+                None
+            }
+            read => read?,
+        };
         let Some(live) = live.filter(|live| live.is_compaction_on) else { return Ok(None) };
         // After a restore, a consumer of the whole log must not miss a deletion.
         let end_lsn = Lsn::new(checkpoint.lsn).min(live.consumed_lsn);
@@ -420,6 +428,15 @@ fn replace_object(listed: &mut Object, new: &Object, last_segment: u64) -> Resul
     }
     listed.clone_from(new);
     Ok(())
+}
+
+/// Whether the newest checkpoint shows that compaction is off. It was then off in all earlier ones.
+/// False if that checkpoint cannot be read.
+fn has_never_compacted(store: &dyn Store, outline: &Outline) -> bool {
+    let mut checkpoints = outline.sparse.spans.iter().flat_map(|span| &span.checkpoints);
+    let Some(newest) = checkpoints.next_back() else { return false };
+    read_checkpoint(store, newest, LivingStreams::read)
+        .is_ok_and(|live| live.is_none_or(|live| !live.is_compaction_on))
 }
 
 /// The name or the path of the object, if the error says that one is damaged or in cold storage.

@@ -224,6 +224,29 @@ fn a_prune_that_would_free_no_batch_waits_for_its_replay() {
 }
 
 #[test]
+fn a_cold_checkpoint_matters_only_with_compaction() {
+    for is_compaction_on in [false, true] {
+        let fixture = Fixture::paused();
+        if is_compaction_on {
+            fixture.turn_compaction_on();
+        }
+        for name in ["first", "second", "third"] {
+            fixture.fill(name, 3);
+            fixture.back_up();
+        }
+        let manifest = fixture.manifest();
+        let mut checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
+        let oldest_kept = checkpoints.nth_back(1).unwrap().names().next().unwrap();
+        let cold = Limited::with_cold(&fixture.backup(), oldest_kept);
+
+        let kept = Kept { checkpoints: 2, ..ALL };
+        let report = prune_logs(&cold, kept, true, &mut |_| ()).unwrap().remove(0);
+        assert_eq!(report.unfinished.is_some(), is_compaction_on, "{report:?}");
+        fixture.assert_restores(&*fixture.store);
+    }
+}
+
+#[test]
 fn an_unreadable_object_holds_up_no_other() {
     for is_cold in [false, true] {
         let fixture = Fixture::with_deleted_stream();
