@@ -35,6 +35,10 @@ pub(crate) struct RecoverArgs {
     /// another history, or cannot be read.
     #[arg(long, conflicts_with = "to_time")]
     pub(crate) from_directory: bool,
+    /// Declare that this member is permanently lost, although `peer` does not list it, so that it
+    /// cannot be asked. Can be repeated.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) lost: Vec<u64>,
     /// Carry out the plan. The old cluster can then never continue.
     #[arg(long)]
     pub(crate) confirm: bool,

@@ -5,9 +5,9 @@
 //! with those of the old one. The old lineage is marked as given up. The new one backs up to its
 //! own folder, `recovered/N` below `backup_to`.
 //!
-//! `survey` collects the facts, with `peers` and `writers`. `plan` decides without I/O, and
-//! `report` prints. `replace` restores logs. This file promotes them (makes this node their only
-//! voter), and gives the new lineage its backup folder and the key in `etcd`.
+//! `survey` collects the `facts`, with `examine`, `peers` and `writers`. `plan` decides without
+//! I/O, and `report` prints. `replace` restores logs. This file promotes them (makes this node
+//! their only voter), and gives the new lineage its backup folder and the key in `etcd`.
 //!
 //! Invariants
 //!  RECOVER-1. No run relies on what an earlier one has decided. Each asks the peers, and derives
@@ -20,6 +20,8 @@
 
 mod advice;
 mod etcd;
+mod examine;
+mod facts;
 mod peers;
 mod plan;
 mod replace;
@@ -38,7 +40,7 @@ use cairnlog_datadir::lineage::{go_on_alone, recovering};
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_replication::NodeId;
 
-use self::plan::{BACKUP_IS_WRITTEN, Plan, Source};
+use self::plan::{Plan, Source};
 use self::report::Report;
 use self::survey::{Stored, Survey};
 use super::new_history::advise_client_restart;
@@ -70,6 +72,12 @@ pub(crate) fn run(args: &RecoverArgs, completeness: &Completeness) -> Result<(),
             return Err(Failure::no(format!("nothing was changed: {reason}")));
         }
     };
+    for node_id in &plan.new_voters {
+        print_message(format_args!(
+            "warning: node {node_id} is not a member, but becomes a voter: if it was removed or is \
+             a standby, take it out of `peer` on all nodes"
+        ));
+    }
     if plan.is_finished {
         print_message("nothing is left to do");
     } else if args.confirm {
@@ -99,24 +107,22 @@ fn carry_out(
     let Survey { facts, stored, etcd_key } = survey;
     let node = serve.node_id;
     move_logs_back(directory).context(directory.display())?;
-    let restores = plan.logs.values().any(|source| *source == Source::Backup);
-    if let Some(backup) = stored.backup.as_ref().filter(|_| restores) {
-        // A restore can take hours, in which the old cluster may return.
-        let check_peers = || {
-            let refusal = plan::refusal_by_peers(&peers::ask(serve)?, &facts);
-            let mut watched = stored.folders.iter();
-            let is_written = watched.any(|(folders, writers)| writers.have_written(folders));
-            match refusal.or_else(|| is_written.then(|| BACKUP_IS_WRITTEN.to_owned())) {
-                Some(reason) => Err(Failure::no(format!("the recovery has stopped: {reason}"))),
-                None => Ok(()),
-            }
+    // A survey and a restore can take hours, in which the old cluster may return.
+    let check_cluster =
+        || match plan::refusal_by_cluster(&peers::ask(serve)?, &stored.writers(), &facts) {
+            Some(reason) => Err(Failure::no(format!("the recovery has stopped: {reason}"))),
+            None => Ok(()),
         };
+    let restores = plan.logs.values().any(|log| log.source == Source::Backup);
+    if let Some(backup) = stored.backup.as_ref().filter(|_| restores) {
         let job = replace::Job { directory, node, plan, backup };
-        report.replaced = job.run(&check_peers, completeness)?;
+        report.replaced = job.run(&check_cluster, completeness)?;
+    } else {
+        check_cluster()?;
     }
     replace::remove_scratch(directory)?;
-    let beginnings = promote_all(directory, node, &stored)?;
-    if let Some((folders, _)) = stored.folders {
+    let beginnings = promote_all(directory, node, plan, &stored)?;
+    if let Some(folders) = stored.folders {
         let undone_ms = facts.to_time_ms.map(|time_ms| time_ms..now_ms());
         report.backup_folder = Some(add_backup_folder(folders, directory, beginnings, undone_ms)?);
     }
@@ -143,14 +149,16 @@ fn lock(config: &Path) -> Result<File, Failure> {
 fn promote_all(
     directory: &Path,
     node: NodeId,
+    plan: &Plan,
     stored: &Stored,
 ) -> Result<BTreeMap<u32, FolderStart>, Failure> {
     let mut beginnings = BTreeMap::new();
     for (log, path) in directories(directory) {
         let left = go_on_alone(&path, Some(node), false).context(path.display())?;
+        plan.check_end(log, left.end_lsn.get()).map_err(Failure::no)?;
         // RECOVER-3. Also give up the lineages in the backup, which the directory may not know.
         let mut older = Vec::from_iter(stored.extent_of(log).map(|extent| extent.lineage_id));
-        older.extend(stored.folders.iter().flat_map(|(folders, _)| folders.lineages_of(log)));
+        older.extend(stored.folders.iter().flat_map(|folders| folders.lineages_of(log)));
         give_up_lineages(&path, &older).context(path.display())?;
         let identity = Survivor::open(&path).context(path.display())?.reader().identity();
         beginnings.insert(log, FolderStart::new(identity.lineage_id, left.end_lsn));
@@ -160,8 +168,8 @@ fn promote_all(
 
 fn report_lost_logs(plan: &Plan, directory: &Path, completeness: &Completeness) {
     let recovered: BTreeMap<_, _> = directories(directory).into_iter().collect();
-    for (log, source) in &plan.logs {
-        if *source == Source::Nothing && !recovered.contains_key(log) {
+    for (log, planned) in &plan.logs {
+        if planned.source == Source::Nothing && !recovered.contains_key(log) {
             completeness.incomplete(format_args!(
                 "neither the directory nor the backup has log {log}: when the cluster runs, \
                  replace it with `cairnlog log add --lost {log}`"

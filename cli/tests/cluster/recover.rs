@@ -1,6 +1,8 @@
 //! `recover` continues with the source that has the most, and the nodes start with their old
 //! settings. A single server stands in for a cluster where no peer matters.
 
+mod survivors;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -93,9 +95,13 @@ impl Single {
     }
 
     fn serve(&self) -> Node {
+        self.serve_with(&[])
+    }
+
+    fn serve_with(&self, more_flags: &[&str]) -> Node {
         let config = self.path("serve.toml").display().to_string();
         let flags = ["--config", &config, "--backup-interval-seconds", "1"];
-        serve_directory(&self.scratch.log(), &flags)
+        serve_directory(&self.scratch.log(), &[&flags[..], more_flags].concat())
     }
 
     /// Runs the server until the backup has this line in each of the streams.

@@ -50,15 +50,6 @@ impl FolderStart {
     }
 }
 
-/// When a server has last saved a manifest. Times are in milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LastWrite {
-    /// By the clock of that server.
-    pub at_ms: u64,
-    /// If the server still runs, it saves again within this time. 0 if it has stopped.
-    pub pause_ms: u64,
-}
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Index {
     /// `recovered/1`, `recovered/2` and so on.
@@ -356,14 +347,6 @@ impl Folders {
     pub fn lineages_of(&self, log: u32) -> Vec<u128> {
         let starts = self.index.folders.iter().rev().filter_map(|folder| folder.logs.get(&log));
         starts.filter_map(|start| parse_hex(&start.lineage_id)).collect()
-    }
-
-    /// The last write to log 1 of a folder. `None` if no readable manifest names a server.
-    #[must_use]
-    pub fn last_write(&self, number: usize) -> Option<LastWrite> {
-        let store = open_store(&self.url_of(number), self.retry_time).ok()?;
-        let lease = read_head(&*store, MANIFEST).ok()?.lease?;
-        Some(LastWrite { at_ms: lease.renewed_ms, pause_ms: lease.duration_ms })
     }
 
     /// Adds a folder for these logs. `undone_ms` runs from their restored time to now.

@@ -1,19 +1,22 @@
 //! What `cairnlog recover` and `promote --force` need besides promotion and restore: the comparison
 //! of a directory with a backup, and the folders of recovered lineages.
 
+mod silence;
+
 use std::io;
 use std::path::Path;
 
 use cairnlog_engine::replica::{DirectoryReader, Identity};
 use cairnlog_engine::{Lsn, Verdict};
 
-pub use super::folders::{FolderStart, Folders, LastWrite};
+pub use super::folders::{FolderStart, Folders};
 pub use super::restore::{BackupExtent, backup_extents};
 pub use cairnlog_datadir::lineage::directories::{move_logs_back, parked_logs_path};
 use cairnlog_datadir::lineage::{LineageError, only_member_of};
-use cairnlog_datadir::lineage_file;
+use cairnlog_datadir::{cluster_state, lineage_file};
 use cairnlog_protocol::lineages::Lineages;
 use cairnlog_protocol::node_id::NodeId;
+pub use silence::{Silence, Watched};
 
 /// How the records in a backup relate to those in a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +88,15 @@ impl Survivor {
     #[must_use]
     pub fn is_only_member(&self, node: NodeId) -> bool {
         self.only_member == Some(node)
+    }
+
+    /// The voting members that the directory stores, without the one to which it belongs. `None` if
+    /// they cannot be decoded.
+    #[must_use]
+    pub fn other_members(&self) -> Option<Vec<NodeId>> {
+        let members = cluster_state::decode(self.reader.cell())?.members;
+        let own = members.node_of(self.reader.identity().incarnation);
+        Some(members.directories.into_keys().filter(|node| Some(*node) != own).collect())
     }
 
     /// Whether the last step of a forced promotion has run for this lineage.

@@ -139,6 +139,9 @@ pub struct Left {
     /// If set, some records below this LSN are lost: they were once durable on this node, or a
     /// leader was about to send them.
     pub missing_lsn: Option<Lsn>,
+    /// Whether no server could load the streams: the replica was catching up from a snapshot, and
+    /// has neither reached it nor an earlier state.
+    pub lacks_streams: bool,
 }
 
 /// Makes the directory of a surviving node the first node of a new cluster. With `dry_run`, only
@@ -327,6 +330,8 @@ fn describe_survivor(
     if state_lsn > end_lsn && missing_lsn.is_none_or(|lsn| lsn < state_lsn) {
         missing_lsn = Some(state_lsn);
     }
+    let has_earlier_state = log.first_lsn() == Lsn::FIRST
+        || log.checkpoints().iter().any(|lsn| (log.first_lsn()..=end_lsn).contains(lsn));
     Ok(Left {
         node,
         end_lsn,
@@ -334,6 +339,7 @@ fn describe_survivor(
         epoch: replica.promised().epoch,
         last_ms: last.map(|record| record.time_ms),
         missing_lsn,
+        lacks_streams: ReplicaStreams::are_on(replica) && state_lsn > end_lsn && !has_earlier_state,
     })
 }
 

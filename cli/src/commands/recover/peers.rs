@@ -7,7 +7,7 @@ use cairnlog_health::replicas_of;
 use cairnlog_replication::{Client, ClientError, Status};
 use futures_util::future::join_all;
 
-use super::plan::{Peer, PeerState};
+use super::facts::{Peer, PeerState};
 use crate::args::{Cluster, ServeArgs};
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::exit::Failure;

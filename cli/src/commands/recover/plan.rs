@@ -1,14 +1,16 @@
 //! Decides whether a recovery may run, and from which source each log continues: this node's
 //! directory, or the backup. No I/O.
 //!
-//! A lineage is one history of a log. A recovery, restore, rollback or forced promotion starts a
-//! new one, and gives up the old one.
-//!
 //! Invariants
 //!  RECOVERPLAN-1. No plan exists while a responding node has, or may have, a log or a vote.
 //!  RECOVERPLAN-2. Unless the operator names a time or the directory, a source is chosen only if it
 //!                 has all committed records of the other, or if the other's lineage was given up.
+//!  RECOVERPLAN-3. A fact that becomes an error never turns a refusal into a plan.
+//!                 Tests of all three: plan/property_tests.rs.
 
+mod nodes;
+#[cfg(test)]
+mod property_tests;
 #[cfg(test)]
 mod tests;
 
@@ -16,88 +18,14 @@ use std::collections::BTreeMap;
 
 use cairnlog_backup::recovery::Relation;
 
+use super::facts::{Facts, Fault, InBackup, InDirectory, LogFacts, Peer, Writers};
+
 /// The end of a log without records.
 const EMPTY_LSN: u64 = 1;
 const CHOOSE: &str = "To continue with the backup, move the directory of this log away. To \
                       continue with the directory, add --from-directory";
-pub(super) const BACKUP_IS_WRITTEN: &str = "a server still writes the backup, so a cluster that \
+const BACKUP_IS_WRITTEN: &str = "a server still writes the backup, so a cluster that \
     does not answer here has a leader. Stop its nodes, or repair the network and start this node";
-
-/// What `survey` has found, and the operator's flags.
-#[derive(Debug)]
-pub(super) struct Facts {
-    pub(super) node_id: u64,
-    /// All configured nodes, including this one.
-    pub(super) peers: Vec<Peer>,
-    pub(super) logs: BTreeMap<u32, LogFacts>,
-    pub(super) to_time_ms: Option<u64>,
-    /// `--from-directory`.
-    pub(super) is_directory_chosen: bool,
-    /// Whether a server wrote to the backup while the command watched it.
-    pub(super) is_backup_written: bool,
-    /// Whether the key in etcd belongs to another lineage than that of the directory.
-    pub(super) is_etcd_key_taken: bool,
-}
-
-#[derive(Debug)]
-pub(super) struct Peer {
-    pub(super) node_id: u64,
-    pub(super) state: PeerState,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum PeerState {
-    /// It does not respond. It may be lost, or only cut off.
-    Silent,
-    /// It may run, but gives no status, for this reason.
-    Unreadable(String),
-    /// It runs with an empty directory.
-    Empty,
-    KnowsLeader {
-        log: u32,
-        leader: u64,
-    },
-    /// It runs with these logs open. A witness has none.
-    Leaderless {
-        end_lsns: BTreeMap<u32, u64>,
-    },
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct LogFacts {
-    pub(super) directory: Option<InDirectory>,
-    pub(super) backup: Option<InBackup>,
-}
-
-/// One log as this node's directory has it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct InDirectory {
-    pub(super) first_lsn: u64,
-    pub(super) commit_lsn: u64,
-    pub(super) end_lsn: u64,
-    /// The time of the last record, if it can be read.
-    pub(super) last_ms: Option<u64>,
-    /// How the backup relates to this log. `None` if the backup lacks it.
-    pub(super) relation: Option<Relation>,
-    /// Whether this node knows that an operator has continued the log without its lineage.
-    pub(super) is_given_up: bool,
-    /// Whether this node is the only voter, as after a recovery.
-    pub(super) is_alone: bool,
-    /// Whether no new folder is needed in the backup: a server can back this lineage up as it is,
-    /// or there is no backup to continue.
-    pub(super) has_backup_folder: bool,
-}
-
-/// What a restore would give, to the requested time if there is one.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct InBackup {
-    pub(super) first_lsn: u64,
-    pub(super) end_lsn: u64,
-    /// Whether a prune or a gap may have cost it older records.
-    pub(super) is_cut: bool,
-    /// The time up to which the backup has all records.
-    pub(super) complete_ms: u64,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
@@ -107,20 +35,64 @@ pub(super) enum Source {
     Nothing,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogPlan {
+    pub(super) source: Source,
+    /// The LSN of the next record. The run fails if the log reaches another end.
+    pub(super) end_lsn: u64,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    pub(super) logs: BTreeMap<u32, Source>,
+    pub(super) logs: BTreeMap<u32, LogPlan>,
+    /// The nodes that become voters although they are no members.
+    pub(super) new_voters: Vec<u64>,
     /// Whether the node can start as it is.
     pub(super) is_finished: bool,
 }
 
+impl Plan {
+    pub(super) fn source_of(&self, log: u32) -> Source {
+        self.logs.get(&log).map_or(Source::Nothing, |log| log.source)
+    }
+
+    /// Fails unless a log ends where the plan has promised.
+    pub(super) fn check_end(&self, log: u32, end_lsn: u64) -> Result<(), String> {
+        let planned_lsn = self.logs.get(&log).map_or(EMPTY_LSN, |log| log.end_lsn);
+        if end_lsn == planned_lsn {
+            return Ok(());
+        }
+        Err(format!(
+            "log {log} ends at LSN {end_lsn}, but the plan has LSN {planned_lsn}: repeat the \
+             command"
+        ))
+    }
+}
+
+/// The reason to refuse the recovery, if the old cluster runs or may run. `peers` and `writers` may
+/// be newer than `facts`.
+pub(super) fn refusal_by_cluster(
+    peers: &[Peer],
+    writers: &Writers,
+    facts: &Facts,
+) -> Option<String> {
+    let by_writers = || match writers {
+        Writers::Silent => None,
+        Writers::Active => Some(BACKUP_IS_WRITTEN.to_owned()),
+        Writers::Unknown(error) => Some(format!(
+            "a server may still write the backup, which cannot be watched ({error}): repeat the \
+             command when the store works"
+        )),
+    };
+    nodes::refusal_by_peers(peers, facts)
+        .or_else(|| nodes::refusal_by_members(facts))
+        .or_else(by_writers)
+}
+
 /// Returns the plan, or the reason why there is none, with the next step.
 pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
-    if let Some(reason) = refusal_by_peers(&facts.peers, facts) {
+    if let Some(reason) = refusal_by_cluster(&facts.peers, &facts.writers, facts) {
         return Err(reason);
-    }
-    if facts.is_backup_written {
-        return Err(BACKUP_IS_WRITTEN.to_owned());
     }
     let first_log = facts.logs.get(&1);
     if facts.is_directory_chosen && first_log.is_none_or(|log| log.directory.is_none()) {
@@ -136,24 +108,92 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
             .to_owned());
     }
 
-    let mut plan = Plan { logs: BTreeMap::new(), is_finished: !facts.is_etcd_key_taken };
+    let mut plan = Plan {
+        logs: BTreeMap::new(),
+        new_voters: nodes::new_voters(facts),
+        is_finished: !facts.is_etcd_key_taken,
+    };
     for (number, log) in &facts.logs {
-        let source =
-            choose_source(*log, facts).map_err(|reason| format!("log {number}: {reason}"))?;
-        let is_ready = log.directory.is_none_or(|own| own.is_alone && own.has_backup_folder);
-        plan.is_finished &= source != Source::Backup && is_ready;
-        plan.logs.insert(*number, source);
+        let planned = plan_log(log, facts).map_err(|reason| format!("log {number}: {reason}"))?;
+        let own = log.directory.as_ref();
+        let is_ready = own.is_none_or(|own| own.is_alone && own.has_backup_folder);
+        plan.is_finished &= planned.source != Source::Backup && is_ready;
+        plan.logs.insert(*number, planned);
     }
     Ok(plan)
 }
 
-/// Chooses where one log continues from, or explains why the operator must choose (RECOVERPLAN-2).
-fn choose_source(log: LogFacts, facts: &Facts) -> Result<Source, String> {
-    let Some(own) = log.directory else {
-        return Ok(if log.backup.is_some() { Source::Backup } else { Source::Nothing });
+fn plan_log(log: &LogFacts, facts: &Facts) -> Result<LogPlan, String> {
+    let backup_end_lsn = log.backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
+    let from_backup = LogPlan { source: Source::Backup, end_lsn: backup_end_lsn };
+    let Some(own) = &log.directory else {
+        let nothing = LogPlan { source: Source::Nothing, end_lsn: EMPTY_LSN };
+        return Ok(if log.backup.is_some() { from_backup } else { nothing });
     };
+    let source = choose_source(own, log.backup, facts)?;
+    if facts.to_time_ms.is_some() && (source == Source::Backup || own.fault.is_some()) {
+        return Ok(from_backup);
+    }
+    if let Some(fault) = &own.fault {
+        if facts.is_directory_chosen || !can_replace(own, log.backup) {
+            return Err(explain_fault(fault, own, log.backup));
+        }
+        return Ok(from_backup);
+    }
+    if source == Source::Backup {
+        return Ok(from_backup);
+    }
+    if let Some(lost_lsn) = own.lost_lsn
+        && !facts.is_directory_chosen
+        && own.relation == Some(Relation::Contained)
+        && lost_lsn < backup_end_lsn
+    {
+        if can_replace(own, log.backup) {
+            return Ok(from_backup);
+        }
+        return Err(format!(
+            "a repair has given up records of the directory from LSN {lost_lsn} on, which the \
+             backup may have. The backup ends at LSN {backup_end_lsn}, and the directory at LSN \
+             {}. {CHOOSE}",
+            own.end_lsn
+        ));
+    }
+    Ok(LogPlan { source: Source::Directory, end_lsn: own.end_lsn })
+}
+
+/// Whether the backup has every record that a damaged directory has.
+fn can_replace(own: &InDirectory, backup: Option<InBackup>) -> bool {
+    let Some(backup) = backup else { return false };
+    let is_same_lineage = matches!(own.relation, Some(Relation::Contained | Relation::Ahead));
+    let has_start = !backup.is_cut || backup.first_lsn <= own.first_lsn;
+    let has_end = backup.end_lsn >= own.end_lsn && !matches!(own.fault, Some(Fault::CorruptEnd(_)));
+    own.relation == Some(Relation::NewerLineage) || (is_same_lineage && has_start && has_end)
+}
+
+/// The choices that an unusable directory leaves, and what each loses.
+fn explain_fault(fault: &Fault, own: &InDirectory, backup: Option<InBackup>) -> String {
+    let mut text = format!("the directory is unusable: {fault}. Recover on another node");
+    if *fault != Fault::CatchingUp {
+        text += ". Or run `cairnlog repair --alone` on the directory of this log, which loses the \
+                 corrupt records that parity cannot rebuild";
+    }
+    let Some(backup) = backup else { return text + ". Or restore a backup" };
+    format!(
+        "{text}. Or move the directory of this log away, to continue with the backup, which loses \
+         the records outside its LSNs {}..{}; the directory has LSNs {}..{}",
+        backup.first_lsn, backup.end_lsn, own.first_lsn, own.end_lsn
+    )
+}
+
+/// Chooses the source of one log by the histories, as if the directory were intact. Or explains why
+/// the operator must choose (RECOVERPLAN-2).
+fn choose_source(
+    own: &InDirectory,
+    backup: Option<InBackup>,
+    facts: &Facts,
+) -> Result<Source, String> {
     if let Some(time_ms) = facts.to_time_ms {
-        let end_lsn = log.backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
+        let end_lsn = backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
         // An earlier run may already have restored the directory to that time.
         let is_restored = own.is_alone
             && own.end_lsn == end_lsn
@@ -163,7 +203,7 @@ fn choose_source(log: LogFacts, facts: &Facts) -> Result<Source, String> {
             return Ok(Source::Directory);
         }
     }
-    match (own.relation, log.backup) {
+    match (own.relation, backup) {
         (Some(Relation::AnotherLog), _) => Err("the backup has another log than the directory: \
              check `dir` and `backup_to`. To continue with the backup, move the directory away"
             .to_owned()),
@@ -201,66 +241,4 @@ fn choose_source(log: LogFacts, facts: &Facts) -> Result<Source, String> {
         }
         (None | Some(Relation::Contained | Relation::OlderLineage), _) => Ok(Source::Directory),
     }
-}
-
-/// The reason to refuse the recovery, if a node that responds has or may have a log or a vote
-/// (RECOVERPLAN-1). `peers` may be newer than those of `facts`.
-pub(super) fn refusal_by_peers(peers: &[Peer], facts: &Facts) -> Option<String> {
-    let mut running = Vec::new();
-    let mut unreadable = None;
-    for Peer { node_id, state } in peers {
-        match state {
-            PeerState::Silent => {}
-            _ if *node_id == facts.node_id && !matches!(state, PeerState::Unreadable(_)) => {
-                return Some(format!("node {node_id}, which is this node, runs: stop it first"));
-            }
-            PeerState::Empty => {}
-            PeerState::KnowsLeader { log, leader } => {
-                return Some(explain_leader(*node_id, *log, *leader, facts));
-            }
-            PeerState::Unreadable(reason) => unreadable = Some((node_id, reason)),
-            PeerState::Leaderless { end_lsns } => running.push((*node_id, end_lsns)),
-        }
-    }
-    if let Some((node_id, reason)) = unreadable {
-        return Some(format!(
-            "node {node_id} may be running, but cannot be asked ({reason}): correct that, or stop \
-             the node"
-        ));
-    }
-
-    let (first_id, _) = running.first()?;
-    let has_log = facts.logs.values().any(|log| log.directory.is_some_and(|own| !own.is_alone));
-    if 2 * (running.len() + usize::from(has_log)) > peers.len() {
-        return Some(format!(
-            "node {first_id} runs, and a majority of the nodes may still have their directories: \
-             start this node, and no record is lost. If `cairnlog status` then shows no leader, \
-             stop all nodes, and compare their plans"
-        ));
-    }
-    for (node_id, end_lsns) in &running {
-        for (log, end_lsn) in *end_lsns {
-            let ends = facts.logs.get(log).map_or([None; 2], |log| {
-                [log.directory.map(|own| own.end_lsn), log.backup.map(|backup| backup.end_lsn)]
-            });
-            if ends.into_iter().all(|known| known < Some(*end_lsn)) {
-                return Some(format!(
-                    "node {node_id} has more of log {log}, up to LSN {end_lsn}: stop it, and run \
-                     the command there"
-                ));
-            }
-        }
-    }
-    Some(format!("node {first_id} runs, and may join nodes that do not answer here: stop it first"))
-}
-
-fn explain_leader(node_id: u64, log: u32, leader: u64, facts: &Facts) -> String {
-    let is_recovered = facts.logs.values().any(|log| log.directory.is_some_and(|own| own.is_alone));
-    let step = if is_recovered {
-        "This directory is a cluster of its own, and its start can stop that leader: to rejoin, \
-         empty the directory first"
-    } else {
-        "Start this node to rejoin. If that leader is lost, stop the nodes that still run"
-    };
-    format!("node {node_id} reports that node {leader} leads log {log}. {step}")
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use cairnlog_backup::recovery::{move_logs_back, parked_logs_path};
 use cairnlog_backup::{
-    RestoreOptions, Restored, directories, directory_of, has_unfinished_restore, logs_in, restore,
+    RestoreOptions, directories, directory_of, has_unfinished_restore, logs_in, restore,
 };
 use cairnlog_datadir::lineage::recovering::scratch_path;
 use cairnlog_engine::disk::{LOGS_DIRECTORY, sync_directory};
@@ -99,12 +99,8 @@ impl Job<'_> {
         fs::set_permissions(self.directory, scratch.metadata()?.permissions())
     }
 
-    fn source_of(&self, log: u32) -> Source {
-        self.plan.logs.get(&log).copied().unwrap_or(Source::Nothing)
-    }
-
     fn restored_logs(&self) -> impl Iterator<Item = u32> {
-        self.plan.logs.keys().copied().filter(|log| self.source_of(*log) == Source::Backup)
+        self.plan.logs.keys().copied().filter(|log| self.plan.source_of(*log) == Source::Backup)
     }
 
     /// Fails before the restore if no rename could replace a log.
@@ -127,8 +123,7 @@ impl Job<'_> {
 
     /// Restores all logs into `path`, and reports what they lack.
     fn restore_to(&self, path: &Path, completeness: &Completeness) -> Result<(), Failure> {
-        let Backup { url, store, target, extents } = self.backup;
-        let was_built = is_taken(&path.join(RESTORED)).context(path.display())?;
+        let Backup { url, store, target, .. } = self.backup;
         let store = &**store;
         let backed_up = logs_in(store).context(url)?;
         let options = RestoreOptions::default().with_target(*target).with_node(self.node);
@@ -138,15 +133,10 @@ impl Job<'_> {
         progress.clear();
         let restored = result.map_err(|error| recovery_failure(url, error))?;
 
-        let differs = |one: &Restored| {
-            extents.get(&one.log).is_some_and(|extent| extent.end_lsn != one.end_lsn)
-        };
-        if was_built && all_logs(&restored).any(differs) {
-            let text = "an interrupted run has restored another point: repeat the command";
-            return Err(Failure::no(text));
-        }
-
-        for one in all_logs(&restored).filter(|one| self.source_of(one.log) != Source::Directory) {
+        for one in
+            all_logs(&restored).filter(|one| self.plan.source_of(one.log) != Source::Directory)
+        {
+            self.plan.check_end(one.log, one.end_lsn.get()).map_err(Failure::no)?;
             let has_backup = backed_up.iter().any(|(log, _)| *log == one.log);
             report_completeness(one, completeness);
             report_early_end(one, has_backup, *target, completeness);
@@ -170,13 +160,13 @@ impl Job<'_> {
         logs.dedup();
         let own_logs = self.directory.join(LOGS_DIRECTORY);
         for log in logs.into_iter().filter(|log| *log > 1) {
-            if self.source_of(log) != Source::Directory {
+            if self.plan.source_of(log) != Source::Directory {
                 fs::create_dir_all(&own_logs)?;
                 let place = directory_of(self.directory, log);
                 replaced.extend(exchange(&place, &directory_of(scratch, log))?);
             }
         }
-        if self.source_of(1) != Source::Backup {
+        if self.plan.source_of(1) != Source::Backup {
             return Ok(replaced);
         }
 

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use cairnlog_backup::recovery::Relation;
 use serde_json::{Value, json};
 
-use super::plan::{Facts, InDirectory, LogFacts, Peer, PeerState, Plan, Source};
+use super::facts::{Facts, InDirectory, LogFacts, Peer, PeerState};
+use super::plan::{LogPlan, Plan, Source};
 use crate::args::{BY_ARRIVAL, Format, RecoverArgs};
 use crate::commands::backup::local_time;
 use crate::exit::Failure;
@@ -47,9 +48,9 @@ impl Report {
         }
         let mut logs = Vec::new();
         for (number, log) in &facts.logs {
-            let source = decision.as_ref().ok().and_then(|plan| plan.logs.get(number).copied());
+            let planned = decision.as_ref().ok().and_then(|plan| plan.logs.get(number).copied());
             text += &format!("log {number}\n");
-            logs.push(describe_log(*number, *log, source, facts, &mut text));
+            logs.push(describe_log(*number, log, planned, facts, &mut text));
         }
         if decision.is_ok() {
             text += &line("expires", EXPIRY);
@@ -109,21 +110,25 @@ fn describe_peer(state: &PeerState) -> (&'static str, String) {
 /// Adds the lines of a log to `text`, and returns its JSON.
 fn describe_log(
     number: u32,
-    log: LogFacts,
-    source: Option<Source>,
+    log: &LogFacts,
+    planned: Option<LogPlan>,
     facts: &Facts,
     text: &mut String,
 ) -> Value {
     let time = |time_ms| local_time(time_ms).unwrap_or_else(|| "-".to_owned());
     let mut json = json!({"log": number, "directory": null, "backup": null, "source": null});
     let mut words = "no log".to_owned();
-    if let Some(own) = log.directory {
+    if let Some(own) = &log.directory {
         let last = time(own.last_ms.unwrap_or(0));
         words = format!(
             "LSNs {}..{}, committed below {}, last record at {last}",
             own.first_lsn, own.end_lsn, own.commit_lsn
         );
+        if let Some(fault) = &own.fault {
+            words += &format!(", unusable: {fault}");
+        }
         json["directory"] = json!({
+            "unusable_because": own.fault.as_ref().map(ToString::to_string),
             "first_lsn": own.first_lsn,
             "commit_lsn": own.commit_lsn,
             "end_lsn": own.end_lsn,
@@ -143,29 +148,31 @@ fn describe_log(
     }
     *text += &line("  backup", &words);
 
+    let Some(LogPlan { source, end_lsn }) = planned else { return json };
+    let own = log.directory.as_ref();
     let (name, lost_from_lsn) = match source {
-        None => return json,
-        Some(Source::Directory) => ("directory", log.directory.map(|own| own.commit_lsn)),
-        Some(Source::Backup) => ("backup", log.backup.map(|backup| backup.end_lsn)),
-        Some(Source::Nothing) => ("none", None),
+        Source::Directory => ("directory", own.map_or(end_lsn, |own| own.commit_lsn)),
+        Source::Backup => ("backup", end_lsn),
+        Source::Nothing => ("none", end_lsn),
     };
-    let lost_from_lsn = lost_from_lsn.unwrap_or(1);
     words = match facts.to_time_ms {
         Some(time_ms) => {
             format!("from LSN {lost_from_lsn} on: all records since {}{BY_ARRIVAL}", time(time_ms))
         }
         None => {
-            let is_given_up = |own: InDirectory| own.relation != Some(Relation::Contained);
-            let has_more = source == Some(Source::Directory)
-                && log.directory.is_some_and(is_given_up)
+            let is_given_up = |own: &InDirectory| own.relation != Some(Relation::Contained);
+            let has_more = source == Source::Directory
+                && own.is_some_and(is_given_up)
                 && (log.backup.is_some() || facts.is_directory_chosen);
             let others = if has_more { "other nodes or the backup" } else { "other nodes" };
             format!("the records from LSN {lost_from_lsn} on that only {others} have")
         }
     };
     *text += &line("  source", name);
+    *text += &line("  continues at", &format!("LSN {end_lsn}"));
     *text += &line("  may be lost", &words);
     json["source"] = name.into();
+    json["end_lsn"] = end_lsn.into();
     json["lost_from_lsn"] = lost_from_lsn.into();
     json
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairnlog_backup::recovery::{
     BackupExtent, Folders, Relation, Survivor, backup_extents, parked_logs_path,
@@ -14,18 +15,17 @@ use cairnlog_backup::recovery::{
 use cairnlog_backup::{
     BackupError, BackupPlace, BackupUrl, RestoreError, Store, Target, directory_of,
 };
-use cairnlog_datadir::lineage::go_on_alone;
-use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::offline::leaves_directory_empty;
+use cairnlog_replication::NodeId;
 
 use super::advice::recovery_failure;
 use super::etcd::EtcdKey;
-use super::peers;
-use super::plan::{Facts, InBackup, InDirectory, LogFacts, refusal_by_peers};
-use super::writers::Writers;
+use super::facts::{Facts, InBackup, LogFacts, Writers};
+use super::writers::Watch;
+use super::{examine, peers, plan};
 use crate::args::{RecoverArgs, ServeArgs};
-use crate::commands::backup::{note_refused_listing, open_filled, read_folders};
+use crate::commands::backup::{note_refused_listing, open_filled, open_folder, read_folders};
 use crate::commands::server_logs;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
@@ -49,9 +49,10 @@ pub(super) struct Survey {
 /// What is at `backup_to`. Empty if the cluster has never had a backup there.
 #[derive(Default)]
 pub(super) struct Stored {
-    /// The backups at the URL, one for each recovery, and the servers that may still write to them.
-    /// `None` if the new lineage needs no folder, or cannot get one.
-    pub(super) folders: Option<(Folders, Writers)>,
+    /// The backups at the URL, one for each recovery. `None` if the new lineage needs no folder, or
+    /// cannot get one.
+    pub(super) folders: Option<Folders>,
+    pub(super) watch: Option<Watch>,
     pub(super) backup: Option<Backup>,
 }
 
@@ -73,7 +74,7 @@ pub(super) fn run(
     let own_lineage = survivors.get(&1).map(|first| first.reader().identity().lineage_id);
     let mut stored = Stored::default();
     if let Some(url) = &serve.backup_to
-        && let Err(failure) = stored.read(url, args, directory, own_lineage)
+        && let Err(failure) = stored.read(url, args, serve, directory, own_lineage)
     {
         if !args.from_directory {
             let has_choice = own_lineage.is_some() && args.to_time.is_none();
@@ -89,23 +90,35 @@ pub(super) fn run(
     let mut facts = Facts {
         node_id: serve.node_id.get(),
         peers: peers::ask(serve)?,
-        logs: describe_logs(args, serve, directory, &survivors, &stored)?,
+        members: other_members(&survivors)?,
+        witness: serve.witness.map(NodeId::get),
+        lost: args.lost.iter().copied().collect(),
+        logs: describe_logs(serve, directory, &survivors, &stored)?,
         to_time_ms: args.to_time.map(|moment| moment.ms()),
         is_directory_chosen: args.from_directory,
-        is_backup_written: false,
+        writers: Writers::Silent,
         is_etcd_key_taken: etcd_owner.is_some() && etcd_owner != own_lineage,
     };
-    if let Some((folders, writers)) = &stored.folders
-        && refusal_by_peers(&facts.peers, &facts).is_none()
-    {
-        facts.is_backup_written = writers.await_write(folders);
+    // The rest of the lease is worth waiting for only if a recovery would follow.
+    if plan::decide(&facts).is_ok_and(|plan| !plan.is_finished) {
+        facts.writers = stored.writers();
     }
     Ok(Survey { facts, stored, etcd_key })
 }
 
+fn other_members(survivors: &BTreeMap<u32, Survivor>) -> Result<BTreeSet<u64>, Failure> {
+    let mut members = BTreeSet::new();
+    for (log, survivor) in survivors {
+        let stored = survivor.other_members().ok_or_else(|| {
+            format!("log {log} in the directory does not belong to a server: check `dir`")
+        })?;
+        members.extend(stored.into_iter().map(NodeId::get));
+    }
+    Ok(members)
+}
+
 /// What the directory and the backup have of each log, by its number.
 fn describe_logs(
-    args: &RecoverArgs,
     serve: &ServeArgs,
     directory: &Path,
     survivors: &BTreeMap<u32, Survivor>,
@@ -121,8 +134,10 @@ fn describe_logs(
         let in_directory = match survivors.get(&log) {
             Some(survivor) => {
                 let path = log_path(directory, log)?;
-                let found = FoundLog { log, path: &path, survivor };
-                Some(found.describe(args, serve, stored)?)
+                let mut own = examine::run(&path, survivor, serve, stored.extent_of(log))?;
+                let lineage_id = survivor.reader().identity().lineage_id;
+                own.has_backup_folder = stored.has_folder_for(log, lineage_id, own.relation);
+                Some(own)
             }
             None => None,
         };
@@ -160,8 +175,8 @@ fn names_in(directory: &Path) -> Result<Vec<String>, Failure> {
     names.collect::<io::Result<_>>().context(directory.display())
 }
 
-/// Opens the logs that have survived in the directory, by their numbers. Fails if one is in use or
-/// damaged.
+/// Opens the logs that have survived in the directory, by their numbers. Fails if one is in use, or
+/// cannot be opened.
 fn open_logs(directory: &Path) -> Result<BTreeMap<u32, Survivor>, Failure> {
     let mut survivors = BTreeMap::new();
     if directory.join(RESTORED).try_exists().context(directory.display())? {
@@ -185,9 +200,6 @@ fn open_logs(directory: &Path) -> Result<BTreeMap<u32, Survivor>, Failure> {
             let path = path.display();
             return Err(Failure::no(format!("a server is running in {path}: stop it first")));
         }
-        if let Some(verdict) = survivor.damage() {
-            return Err(unusable(verdict.to_string()));
-        }
         survivors.insert(log, survivor);
     }
     Ok(survivors)
@@ -200,12 +212,15 @@ impl Stored {
         &mut self,
         url: &BackupUrl,
         args: &RecoverArgs,
+        serve: &ServeArgs,
         directory: &Path,
         own_lineage: Option<u128>,
     ) -> Result<(), Failure> {
         let folders = read_folders(url)?;
-        let writers = Writers::find(&folders);
-        let (folders, _) = self.folders.insert((folders, writers));
+        let stores = (0..=folders.count()).map(|number| open_folder(&folders.url_of(number)));
+        let interval = Duration::from_secs(serve.backup_interval_seconds.unwrap_or(0));
+        self.watch = Some(Watch::begin(stores.collect::<Result<_, _>>()?, interval).context(url)?);
+        let folders = self.folders.insert(folders);
         let is_first = folders.count() == 0;
         let time_ms = args.to_time.map(|moment| moment.ms());
         let (folder_url, store) = open_filled(folders, time_ms)?;
@@ -228,65 +243,25 @@ impl Stored {
         Ok(())
     }
 
-    pub(super) fn extent_of(&self, log: u32) -> Option<&BackupExtent> {
-        self.backup.as_ref()?.extents.get(&log)
+    /// Whether a server writes to the backup. Waits until its leases have ended.
+    pub(super) fn writers(&self) -> Writers {
+        self.watch.as_ref().map_or(Writers::Silent, Watch::finish)
     }
-}
 
-/// A log that has survived in the directory.
-struct FoundLog<'a> {
-    log: u32,
-    path: &'a Path,
-    survivor: &'a Survivor,
-}
-
-impl FoundLog<'_> {
-    fn describe(
-        &self,
-        args: &RecoverArgs,
-        serve: &ServeArgs,
-        stored: &Stored,
-    ) -> Result<InDirectory, Failure> {
-        let FoundLog { log, path, survivor } = *self;
-        let reader = survivor.reader();
-        let range = reader.records().range();
-        let is_single = serve.members()?.len() <= 1;
-        let is_alone =
-            survivor.is_only_member(serve.node_id) && (is_single || survivor.has_saved_lineage());
-        let mut end_lsn = range.end;
-        if args.confirm && !is_alone {
-            // A promotion may shorten the log: it undoes an unfinished catch-up through compacted
-            // segments. Only a dry run, which opens the log for writing, tells the end.
-            end_lsn = go_on_alone(path, Some(serve.node_id), true).context(path.display())?.end_lsn;
-        }
-        let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(range.start);
-        let last = reader.records().iter(last_lsn..).context(path.display())?.next();
-
-        let lineage_id = reader.identity().lineage_id;
-        let extent = stored.extent_of(log);
-        let relation = extent.map(|extent| survivor.relation(extent, end_lsn)).transpose();
-        let relation = relation.context(path.display())?;
-        let has_backup_folder = stored.folders.as_ref().is_none_or(|(folders, _)| match extent {
+    /// Whether a server can back this lineage up without a new folder.
+    fn has_folder_for(&self, log: u32, lineage_id: u128, relation: Option<Relation>) -> bool {
+        self.folders.as_ref().is_none_or(|folders| match self.extent_of(log) {
             Some(extent) if extent.lineage_id == lineage_id => {
                 let newest = folders.url_of(folders.count());
                 relation == Some(Relation::Contained)
-                    && stored.backup.as_ref().is_some_and(|backup| backup.url == newest)
+                    && self.backup.as_ref().is_some_and(|backup| backup.url == newest)
             }
-            None if stored.backup.is_some() => true,
+            None if self.backup.is_some() => true,
             _ => folders.is_newest(log, lineage_id),
-        });
-        // A sole voter has committed whatever it stores.
-        let commit_lsn = if is_alone { end_lsn } else { reader.commit_lsn() };
-        Ok(InDirectory {
-            first_lsn: range.start.get(),
-            commit_lsn: commit_lsn.max(range.start).min(end_lsn).get(),
-            end_lsn: end_lsn.get(),
-            // Compaction may have removed the record.
-            last_ms: last.and_then(Result::ok).map(|record| record.time_ms),
-            relation,
-            is_given_up: survivor.is_given_up(lineage_id),
-            is_alone,
-            has_backup_folder,
         })
+    }
+
+    pub(super) fn extent_of(&self, log: u32) -> Option<&BackupExtent> {
+        self.backup.as_ref()?.extents.get(&log)
     }
 }

@@ -1,50 +1,74 @@
-//! Detects that the old cluster still runs although this node cannot reach it: its leader keeps
-//! writing to the backup.
+//! Watches the backup, to detect that the old cluster still runs although this node cannot reach
+//! it: its leader keeps writing there. [`Silence`] decides, and this file has the clock.
 
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairnlog_backup::recovery::{Folders, LastWrite};
-use cairnlog_datadir::wall_clock::now_ms;
+use cairnlog_backup::recovery::{Silence, Watched};
+use cairnlog_backup::{Store, StoreError};
 
+use super::facts::Writers;
 use crate::output::print_message;
 
-/// With the default interval, an idle leader saves its manifest within this time.
-const WAIT_MS_MAX: u64 = 13_000;
-const POLL_PAUSE: Duration = Duration::from_secs(1);
+const POLL_PAUSE: Duration = Duration::from_secs(2);
 
-/// The last write to each folder of the backup when the command began. A later write shows that a
-/// server still runs.
-pub(super) struct Writers(Vec<Option<LastWrite>>);
+/// The folders of a backup, as they were when the command began.
+pub(super) struct Watch {
+    folders: Vec<Folder>,
+    /// When the last of the first reads ended.
+    began_at: Instant,
+}
 
-impl Writers {
-    pub(super) fn find(folders: &Folders) -> Writers {
-        Writers((0..=folders.count()).map(|number| folders.last_write(number)).collect())
-    }
+struct Folder {
+    store: Arc<dyn Store>,
+    silence: Silence,
+}
 
-    /// Whether any folder was written since `self` was taken.
-    pub(super) fn have_written(&self, folders: &Folders) -> bool {
-        let now = Writers::find(folders);
-        self.0.iter().zip(now.0).any(|(before, now)| now.is_some() && now != *before)
-    }
-
-    /// Like [`Writers::have_written`], but first waits for a write that may be due.
-    pub(super) fn await_write(&self, folders: &Folders) -> bool {
-        let running = self.0.iter().flatten().filter(|last| last.pause_ms > 0);
-        let due_ms = running.map(|last| last.at_ms.saturating_add(WAIT_MS_MAX)).max();
-        let wait_ms = due_ms.unwrap_or(0).saturating_sub(now_ms()).min(WAIT_MS_MAX);
-        if wait_ms > 0 {
-            let seconds = wait_ms.div_ceil(1000);
-            print_message(format_args!("watching for {seconds} s whether a server still backs up"));
+impl Watch {
+    /// `interval` is the configured interval of the backup.
+    pub(super) fn begin(
+        stores: Vec<Arc<dyn Store>>,
+        interval: Duration,
+    ) -> Result<Watch, StoreError> {
+        let mut folders = Vec::new();
+        for store in stores {
+            folders.push(Folder { silence: Silence::begin(&*store, interval)?, store });
         }
-        let deadline = Instant::now() + Duration::from_millis(wait_ms);
-        while !self.have_written(folders) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return false;
+        Ok(Watch { folders, began_at: Instant::now() })
+    }
+
+    /// Watches until a server writes, the store fails, or every lease has ended.
+    pub(super) fn finish(&self) -> Writers {
+        let mut is_announced = false;
+        loop {
+            let left = match self.check() {
+                Ok(Watched::Silent) => return Writers::Silent,
+                Ok(Watched::Written) => return Writers::Active,
+                Ok(Watched::Undecided(left)) => left,
+                Err(error) => return Writers::Unknown(error.to_string()),
+            };
+            if !is_announced {
+                let seconds = left.as_millis().div_ceil(1000);
+                print_message(format_args!(
+                    "watching for {seconds} s whether a server still backs up"
+                ));
+                is_announced = true;
             }
             sleep(left.min(POLL_PAUSE));
         }
-        true
+    }
+
+    fn check(&self) -> Result<Watched, StoreError> {
+        let elapsed = self.began_at.elapsed();
+        let mut longest = None;
+        for Folder { store, silence } in &self.folders {
+            match silence.check(&**store, elapsed)? {
+                Watched::Silent => {}
+                Watched::Written => return Ok(Watched::Written),
+                Watched::Undecided(left) => longest = longest.max(Some(left)),
+            }
+        }
+        Ok(longest.map_or(Watched::Silent, Watched::Undecided))
     }
 }

@@ -1,6 +1,9 @@
 //! The decisions of `recover`, for each state of the directory, the backup and the peers.
 
+use std::collections::BTreeSet;
+
 use super::*;
+use crate::commands::recover::facts::PeerState;
 
 /// Node 1 of three has the records below LSN 100, and the backup those below `backup_end_lsn`.
 fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
@@ -8,6 +11,8 @@ fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
         first_lsn: 1,
         commit_lsn: 90,
         end_lsn: 100,
+        fault: None,
+        lost_lsn: None,
         last_ms: Some(500),
         relation: Some(relation),
         is_given_up: false,
@@ -19,10 +24,13 @@ fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
     Facts {
         node_id: 1,
         peers: (1..=3).map(|node_id| Peer { node_id, state: PeerState::Silent }).collect(),
+        members: [2, 3].into(),
+        witness: None,
+        lost: BTreeSet::new(),
         logs: [(1, LogFacts { directory: Some(directory), backup: Some(backup) })].into(),
         to_time_ms: None,
         is_directory_chosen: false,
-        is_backup_written: false,
+        writers: Writers::Silent,
         is_etcd_key_taken: false,
     }
 }
@@ -36,7 +44,7 @@ fn own(facts: &mut Facts) -> &mut InDirectory {
 }
 
 fn source(facts: &Facts) -> Source {
-    decide(facts).unwrap().logs[&1]
+    decide(facts).unwrap().logs[&1].source
 }
 
 #[track_caller]
@@ -107,7 +115,9 @@ fn any_sign_of_the_old_cluster_stops_the_recovery() {
     assert_refused(&facts, "node 2 has more of log 1, up to LSN 81");
     facts.peers[1].state = PeerState::Empty;
     assert_eq!(source(&facts), Source::Backup);
-    facts.is_backup_written = true;
+    facts.writers = Writers::Unknown("SlowDown".to_owned());
+    assert_refused(&facts, "cannot be watched (SlowDown)");
+    facts.writers = Writers::Active;
     assert_refused(&facts, "still writes the backup");
     facts.peers[0].state = PeerState::Empty;
     assert_refused(&facts, "which is this node");
@@ -130,6 +140,43 @@ fn a_recovery_is_finished_when_each_log_is_alone_and_has_its_folder() {
     assert_eq!(source(&facts), Source::Backup);
     facts.peers[2].state = PeerState::KnowsLeader { log: 1, leader: 3 };
     assert_refused(&facts, "empty the directory first");
+}
+
+/// RECOVERPLAN-1
+#[test]
+fn a_member_outside_peer_must_be_declared_lost() {
+    let mut facts = facts(Relation::Contained, 80);
+    facts.members = [2, 4].into();
+    assert_refused(&facts, "add --lost 4");
+    facts.lost.insert(4);
+    assert_eq!(decide(&facts).unwrap().new_voters, [3]);
+    facts.witness = Some(3);
+    assert!(decide(&facts).unwrap().new_voters.is_empty());
+}
+
+#[test]
+fn an_unusable_directory_gives_way_only_to_as_many_records() {
+    let unusable = |fault: &Fault, backup_end_lsn| {
+        let mut facts = facts(Relation::Ahead, backup_end_lsn);
+        own(&mut facts).fault = Some(fault.clone());
+        facts
+    };
+    for fault in [Fault::Corrupt("a checksum".to_owned()), Fault::CatchingUp] {
+        let planned = decide(&unusable(&fault, 100)).unwrap().logs[&1];
+        assert_eq!(planned, LogPlan { source: Source::Backup, end_lsn: 100 });
+        assert_refused(&unusable(&fault, 99), "its LSNs 1..99; the directory has LSNs 1..100");
+        assert_refused(&Facts { is_directory_chosen: true, ..unusable(&fault, 100) }, "unusable");
+    }
+    assert_refused(&unusable(&Fault::CorruptEnd("a checksum".to_owned()), 120), "repair");
+}
+
+#[test]
+fn a_repaired_directory_does_not_hide_what_the_backup_has() {
+    let mut facts = facts(Relation::Contained, 80);
+    own(&mut facts).lost_lsn = Some(79);
+    assert_refused(&facts, "from LSN 79 on, which the backup may have");
+    own(&mut facts).lost_lsn = Some(80);
+    assert_eq!(source(&facts), Source::Directory);
 }
 
 #[test]

@@ -1,0 +1,90 @@
+//! Examines a log that has survived in the directory, before it can become the only replica: reads
+//! all of it, and tries its promotion in a dry run.
+
+use std::path::Path;
+
+use cairnlog_backup::recovery::{BackupExtent, Survivor};
+use cairnlog_datadir::lineage::{LineageError, go_on_alone};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::offline::{VerifyReport, verify};
+use cairnlog_replication::NodeId;
+
+use super::facts::{Fault, InDirectory};
+use crate::args::ServeArgs;
+use crate::exit::{Context, Failure};
+use crate::progress::Progress;
+
+/// Describes the log at `path`. `extent` is what the backup has of it.
+pub(super) fn run(
+    path: &Path,
+    survivor: &Survivor,
+    serve: &ServeArgs,
+    extent: Option<&BackupExtent>,
+) -> Result<InDirectory, Failure> {
+    let reader = survivor.reader();
+    let range = reader.records().range();
+    let is_single = serve.members()?.len() <= 1;
+    let is_alone =
+        survivor.is_only_member(serve.node_id) && (is_single || survivor.has_saved_lineage());
+
+    let mut progress = Progress::of_job("verified");
+    let verified = verify(path, &mut |done, total| progress.show(done, total));
+    progress.clear();
+    let report = verified.context(path.display())?;
+    let mut fault = match survivor.damage() {
+        Some(verdict) => Some(Fault::CorruptEnd(verdict.to_string())),
+        None => first_finding(&report).map(Fault::Corrupt),
+    };
+    let mut end_lsn = range.end;
+    // The only voter has nobody to catch up with.
+    if fault.is_none() && !is_alone {
+        match promoted_end(path, serve.node_id)? {
+            Some(promoted_lsn) => end_lsn = promoted_lsn,
+            None => fault = Some(Fault::CatchingUp),
+        }
+    }
+
+    // An unusable log is compared by its lineage alone, because its records may be unreadable.
+    let compared_lsn = if fault.is_some() { Lsn::NONE } else { end_lsn };
+    let relation = extent.map(|extent| survivor.relation(extent, compared_lsn)).transpose();
+    // Compaction or corruption may have removed the last record.
+    let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(range.start);
+    let last = reader.records().iter(last_lsn..).ok().and_then(|mut records| records.next());
+    // The only voter has committed whatever it stores.
+    let commit_lsn = if is_alone { end_lsn } else { reader.commit_lsn() };
+    Ok(InDirectory {
+        first_lsn: range.start.get(),
+        commit_lsn: commit_lsn.max(range.start).min(end_lsn).get(),
+        end_lsn: end_lsn.get(),
+        fault,
+        lost_lsn: report.lost.first().map(|lsns| lsns.start.get()),
+        last_ms: last.and_then(Result::ok).map(|record| record.time_ms),
+        relation: relation.context(path.display())?,
+        is_given_up: survivor.is_given_up(reader.identity().lineage_id),
+        is_alone,
+        has_backup_folder: false,
+    })
+}
+
+/// The first corruption in a report, in words.
+fn first_finding(report: &VerifyReport) -> Option<String> {
+    if let Some(damage) = report.damage.first() {
+        return Some(format!("segment {}, LSN {}: {}", damage.segment, damage.lsn, damage.fault));
+    }
+    if let Some(file) = report.damaged_files.first() {
+        return Some(format!("{}: {}", file.name, file.fault));
+    }
+    (!report.is_whole()).then(|| "a stream lacks records".to_owned())
+}
+
+/// Where the log would end after its promotion. Only a dry run tells that, which opens the log for
+/// writing. `None` if no server could continue the log.
+fn promoted_end(path: &Path, node: NodeId) -> Result<Option<Lsn>, Failure> {
+    match go_on_alone(path, Some(node), true) {
+        Ok(left) if left.lacks_streams => Ok(None),
+        Ok(left) => Ok(Some(left.end_lsn)),
+        Err(LineageError::Change(ChangeError::NoWayBack { .. })) => Ok(None),
+        Err(error) => Err(error).context(path.display()),
+    }
+}
