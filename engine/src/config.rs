@@ -5,7 +5,7 @@ use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};
 use crate::format::compaction_mark::has_compaction_mark;
 use crate::format::segment::data_end;
-use crate::format::version::LEVEL_CURRENT;
+use crate::format::version::LEVEL_9;
 use crate::format::{
     ProducerRun, SEGMENT_BYTES, block_bytes_are_possible, segment_bytes_are_possible,
 };
@@ -139,8 +139,9 @@ pub struct Config {
     /// the log may have records to remove. A log that a version before 0.1.6 has created then
     /// compacts only if it was turned on.
     pub compact: Option<bool>,
-    /// Holds the log at this format level, so that you can still downgrade to 0.1.5. The only valid
-    /// level is 9. A replica accepts the level of its leader regardless. Default: `None`.
+    /// Keeps a server from raising its log above this format level, so that you can still downgrade
+    /// to 0.1.5. The only valid level is 9. A log that has already risen stays at its level, and an
+    /// embedded log never rises above 9. Default: `None`.
     pub level_max: Option<u8>,
     /// Number of dropped segment files to keep for reuse. A log with short segments may keep more
     /// of them, within the space of this many full ones. Default: 2.
@@ -394,9 +395,9 @@ impl Config {
             return Err(ConfigError::new("checkpoints_kept", reason));
         }
         self.check_retention()?;
-        if let Some(level) = self.level_max.filter(|level| *level != LEVEL_CURRENT) {
+        if let Some(level) = self.level_max.filter(|level| *level != LEVEL_9) {
             let reason = format!(
-                "this version does not write format level {level}: replace it by {LEVEL_CURRENT}, \
+                "this version cannot hold format level {level}: replace it by {LEVEL_9}, \
                  which allows a downgrade to 0.1.5"
             );
             return Err(ConfigError::new("level_max", reason));

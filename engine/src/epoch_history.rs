@@ -242,6 +242,11 @@ impl EpochHistory {
         self.entries.back().map_or(self.newest_unknown, |last| last.epoch)
     }
 
+    /// The newest epoch whose start is known.
+    pub(crate) fn newest(&self) -> Option<&EpochEntry> {
+        self.entries.back()
+    }
+
     /// All known epochs, oldest first.
     pub(crate) fn list(&self) -> Vec<EpochEntry> {
         self.entries.iter().copied().collect()

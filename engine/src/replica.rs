@@ -23,6 +23,7 @@ mod appending;
 mod capacity;
 mod checkpoint_repair;
 mod directory_reader;
+mod level;
 mod lineage;
 mod packing;
 pub(crate) mod raw_reader;
@@ -495,6 +496,12 @@ impl Replica {
     /// See [`SegmentRepairError`].
     pub fn repair_segment(&self, segment: u64) -> Result<SegmentRepair, SegmentRepairError> {
         SegmentRepair::begin(self.shared(), segment)
+    }
+
+    /// The last of [`Log::epochs`], without a copy of the others.
+    #[must_use]
+    pub fn newest_epoch(&self) -> Option<EpochEntry> {
+        self.shared().epochs.lock().newest().copied()
     }
 
     /// The newest `max` epochs of the log, oldest first.

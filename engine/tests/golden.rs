@@ -1,5 +1,6 @@
 //! The format does not change: the directory `fixtures/v1` opens and contains the original records,
-//! and the same appends write the same bytes. `streams` does the same for a log with streams.
+//! and the same appends write the same bytes. `streams` does the same for a log with streams, and
+//! `level_10` for a log that a server has raised.
 //!
 //! For an intended change, raise the version (FORMAT.md, "Versions"), keep the old directory, and
 //! create a new one:
@@ -12,6 +13,7 @@
 //! on the number of operations.
 
 mod disk;
+mod level_10;
 mod streams;
 
 use std::path::{Path, PathBuf};

@@ -18,7 +18,7 @@ use cairnlog_format::batch::{
 };
 use cairnlog_format::compacted::{BatchCompactor, LivingDigest};
 use cairnlog_format::stream_runs::stream_runs;
-use cairnlog_format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES};
+use cairnlog_format::version::{LEVEL_10, LEVEL_COMPACTION, LEVEL_ENVELOPES};
 
 use crate::forge;
 
@@ -45,7 +45,7 @@ pub fn check(bytes: &[u8]) {
     check_batch(&batch);
 
     // Only batches of these levels may have envelopes, or be compacted.
-    for level in [LEVEL_ENVELOPES, LEVEL_COMPACTION] {
+    for level in [LEVEL_ENVELOPES, LEVEL_COMPACTION, LEVEL_10] {
         batch[VERSION_AT] = level;
         forge::seal_batch(&mut batch);
         check_batch(&batch);

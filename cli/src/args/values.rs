@@ -208,7 +208,7 @@ pub(crate) struct Limits {
     #[arg(default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
     parity: Switch,
     /// Hold the logs at this format level, so that you can still downgrade to 0.1.5. The only valid
-    /// level is 9. Set it on all nodes: a follower accepts the level of its leader.
+    /// level is 9. Set it on all nodes before the upgrade, because a level never falls.
     /// [default: no limit]
     #[arg(long, value_name = "LEVEL", env = "CAIRNLOG_LEVEL_MAX")]
     level_max: Option<u8>,

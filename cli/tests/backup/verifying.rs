@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{back_up, backup, backup_status, object, serve_command};
 use crate::common::moto::{BUCKET, Moto};
-use crate::common::releases::{release_of_format_7, released};
+use crate::common::releases::{HELD, release_of_format_7, released};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{Scratch, cairnlog, feed, lines_of, of_program};
 
@@ -113,7 +113,7 @@ fn a_bucket_of_an_old_release_is_read_only_on_request() {
     let scratch = Scratch::new();
     let url = begin_backup_with(&release_of_format_7(), &scratch, &moto);
 
-    let node = serve(&scratch, &moto, &url, &[]);
+    let node = serve(&scratch, &moto, &url, &HELD);
     let listed = wait_for(&node, "a listing", |status| status["listed_ms"].is_u64());
     assert!(listed["listing_only"] == true && listed["verified_ms"].is_null(), "{listed}");
     let said = text(node.client("status").output().unwrap());
@@ -126,7 +126,7 @@ fn a_bucket_of_an_old_release_is_read_only_on_request() {
 /// Writes a log, and lets the release copy it. Returns the URL of the backup.
 fn begin_backup_with(released: &Path, scratch: &Scratch, moto: &Moto) -> String {
     let url = format!("s3://{BUCKET}/older");
-    let node = Node::start_ready(&mut serve_command(&scratch.log()));
+    let node = Node::start_ready(serve_command(&scratch.log()).args(HELD));
     text(feed(&mut node.client("append"), lines_of(1..6).as_bytes()));
     node.stop();
     let mut copy = of_program(released, &cairnlog("backup", &scratch.log()));
@@ -135,7 +135,7 @@ fn begin_backup_with(released: &Path, scratch: &Scratch, moto: &Moto) -> String 
 }
 
 fn verify_with_both(released: &Path, scratch: &Scratch, moto: &Moto, url: &str) {
-    let node = serve(scratch, moto, url, &OFTEN);
+    let node = serve(scratch, moto, url, &[&OFTEN[..], &HELD].concat());
     wait_for(&node, "a verification", |status| status["verified_ms"].is_u64());
     node.stop();
     let mut verify = of_program(released, &backup("verify", url));

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::common::releases::released;
+use crate::common::releases::{HELD, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{bare, feed, stdout_of};
@@ -80,7 +80,7 @@ fn a_standby_is_watched_until_it_is_removed() {
 #[test]
 #[ignore = "needs the last release"]
 fn the_last_release_ignores_a_standby_and_takes_part_in_handovers() {
-    let mut cluster = new_cluster(&[]);
+    let mut cluster = new_cluster(&HELD);
     start_standby(&mut cluster);
     wait_for_leader(&cluster, "the lag of the standby", has_standby_in_sync);
     cluster.kill(4);

@@ -6,6 +6,9 @@
 
 use std::path::PathBuf;
 
+/// The flags with which a server keeps its data readable for the last release.
+pub(crate) const HELD: [&str; 2] = ["--level-max", "9"];
+
 /// The program of the last release.
 pub(crate) fn released() -> PathBuf {
     program_in("RELEASED_CAIRNLOG", ".ci/released FILE")

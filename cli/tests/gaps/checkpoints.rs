@@ -69,7 +69,7 @@ fn wait_until_verified(directory: &Path) {
 
 fn assert_heals_from_peers(append: &str) {
     let mut cluster = trimmed_cluster(append);
-    let format_level = cluster.status(2)["format_level"].clone();
+    let has_streams = cluster.status(2)["has_streams"].clone();
     for damage in [cut_short, remove] {
         cluster.nodes.remove(&2).unwrap().stop();
         damage_checkpoints(&cluster.directory(2), damage);
@@ -80,7 +80,7 @@ fn assert_heals_from_peers(append: &str) {
         text(feed(&mut cluster.client(append, &[2]), b"after the repair\n"));
         wait_until_verified(&cluster.directory(2));
     }
-    assert_eq!(cluster.status(2)["format_level"], format_level);
+    assert_eq!(cluster.status(2)["has_streams"], has_streams);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use kafka_protocol::records::Record;
 use super::client::{Connection, batch_of, fetch_request, numbered, produce_request, record, text};
 use super::{KAFKA, create_topic, run, start};
 use crate::common::mounted::Mounted;
-use crate::common::releases::released;
+use crate::common::releases::{HELD, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory};
 use crate::common::{NO_PACKING, Scratch, cairnlog, of_program};
@@ -60,7 +60,7 @@ fn a_retry_is_recognized_after_many_producers_and_a_failover() {
 #[ignore = "needs the last release"]
 fn a_retry_is_recognized_after_a_downgrade_and_an_upgrade() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[]);
+    let node = start(&scratch, &HELD);
     create_topic(&node, "a");
     let mut kafka = Connection::to(&node);
     let id = new_producer(&mut kafka);

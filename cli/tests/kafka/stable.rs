@@ -6,7 +6,7 @@ use kafka_protocol::messages::ListGroupsRequest;
 use super::client::Connection;
 use super::groups::{PATIENT, at_coordinator, expect_code, heartbeat, join, join_without_sync};
 use super::{KAFKA, run, start};
-use crate::common::releases::released;
+use crate::common::releases::{HELD, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
 use crate::common::{Scratch, cairnlog, of_program};
@@ -71,7 +71,7 @@ fn a_leader_that_stops_at_once_passes_the_groups_on() {
 #[ignore = "needs the last release"]
 fn a_stable_group_survives_a_downgrade_and_an_upgrade() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[]);
+    let node = start(&scratch, &HELD);
     let (id, generation) = join(&mut Connection::to(&node), "").unwrap();
     node.stop();
 

@@ -4,6 +4,7 @@
 
 mod du;
 mod holes;
+mod level;
 mod packed;
 mod positions;
 mod size_limits;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use crate::common::SEGMENT;
 use crate::common::http::exchange;
 use crate::common::load::{Load, check};
-use crate::common::releases::released;
+use crate::common::releases::{HELD, released};
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::eventually;
 
@@ -104,7 +105,7 @@ fn lead(cluster: &Cluster<Loopback>, number: usize) {
 fn k10_nodes_of_two_versions_lose_nothing() {
     let released = released();
     // Each version must open the sealed segments of the other, and the test compares them.
-    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    let mut cluster = Cluster::prepared(Loopback, &[&SEGMENT[..], &HELD].concat());
     cluster.programs = (1..=NODES).map(|number| (number, released.clone())).collect();
     cluster.start_all();
     cluster.leader();

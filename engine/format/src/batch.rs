@@ -30,8 +30,8 @@ use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
 use super::stream_runs::is_stream_run;
 use super::version::{
-    Fault, LEVEL_COMPACTION, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE,
-    VERSION_MIN, is_high_level,
+    Fault, FormatLevel, LEVEL_COMPACTION, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION,
+    VERSION_LOST_RANGE, VERSION_MIN, flags_of_level, is_high_level,
 };
 use crate::{Epoch, Lsn, layout};
 
@@ -45,8 +45,8 @@ const CHECKSUM_AT: usize = HEADER_BYTES - 4;
 /// Offset of the version field. In a log whose level is above [`LEVEL_STREAMS`], the field holds
 /// that level instead of a version, except in a lost range.
 const VERSION_AT: usize = 4;
-/// Offset of the reserved byte after the kind, which must be zero.
-const RESERVED_AT: usize = 7;
+/// Offset of the flags of the level, which follow the kind.
+const FLAGS_AT: usize = 7;
 /// Encoded size of a run. All its fields have a fixed size, so the minimum is the exact size.
 const RUN_BYTES: usize = ProducerRun::BYTES_MIN;
 
@@ -85,7 +85,7 @@ layout! {
         /// The kind of the batch.
         pub kind: Kind,
         /// The log that the batch belongs to.
-        // `After<1>`: one reserved byte precedes this field.
+        // `After<1>`: the flags of the level precede this field.
         pub log_id: u128 as After<1>,
         /// The segment that it was written to.
         pub segment: u64,
@@ -234,7 +234,8 @@ impl BatchHeader {
         let has_gap = matches!(header.kind, Kind::LostRange | Kind::Compacted);
         header.lost = if has_gap { Some(decoder.take()?) } else { None };
         let rest = decoder.bytes(decoder.left())?;
-        let reserved_is_zero = fields[RESERVED_AT] == 0 && rest.iter().all(|b| *b == 0);
+        let has_unknown_flags = fields[FLAGS_AT] & !flags_of_level(version) != 0;
+        let reserved_is_zero = !has_unknown_flags && rest.iter().all(|b| *b == 0);
         if reserved_is_zero && header.fields_are_valid() { Ok(header) } else { Err(Fault::Field) }
     }
 
@@ -291,12 +292,12 @@ impl BatchHeader {
     }
 
     /// Encodes the header for a log of this level, and sets its checksum.
-    fn encode(&mut self, level: u8, bytes: &mut [u8]) {
+    fn encode(&mut self, level: FormatLevel, bytes: &mut [u8]) {
         let (fields, stored) = bytes.split_at_mut(CHECKSUM_AT);
         let version = if self.is_lost_range() {
             VERSION_LOST_RANGE
-        } else if level > LEVEL_STREAMS {
-            level.into()
+        } else if level.number() > LEVEL_STREAMS {
+            level.number().into()
         } else {
             VERSION
         };
@@ -307,6 +308,7 @@ impl BatchHeader {
             put(lost, &mut rest);
         }
         rest.fill(0);
+        fields[FLAGS_AT] = level.flags() & flags_of_level(version);
         self.checksum = checksum(fields);
         stored.copy_from_slice(&self.checksum.to_le_bytes());
     }
@@ -326,24 +328,30 @@ pub fn level_of(batch: &[u8]) -> u8 {
     batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_PLAIN)
 }
 
+/// Like [`level_of`], with the flags of that level.
+#[inline]
+pub fn stated_level(batch: &[u8]) -> FormatLevel {
+    FormatLevel::stored_as(level_of(batch), batch.get(FLAGS_AT).copied().unwrap_or(0))
+}
+
 /// Whether an intact batch has a level at which its log may be compacted.
 #[must_use]
 #[inline]
 pub fn may_be_compacted(batch: &[u8]) -> bool {
-    level_of(batch) >= LEVEL_COMPACTION
+    level_of(batch) >= LEVEL_COMPACTION && stated_level(batch).has_streams()
 }
 
 /// Completes a batch in place, for a log without streams; see [`finish_at_level`].
 #[inline]
 pub fn finish(batch: &mut [u8], payload_bytes: usize, header: &mut BatchHeader) -> u32 {
-    finish_at_level(LEVEL_PLAIN, batch, payload_bytes, header)
+    finish_at_level(FormatLevel::PLAIN, batch, payload_bytes, header)
 }
 
 /// Completes a batch in place. `batch` consists of [`HEADER_BYTES`] reserved for the header, the
 /// payload, and zeros up to whole blocks. Sets the lengths and checksums in `header`, writes it,
 /// and returns its checksum.
 pub fn finish_at_level(
-    level: u8,
+    level: FormatLevel,
     batch: &mut [u8],
     payload_bytes: usize,
     header: &mut BatchHeader,

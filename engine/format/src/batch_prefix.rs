@@ -2,7 +2,8 @@
 //! of a batch.
 
 use super::batch::{
-    BatchHeader, HEADER_BYTES, ProducerRun, Records, batch_bytes, finish_at_level, level_of, runs,
+    BatchHeader, HEADER_BYTES, ProducerRun, Records, batch_bytes, finish_at_level, runs,
+    stated_level,
 };
 use super::bytes::{to_u32, to_usize};
 use super::stream_runs::align_to_append_start;
@@ -50,6 +51,6 @@ pub fn prefix(batch: &[u8], lsn: Lsn, block_bytes: u32) -> Result<Vec<u8>, Fault
     shorter[records_end..records_end + run_bytes.len()].copy_from_slice(&run_bytes);
     header.record_count = kept_records;
     header.producer_run_count = to_u32(run_bytes.len() / ProducerRun::BYTES);
-    finish_at_level(level_of(batch), &mut shorter, payload_bytes, &mut header);
+    finish_at_level(stated_level(batch), &mut shorter, payload_bytes, &mut header);
     Ok(shorter)
 }

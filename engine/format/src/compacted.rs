@@ -14,15 +14,18 @@
 
 use super::batch::{
     BatchHeader, HEADER_BYTES, Kind, Lost, ProducerRun, RecordPlace, batch_bytes, finish_at_level,
-    level_of, record_places, runs,
+    record_places, runs, stated_level,
 };
 use super::bytes::{to_u32, to_u64, to_usize};
 use super::living::LivingRecords;
 use super::stream_runs::StreamRun;
 use super::table::Digest;
-use super::version::{Fault, LEVEL_COMPACTION};
+use super::version::{Fault, FormatLevel, LEVEL_COMPACTION};
 use super::watched::RecordSampler;
 use crate::Lsn;
+
+/// The lowest level of a compacted batch.
+const LOWEST_LEVEL: FormatLevel = FormatLevel::numbered(LEVEL_COMPACTION);
 
 /// A complete batch.
 #[derive(Clone, Debug)]
@@ -46,7 +49,7 @@ pub struct BatchCompactor<'a> {
 #[derive(Debug)]
 struct OpenBatch {
     batch: OwnedBatch,
-    level: u8,
+    level: FormatLevel,
     /// Whether `batch.bytes` need a new header.
     is_changed: bool,
 }
@@ -128,7 +131,7 @@ impl<'a> BatchCompactor<'a> {
 
 impl OpenBatch {
     fn unchanged(header: &BatchHeader, batch: &[u8]) -> OpenBatch {
-        let level = level_of(batch);
+        let level = stated_level(batch);
         let batch = OwnedBatch { header: header.clone(), bytes: batch.to_vec() };
         OpenBatch { batch, level, is_changed: false }
     }
@@ -161,7 +164,11 @@ impl OpenBatch {
             payload_bytes: to_u32(payload_bytes),
             ..header.clone()
         };
-        OpenBatch { batch: OwnedBatch { header, bytes }, level: level_of(batch), is_changed: true }
+        OpenBatch {
+            batch: OwnedBatch { header, bytes },
+            level: stated_level(batch),
+            is_changed: true,
+        }
     }
 
     /// Makes this a compacted batch that ends where `last` ends.
@@ -178,7 +185,7 @@ impl OpenBatch {
         if self.is_changed {
             let OwnedBatch { header, bytes } = &mut self.batch;
             let payload_bytes = to_usize(header.payload_bytes.into());
-            finish_at_level(self.level.max(LEVEL_COMPACTION), bytes, payload_bytes, header);
+            finish_at_level(self.level.join(LOWEST_LEVEL), bytes, payload_bytes, header);
         }
         self.batch
     }
@@ -329,7 +336,7 @@ pub fn rest_of_gap(start: BatchHeader, gap: &BatchHeader, block_bytes: u32) -> O
     // Times must not decrease, and no batch of the copy is later than the last one of the gap.
     let header = BatchHeader { epoch: gap.epoch, time_ms: gap.last_time_ms(), ..start };
     let batch = OwnedBatch { header, bytes: vec![0; to_usize(block_bytes.into())] };
-    let mut open = OpenBatch { batch, level: LEVEL_COMPACTION, is_changed: true };
+    let mut open = OpenBatch { batch, level: LOWEST_LEVEL, is_changed: true };
     open.cover(gap, gap.horizon_lsn());
     open.close()
 }

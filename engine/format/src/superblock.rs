@@ -14,7 +14,8 @@ use super::layout::{Decoder, Layout, Malformed, Sink, put};
 use super::limits::{COUNT_MAX, all_below_count_max};
 use super::segment::Trailer;
 use super::version::{
-    Fault, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_SUPERBLOCK, VERSION, VERSION_LEVEL, is_high_level,
+    Fault, FormatLevel, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_SUPERBLOCK, VERSION, VERSION_LEVEL,
+    flags_of_level, is_high_level,
 };
 use crate::epoch::EpochEntry;
 use crate::{Epoch, Lsn, layout};
@@ -39,21 +40,23 @@ const COMPACTION_AT: usize = 1384;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requirements {
     /// The feature level, which determines what the log may contain.
-    pub level: u8,
+    pub level: FormatLevel,
     /// Whether there may be packed segments.
     pub packing: bool,
 }
 
 impl Requirements {
     /// The requirements of a log that every engine can read.
-    pub const NONE: Requirements = Requirements { level: LEVEL_PLAIN, packing: false };
+    pub const NONE: Requirements = Requirements { level: FormatLevel::PLAIN, packing: false };
 
     /// The requirements that a valid copy of the superblock states.
     pub fn of(block: &[u8]) -> Requirements {
         if u16::from(block[VERSION_AT]) == VERSION_LEVEL {
-            Requirements { level: block[LEVEL_AT], packing: block[FLAGS_AT] == FLAG_PACKED }
+            let flags = block[FLAGS_AT];
+            let level = FormatLevel::stored_as(block[LEVEL_AT], flags);
+            Requirements { level, packing: flags & FLAG_PACKED != 0 }
         } else {
-            Requirements { level: block[VERSION_AT], packing: false }
+            Requirements { level: FormatLevel::numbered(block[VERSION_AT]), packing: false }
         }
     }
 }
@@ -336,11 +339,12 @@ impl Superblock {
         let Requirements { level, packing } = requirements;
         assert!(block.len() == COPY_BYTES && self.cell.len() <= CELL_BYTES_MAX);
         // Without packing, a level below `VERSION_LEVEL` is stored as the version itself.
-        let version = if packing { VERSION_LEVEL } else { VERSION_LEVEL.min(level.into()) };
+        let version =
+            if packing { VERSION_LEVEL } else { VERSION_LEVEL.min(level.number().into()) };
         put_block(MAGIC_SUPERBLOCK, version, self, block, CHECKSUM_AT);
         if version == VERSION_LEVEL {
-            block[LEVEL_AT] = level;
-            block[FLAGS_AT] = if packing { FLAG_PACKED } else { 0 };
+            block[LEVEL_AT] = level.number();
+            block[FLAGS_AT] = level.flags() | if packing { FLAG_PACKED } else { 0 };
         }
         // These two fields are not stored where `layout!` would put them.
         put(&to_u32(self.cell.len()), &mut &mut block[CELL_LENGTH_AT..]);
@@ -362,7 +366,8 @@ impl Superblock {
             // A lower level needs this version only if the log has packed segments.
             let is_packed_low_level =
                 flags == FLAG_PACKED && [LEVEL_PLAIN, LEVEL_STREAMS].contains(&level);
-            if flags > FLAG_PACKED || !(is_packed_low_level || is_high_level(level.into())) {
+            let has_unknown_flags = flags & !(FLAG_PACKED | flags_of_level(level.into())) != 0;
+            if has_unknown_flags || !(is_packed_low_level || is_high_level(level.into())) {
                 // A newer engine wrote this. Report its level and flags as the unsupported version.
                 return Err(Fault::Version(u16::from_le_bytes([level, flags])));
             }
@@ -396,7 +401,7 @@ impl Superblock {
 mod tests {
     use super::*;
     use crate::batch::EpochStart;
-    use crate::version::{LEVEL_CURRENT, LEVEL_ENVELOPES, LEVEL_MAX};
+    use crate::version::{LEVEL_10, LEVEL_ENVELOPES, LEVEL_MAX};
 
     #[test]
     fn round_trip_and_every_flipped_bit() {
@@ -440,15 +445,21 @@ mod tests {
             cell: b"applied=7".to_vec(),
         };
         let mut block = vec![0; COPY_BYTES];
+        let numbered = FormatLevel::numbered;
+        let ten_with_streams = numbered(LEVEL_10).join(FormatLevel::WITH_STREAMS);
         for (level, packing, version) in [
-            (LEVEL_PLAIN, false, [1, 0, 0, 0]),
-            (LEVEL_PLAIN, true, [4, 0, 1, 1]),
-            (LEVEL_STREAMS, false, [3, 0, 0, 0]),
-            (LEVEL_STREAMS, true, [4, 0, 3, 1]),
-            (4, false, [4, 0, 4, 0]),
-            (4, true, [4, 0, 4, 1]),
-            (LEVEL_ENVELOPES, false, [4, 0, 5, 0]),
-            (LEVEL_CURRENT, false, [4, 0, 9, 0]),
+            (FormatLevel::PLAIN, false, [1, 0, 0, 0]),
+            (FormatLevel::PLAIN, true, [4, 0, 1, 1]),
+            (numbered(LEVEL_STREAMS), false, [3, 0, 0, 0]),
+            (numbered(LEVEL_STREAMS), true, [4, 0, 3, 1]),
+            (numbered(4), false, [4, 0, 4, 0]),
+            (numbered(4), true, [4, 0, 4, 1]),
+            (numbered(LEVEL_ENVELOPES), false, [4, 0, 5, 0]),
+            (FormatLevel::WITH_STREAMS, false, [4, 0, 9, 0]),
+            (numbered(LEVEL_10), false, [4, 0, 10, 0]),
+            (numbered(LEVEL_10), true, [4, 0, 10, 1]),
+            (ten_with_streams, false, [4, 0, 10, 2]),
+            (ten_with_streams, true, [4, 0, 10, 3]),
         ] {
             superblock.encode(Requirements { level, packing }, &mut block);
             assert_eq!(block[VERSION_AT..VERSION_AT + 4], version);
@@ -456,11 +467,14 @@ mod tests {
             assert_eq!(Requirements::of(&block), Requirements { level, packing });
         }
         // A newer engine has written it.
-        superblock.encode(Requirements { level: LEVEL_MAX + 1, packing: false }, &mut block);
+        superblock
+            .encode(Requirements { level: numbered(LEVEL_MAX + 1), packing: false }, &mut block);
         assert_eq!(Superblock::decode(&block), Err(Fault::Version(u16::from(LEVEL_MAX) + 1)));
-        block[LEVEL_AT..LEVEL_AT + 2].copy_from_slice(&[4, 2]);
-        seal_block(&mut block, CHECKSUM_AT);
-        assert!(matches!(Superblock::decode(&block), Err(Fault::Version(_))));
+        for level_and_flags in [[9, 2], [10, 4]] {
+            block[LEVEL_AT..LEVEL_AT + 2].copy_from_slice(&level_and_flags);
+            seal_block(&mut block, CHECKSUM_AT);
+            assert!(matches!(Superblock::decode(&block), Err(Fault::Version(_))));
+        }
         superblock.encode(Requirements::NONE, &mut block);
         for bit in 0..block.len() * 8 {
             block[bit / 8] ^= 1 << (bit % 8);

@@ -4,8 +4,9 @@
 //! and in the superblock also versions 3 and 4. It refuses newer files and does not change them.
 //!
 //! The *level* of a log says what it may contain. Superblocks and batches record it, so that an
-//! older engine refuses the log instead of misreading it. The engine reads all levels, and writes
-//! two: [`LEVEL_PLAIN`] without streams, and [`LEVEL_CURRENT`] with them.
+//! older engine refuses the log instead of misreading it. The engine reads all levels. It writes
+//! [`LEVEL_PLAIN`] without streams and [`LEVEL_9`] with them, until a server raises its log to
+//! [`LEVEL_10`]. That level exists with and without streams.
 
 use super::layout::Malformed;
 
@@ -27,21 +28,85 @@ pub const LEVEL_STREAMS: u8 = 3;
 pub const LEVEL_ENVELOPES: u8 = 5;
 /// The lowest level of a compacted batch.
 pub const LEVEL_COMPACTION: u8 = 6;
-/// The level at which a log with streams is written.
-pub const LEVEL_CURRENT: u8 = 9;
+/// The highest level that release 0.1.5 reads.
+pub const LEVEL_9: u8 = 9;
+/// The lowest level that stores whether the log has streams, instead of implying it.
+pub const LEVEL_10: u8 = 10;
 /// The highest level that this version reads.
-pub const LEVEL_MAX: u8 = LEVEL_CURRENT;
+pub const LEVEL_MAX: u8 = LEVEL_10;
 
-/// Whether a log of this level has streams.
-#[must_use]
-#[inline]
-pub fn has_streams(level: u8) -> bool {
-    level >= LEVEL_STREAMS
+/// What a log may contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FormatLevel {
+    number: u8,
+    has_streams: bool,
 }
 
-/// The level that a writer gives to a log which needs `level`. Every rise of a level passes here.
-pub fn level_to_write(level: u8) -> u8 {
-    if has_streams(level) { level.max(LEVEL_CURRENT) } else { level }
+impl FormatLevel {
+    /// The level of a new log.
+    pub const PLAIN: FormatLevel = FormatLevel::numbered(LEVEL_PLAIN);
+    /// What a log needs for its first stream.
+    pub const WITH_STREAMS: FormatLevel = FormatLevel::numbered(LEVEL_9);
+
+    /// The level with this number. From [`LEVEL_10`] on, it has no streams until it is
+    /// [joined](FormatLevel::join) with a level that has them.
+    #[must_use]
+    #[inline]
+    pub const fn numbered(number: u8) -> FormatLevel {
+        FormatLevel { number, has_streams: number >= LEVEL_STREAMS && number < LEVEL_10 }
+    }
+
+    /// The level that is stored as this number and these flags.
+    #[inline]
+    pub(crate) fn stored_as(number: u8, flags: u8) -> FormatLevel {
+        let has_streams = FormatLevel::numbered(number).has_streams || flags & FLAG_STREAMS != 0;
+        FormatLevel { number, has_streams }
+    }
+
+    /// The number, which the status shows.
+    #[must_use]
+    #[inline]
+    pub fn number(self) -> u8 {
+        self.number
+    }
+
+    /// The flags that are stored beside the number.
+    #[inline]
+    pub(crate) fn flags(self) -> u8 {
+        if self.has_streams { flags_of_level(self.number.into()) } else { 0 }
+    }
+
+    /// Whether the log has streams.
+    #[must_use]
+    #[inline]
+    pub fn has_streams(self) -> bool {
+        self.has_streams
+    }
+
+    /// The lowest level that allows all that this one and `other` allow.
+    #[must_use]
+    #[inline]
+    pub fn join(self, other: FormatLevel) -> FormatLevel {
+        FormatLevel {
+            number: self.number.max(other.number),
+            has_streams: self.has_streams || other.has_streams,
+        }
+    }
+
+    /// The level that a writer gives to a log which needs this one. Every rise passes here.
+    #[must_use]
+    pub fn to_write(self) -> FormatLevel {
+        if self.has_streams { self.join(FormatLevel::WITH_STREAMS) } else { self }
+    }
+}
+
+/// The flag of a log with streams, in the superblock and in batches.
+const FLAG_STREAMS: u8 = 2;
+
+/// The flags that a level with this number may have.
+#[inline]
+pub(crate) fn flags_of_level(number: u16) -> u8 {
+    if number >= LEVEL_10.into() { FLAG_STREAMS } else { 0 }
 }
 
 /// Whether `version` is a supported level above [`LEVEL_STREAMS`]. The value comes from a batch's

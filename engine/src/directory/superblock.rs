@@ -24,7 +24,7 @@ use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::if_readable;
 use crate::format::superblock::{COPY_BYTES, Requirements};
-use crate::format::version::{LEVEL_COMPACTION, has_streams, level_to_write};
+use crate::format::version::{FormatLevel, LEVEL_COMPACTION};
 use crate::format::{CompactionState, Superblock};
 use crate::{Fault, IoFailure, Lsn, OpenError, is_of_the_medium};
 
@@ -149,7 +149,7 @@ impl SuperblockStore {
     /// compacted.
     pub(crate) fn read_horizon_lsn(disk: &dyn Disk, superblock: &Superblock) -> io::Result<Lsn> {
         let bytes = read_bytes(disk)?;
-        if !has_streams(requirements_in(&bytes)?.level) {
+        if !requirements_in(&bytes)?.level.has_streams() {
             return Ok(Lsn::NONE);
         }
         Ok(compaction_in(&bytes)?.effective_horizon_lsn(superblock))
@@ -165,18 +165,18 @@ impl SuperblockStore {
     }
 
     /// The log's feature level, which determines what the log may contain (`format::version`).
-    pub(crate) fn level(&self) -> u8 {
+    pub(crate) fn level(&self) -> FormatLevel {
         self.requirements.level
     }
 
     pub(crate) fn has_streams(&self) -> bool {
-        has_streams(self.level())
+        self.level().has_streams()
     }
 
     /// Raises the level durably to at least `level`, and to one that this version writes.
-    pub(crate) fn raise_level(&mut self, level: u8) -> Result<(), IoFailure> {
+    pub(crate) fn raise_level(&mut self, level: FormatLevel) -> Result<(), IoFailure> {
         self.set_requirements(Requirements {
-            level: level_to_write(level.max(self.requirements.level)),
+            level: level.join(self.requirements.level).to_write(),
             ..self.requirements
         })
     }
@@ -184,7 +184,7 @@ impl SuperblockStore {
     /// Lets the next change store the level that this version writes. If that change fails, the
     /// store must not be used again.
     pub(crate) fn raise_level_with_next_change(&mut self) {
-        self.requirements.level = level_to_write(self.requirements.level);
+        self.requirements.level = self.requirements.level.to_write();
     }
 
     /// Records durably that the log may have packed segments.
@@ -270,8 +270,11 @@ impl SuperblockStore {
 }
 
 /// Refuses a log of this level if it has streams, and this build does not.
-pub(crate) fn check_streams_supported(disk: &dyn Disk, level: u8) -> Result<(), OpenError> {
-    if has_streams(level) && !cfg!(feature = "streams") {
+pub(crate) fn check_streams_supported(
+    disk: &dyn Disk,
+    level: FormatLevel,
+) -> Result<(), OpenError> {
+    if level.has_streams() && !cfg!(feature = "streams") {
         return Err(OpenError::NeedsStreams(disk.describe()));
     }
     Ok(())
@@ -351,7 +354,7 @@ fn requirements_in(bytes: &CopyBytes) -> io::Result<Requirements> {
     let decode = |copy: &[u8]| Superblock::decode(copy).map(|_| Requirements::of(copy));
     let stated = decode_both(bytes, decode).into_iter().flatten();
     let combined = stated.reduce(|first, second| Requirements {
-        level: first.level.max(second.level),
+        level: first.level.join(second.level),
         packing: first.packing || second.packing,
     });
     combined.ok_or_else(|| Fault::Unreadable.into())
@@ -363,7 +366,7 @@ fn compaction_in(bytes: &CopyBytes) -> io::Result<CompactionState> {
         let superblock = Superblock::decode(copy)?;
         let mut state = CompactionState::of(copy)?;
         let level = Requirements::of(copy).level;
-        if has_streams(level) && level < LEVEL_COMPACTION {
+        if level.has_streams() && level.number() < LEVEL_COMPACTION {
             // The versions that wrote such a low level raised it when they received a checkpoint
             // with compaction on. So in the received checkpoint, if any, it is off.
             state.uncompacted_lsn = superblock.beginning.state_lsn;
@@ -438,7 +441,7 @@ mod tests {
                 beginning: StoredLogStart { state_lsn: Lsn::new(12), ..StoredLogStart::default() },
                 ..Superblock::default()
             };
-            let requirements = Requirements { level, packing: false };
+            let requirements = Requirements { level: FormatLevel::numbered(level), packing: false };
             SuperblockStore::create_with(&disk, content.clone(), requirements).unwrap();
             let stored_horizon_lsn = || SuperblockStore::read_horizon_lsn(&disk, &content).unwrap();
             assert_eq!(stored_horizon_lsn(), horizon_lsn, "level {level}");
@@ -446,7 +449,7 @@ mod tests {
             let mut store = SuperblockStore::open(&disk).unwrap();
             store.raise_level_with_next_change();
             store.change(|_| ()).unwrap();
-            assert_eq!(SuperblockStore::read_requirements(&disk).unwrap().level, 9);
+            assert_eq!(SuperblockStore::read_requirements(&disk).unwrap().level.number(), 9);
             assert_eq!(stored_horizon_lsn(), horizon_lsn, "raised from level {level}");
         }
     }

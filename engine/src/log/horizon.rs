@@ -26,7 +26,7 @@ use crate::error::is_full;
 use crate::events::event;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::living::LivingRecords;
-use crate::format::version::LEVEL_CURRENT;
+use crate::format::version::FormatLevel;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, IoFailure, Lsn};
@@ -148,7 +148,7 @@ impl Horizon {
 
     /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.
     pub(crate) fn raise(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
-        log.raise_level(LEVEL_CURRENT)?;
+        log.raise_level(FormatLevel::WITH_STREAMS)?;
         let _one_at_a_time = log.checkpoints.lock();
         log.health.check_changes_allowed()?;
         match log.checkpoints.copy(lsn, &horizon_name(lsn)) {

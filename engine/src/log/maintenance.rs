@@ -29,6 +29,7 @@ use crate::directory::consumer_files;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::format::superblock::CELL_BYTES_MAX;
+use crate::format::version::FormatLevel;
 use crate::jobs::Job;
 use crate::{ChangeError, IoFailure};
 
@@ -166,8 +167,9 @@ impl LogShared {
 
     /// Raises the format level (the version of the on-disk format). New batches use the level only
     /// after it is durable in the superblock.
-    pub(crate) fn raise_level(&self, level: u8) -> Result<(), ChangeError> {
-        if self.superblock.level() >= level {
+    pub(crate) fn raise_level(&self, level: FormatLevel) -> Result<(), ChangeError> {
+        let present = self.superblock.level();
+        if present.join(level) == present {
             return Ok(());
         }
 

@@ -4,16 +4,17 @@
 
 use crate::Epoch;
 use crate::directory::superblock::SuperblockStore;
-use crate::format::version::has_streams;
+use crate::format::version::FormatLevel;
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use crate::wal::scan::LogPosition;
 
 /// The values of the superblock that are read most often.
 #[derive(Debug)]
 pub(crate) struct SuperblockCache {
     epoch: AtomicU64,
-    level: AtomicU8,
+    level_number: AtomicU8,
+    has_streams: AtomicBool,
     front: Mutex<LogPosition>,
 }
 
@@ -21,7 +22,8 @@ impl SuperblockCache {
     pub(super) fn new(store: &SuperblockStore) -> SuperblockCache {
         SuperblockCache {
             epoch: AtomicU64::new(store.current().promised_epoch.get()),
-            level: AtomicU8::new(store.level()),
+            level_number: AtomicU8::new(store.level().number()),
+            has_streams: AtomicBool::new(store.has_streams()),
             front: Mutex::new(LogPosition::before_first_segment(store.current())),
         }
     }
@@ -36,16 +38,21 @@ impl SuperblockCache {
     }
 
     /// The format level: the version of the on-disk format.
-    pub(crate) fn level(&self) -> u8 {
-        self.level.load(Ordering::Acquire)
+    pub(crate) fn level(&self) -> FormatLevel {
+        let level = FormatLevel::numbered(self.level_number.load(Ordering::Acquire));
+        if self.has_streams() { level.join(FormatLevel::WITH_STREAMS) } else { level }
     }
 
-    pub(super) fn raise_level(&self, level: u8) {
-        self.level.fetch_max(level, Ordering::AcqRel);
+    pub(super) fn raise_level(&self, level: FormatLevel) {
+        // In this order, `level` never returns a level without the streams that the log has.
+        if level.has_streams() {
+            self.has_streams.store(true, Ordering::Release);
+        }
+        self.level_number.fetch_max(level.number(), Ordering::AcqRel);
     }
 
     pub(crate) fn has_streams(&self) -> bool {
-        has_streams(self.level())
+        self.has_streams.load(Ordering::Acquire)
     }
 
     /// The position before the first segment. Its epoch is 0 if it is unknown.

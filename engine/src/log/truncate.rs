@@ -48,7 +48,7 @@ use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::events::event;
-use crate::format::batch::{level_of, record_places, runs_within};
+use crate::format::batch::{record_places, runs_within, stated_level};
 use crate::format::checkpoint::Kind;
 use crate::format::{
     BatchHeader, CompactionState, Cut, Restore, Superblock, Truncations, to_usize,
@@ -485,7 +485,7 @@ impl LogShared {
         }
 
         // A repair may have replaced the superblock, and with it the level that the batch needs.
-        self.raise_level(level_of(bytes)).map_err(|error| {
+        self.raise_level(stated_level(bytes)).map_err(|error| {
             IoFailure::new(
                 "re-append",
                 "the records that a truncation has saved",

@@ -26,6 +26,7 @@ use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Disk, device_error};
 use crate::error::{IoFailure, OpenError, ReadError};
 use crate::format::checkpoint::Kind;
+use crate::format::version::FormatLevel;
 use crate::format::{Superblock, file_name};
 use crate::recovery::{
     ATTEMPTS_MAX, DirectoryState, Examined, REFRESH_INTERVAL, observe, open_existing,
@@ -74,7 +75,7 @@ pub(crate) struct Snapshot {
     pub(crate) writer_lives: bool,
     pub(crate) superblock: Superblock,
     /// The format level of the log.
-    pub(crate) level: u8,
+    pub(crate) level: FormatLevel,
 }
 
 impl Snapshot {

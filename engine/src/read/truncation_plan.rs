@@ -9,7 +9,7 @@ use crate::directory::superblock::SuperblockStore;
 use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::align_to_append_start;
-use crate::format::version::has_streams;
+use crate::format::version::LEVEL_10;
 use crate::log::truncate::{Reach, rollback_limit_before_horizon};
 use crate::segment::batches::{Cursor, ReadMode};
 use crate::{ChangeError, Lsn, checkpoint};
@@ -78,7 +78,13 @@ impl LogReader {
     /// Whether the log has or had streams.
     #[must_use]
     pub fn has_streams(&self) -> bool {
-        has_streams(self.snapshot.level)
+        self.snapshot.level.has_streams()
+    }
+
+    /// Whether the log has risen to format level 10, which release 0.1.5 cannot open.
+    #[must_use]
+    pub fn has_level_10(&self) -> bool {
+        self.snapshot.level.number() >= LEVEL_10
     }
 
     /// Fails as a rollback to `lsn` would, and changes nothing.

@@ -231,10 +231,10 @@ impl Replica {
             return Err(RawError::NeedsCheckpoint { horizon_lsn });
         }
 
-        let level = shared.superblock.level();
-        let needed_level = writes.iter().map(|write| write.level(level)).max();
+        let needed_level =
+            writes.iter().fold(shared.superblock.level(), |level, write| write.level(level));
         // From now on, versions that do not support these writes must not open the log.
-        shared.raise_level(needed_level.unwrap_or(level)).map_err(to_raw_error)?;
+        shared.raise_level(needed_level).map_err(to_raw_error)?;
         Ok(writes)
     }
 

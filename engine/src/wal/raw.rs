@@ -6,9 +6,9 @@
 //! Bounds: one copy of the bytes, in whole blocks, and the idle buffers of [`ReceiveBuffer`].
 
 use crate::disk::{Appendable, Pool, Shared};
-use crate::format::batch::level_of;
+use crate::format::batch::stated_level;
 use crate::format::stream_runs::stream_runs;
-use crate::format::version::{LEVEL_STREAMS, MAGIC_SEGMENT};
+use crate::format::version::{FormatLevel, MAGIC_SEGMENT};
 use crate::format::{BatchHeader, SegmentHeader, to_usize};
 use crate::sync::plain::Mutex;
 use crate::{Epoch, Fault, Lsn};
@@ -54,22 +54,21 @@ impl RawWrite {
 
     /// The format level that the log needs to store this write.
     /// It is never below `current_level`.
-    pub(crate) fn level(&self, current_level: u8) -> u8 {
+    pub(crate) fn level(&self, current_level: FormatLevel) -> FormatLevel {
         let RawWrite::Batches(headers, bytes) = self else { return current_level };
         let first_offset = headers.first().map_or(0, |header| header.offset);
 
         let mut level = current_level;
         for header in headers {
             let batch = bytes.get(to_usize(header.offset - first_offset)..).unwrap_or_default();
-            level = level.max(level_of(batch));
+            level = level.join(stated_level(batch));
 
-            // Records of named streams require `LEVEL_STREAMS`, whatever level their batch
-            // declares.
-            let adds_streams = current_level < LEVEL_STREAMS
+            // Records of named streams require streams, whatever level their batch states.
+            let adds_streams = !level.has_streams()
                 && header.producer_run_count > 0
                 && !stream_runs(header, batch).is_empty();
             if adds_streams {
-                level = level.max(LEVEL_STREAMS);
+                level = level.join(FormatLevel::WITH_STREAMS);
             }
         }
         level

@@ -61,7 +61,7 @@ use super::replication_buffer::ReplicationBuffer;
 use super::scan::LogPosition;
 use super::steps::{ActiveSegment, Content, NoSegment, Poll, PreparedSegment, Start};
 use crate::disk::{Appendable, DiskFile, Pool, Write};
-use crate::format::version::LEVEL_PLAIN;
+use crate::format::version::FormatLevel;
 use crate::format::{EpochStart, file_name, to_u64};
 use crate::segment_lengths::SegmentLengths;
 use crate::{AppendError, Config, Epoch, IoFailure, Lsn};
@@ -105,7 +105,7 @@ pub(crate) struct Writer {
     segment_lengths: SegmentLengths,
     log_id: u128,
     /// The format level (the version of the on-disk format) written in the headers of new batches.
-    level: u8,
+    level: FormatLevel,
     epoch: Epoch,
     /// The epoch start that must precede the next batch. `None` once it is queued for writing.
     epoch_start: Option<EpochStart>,
@@ -164,7 +164,7 @@ impl Writer {
             leader_plan: LeaderPlan::default(),
             has_refused_remedy: false,
             log_id: start.log_id,
-            level: LEVEL_PLAIN,
+            level: FormatLevel::PLAIN,
             epoch: start.epoch,
             leads: start.epoch_start.is_some(),
             epoch_start: start.epoch_start,
@@ -221,8 +221,8 @@ impl Writer {
     }
 
     /// Raises the format level of new batches to at least `level`.
-    pub(crate) fn raise_level(&mut self, level: u8) {
-        self.level = self.level.max(level);
+    pub(crate) fn raise_level(&mut self, level: FormatLevel) {
+        self.level = self.level.join(level);
     }
 
     /// Sets the commit LSN that the next batches carry. Only a replica has one.

@@ -1,4 +1,5 @@
-//! A log with streams is written at level 9, and a plain log at level 1.
+//! A log with streams is written at level 9, and a plain log at level 1, until a server raises
+//! either to level 10.
 
 use std::io::{Read, Write};
 
@@ -85,6 +86,88 @@ fn a_leader_raises_the_level_on_demand_and_a_follower_with_the_first_batch() {
     let first = followed.read("a", 0).unwrap().next().unwrap().unwrap();
     assert_eq!(super::model::describe(&first.record), "key=k x");
     assert_eq!(followed.info("a").0.unwrap().fencing_token, "t");
+}
+
+/// Creates the stream `a` with one record on a leader.
+fn create_on(leader: &Node) {
+    let epoch = leader.replica.promised().epoch;
+    let streams = ReplicaStreams::open(&leader.replica).unwrap();
+    streams.lead(epoch).unwrap();
+    streams.fulfill(Prerequisite::Streams).unwrap();
+    let append = [StreamAppend::to("a").creating(StreamSettings::default()).record("x")];
+    let Ok(StreamSubmission::New(ticket, _)) = streams.submit(epoch, &append, None) else {
+        panic!("the log has streams");
+    };
+    ticket.wait().unwrap();
+}
+
+#[test]
+fn a_follower_gets_level_10_and_the_streams_in_either_order() {
+    for rises_first in [true, false] {
+        let [leader, follower] = [1, 2].map(|number| Node::new(number, LOG));
+        leader.lead(1);
+        follower.promise_to(&leader);
+        if !rises_first {
+            create_on(&leader);
+        }
+        leader.replica.raise_to_level_10().unwrap();
+        leader.append(10);
+        follower.catch_up(&leader, &mut Random(1));
+        assert!(follower.replica.has_level_10());
+        assert_eq!(follower.log().has_streams(), !rises_first);
+
+        if rises_first {
+            create_on(&leader);
+            follower.catch_up(&leader, &mut Random(1));
+        }
+        let disk = follower.disk.after(PowerCut::LosingAll);
+        let reopened = Node::open(2, disk);
+        assert!(reopened.replica.has_level_10() && reopened.log().has_streams());
+    }
+}
+
+#[test]
+fn level_10_is_stored_before_its_first_batch() {
+    for cut in 1.. {
+        let leader = Node::new(1, LOG);
+        leader.lead(1);
+        leader.append(10);
+        let disk = leader.disk.clone();
+        disk.cut_at(disk.operations() + cut);
+        let is_done =
+            leader.replica.raise_to_level_10().is_ok() && leader.log().append(b"new").is_ok();
+        drop(leader);
+        disk.restart(cut);
+
+        let node = Node::open(1, disk);
+        let has_new_record = node.log().durable_lsn() == Lsn::new(3);
+        assert!(node.replica.has_level_10() || !has_new_record, "cut {cut}");
+        assert!(!node.log().has_streams(), "cut {cut}");
+        if is_done {
+            assert!(has_new_record);
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_rebuilt_superblock_has_level_10_and_its_streams() {
+    for has_streams in [false, true] {
+        let leader = Node::new(1, LOG);
+        leader.lead(1);
+        leader.replica.raise_to_level_10().unwrap();
+        leader.append(10);
+        if has_streams {
+            create_on(&leader);
+        }
+        let disk = leader.disk.clone();
+        drop(leader);
+        disk.remove_file("superblock");
+        repair_on(&disk, true).unwrap();
+        let node = Node::open(1, disk);
+        assert!(node.replica.has_level_10());
+        assert_eq!(node.log().has_streams(), has_streams);
+    }
 }
 
 /// The content of the checkpoint of a log with a stream, after these appends.

@@ -142,8 +142,9 @@ impl<'a> Subject<'a> {
         if let Streams::Directory(directory) = self.streams {
             return Ok(open::log_reader(directory)?.has_streams());
         }
-        let level = self.log_status()?.and_then(|status| status.format_level);
-        Ok(level >= Some(LEVEL_STREAMS))
+        let Some(status) = self.log_status()? else { return Ok(false) };
+        // Release 0.1.5 reports only the level, which there implies streams.
+        Ok(status.has_streams.unwrap_or(status.format_level >= Some(LEVEL_STREAMS)))
     }
 
     /// Whether compaction may remove records from the log.

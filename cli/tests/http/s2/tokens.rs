@@ -195,7 +195,7 @@ fn a_wrong_request_names_its_mistake() {
         let (status, error) = root.ask("POST", "access-tokens", &request);
         assert!(status == 422 && error["message"].to_string().contains(expected), "{error}");
     }
-    assert!(node.status().contains("\"format_level\":1"), "a refused request raises no level");
+    assert!(node.status().contains("\"has_streams\":false"), "a refused request creates no stream");
 
     let other = Scratch::new();
     let without_tokens = serve(&other, &[]);

@@ -51,7 +51,7 @@ for node in 1 2 3; do
     on $node
     use_program "$RELEASED_CAIRNLOG"
 done
-start_cluster 3 "$(code downgrade)"
+start_cluster 3 "$(code keep-the-way-back)"
 echo 0 | cairnlog append --stream orders/eu --create
 
 roll_out "$PROGRAM"

@@ -48,7 +48,7 @@ impl SegmentPool {
 mod tests {
     use crate::disk::sim::SimDisk;
     use crate::format::file_name;
-    use crate::format::version::LEVEL_STREAMS;
+    use crate::format::version::FormatLevel;
     use crate::sync::Arc;
     use crate::{Config, Log};
 
@@ -58,7 +58,7 @@ mod tests {
     fn open_log(disk: &SimDisk) -> Log {
         let config = Config::with_segment_bytes(SEGMENT_BYTES);
         let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("the disk is new");
-        log.shared.raise_level(LEVEL_STREAMS).expect("the disk has space");
+        log.shared.raise_level(FormatLevel::WITH_STREAMS).expect("the disk has space");
         log.append(b"first").expect("the disk has space");
         assert!(has_second_segment(&log, disk));
         log

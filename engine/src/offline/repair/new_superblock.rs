@@ -14,7 +14,7 @@ use crate::disk::DiskFile;
 use crate::disk::{Access, Disk, Entry};
 use crate::format::BLOCK_BYTES_MAX;
 use crate::format::to_usize;
-use crate::format::version::{LEVEL_PLAIN, has_streams, level_to_write};
+use crate::format::version::FormatLevel;
 use crate::format::{Cut, SegmentHeader, Superblock, Trailer, file_name};
 use crate::log::first_superblock;
 use crate::recovery::{read_trailer, segment_files};
@@ -68,17 +68,18 @@ pub(super) fn derive(disk: &dyn Disk) -> Result<Superblock, RepairError> {
 /// the log uses, and the horizon, the LSN before which compaction may have removed records. Without
 /// the level, older versions would misread the batches. Without the horizon, a rollback could
 /// revive a stream whose records are gone.
-pub(super) fn level_and_horizon(segments: &[Surveyed], entries: &[Entry]) -> (u8, Lsn) {
-    let level = segments.iter().map(|segment| segment.level).fold(LEVEL_PLAIN, u8::max);
+pub(super) fn level_and_horizon(segments: &[Surveyed], entries: &[Entry]) -> (FormatLevel, Lsn) {
+    let level =
+        segments.iter().map(|segment| segment.level).fold(FormatLevel::PLAIN, FormatLevel::join);
     let of_batches = segments.iter().map(|segment| segment.horizon_lsn);
     // The second copy of a checkpoint marks the horizon, but only in a log with streams. Other logs
     // are never compacted, and make such a copy to free a full disk.
     let of_copies = entries.iter().filter_map(|entry| match classify(&entry.name) {
-        Name::Horizon(lsn) if has_streams(level) => Some(lsn),
+        Name::Horizon(lsn) if level.has_streams() => Some(lsn),
         _ => None,
     });
     let horizon_lsn = of_batches.chain(of_copies).max().unwrap_or(Lsn::NONE);
-    (level_to_write(level), horizon_lsn)
+    (level.to_write(), horizon_lsn)
 }
 
 /// The newest epoch in the checkpoints and the watermark.

@@ -15,7 +15,7 @@ use crate::directory::superblock::{SuperblockStore, check_streams_supported};
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::error::fault_of;
-use crate::format::version::has_streams;
+use crate::format::version::FormatLevel;
 use crate::format::{Cut, CutKind, Superblock, file_name, parity, parse_file_name};
 use crate::recovery::{evidence, observe_idle, segment_files};
 use crate::segment::parity::Parity;
@@ -30,7 +30,7 @@ pub(super) struct Plan {
     pub(super) superblock: Superblock,
     pub(super) segments: Vec<Surveyed>,
     /// The format level of the log.
-    pub(super) level: u8,
+    pub(super) level: FormatLevel,
     /// Compaction may have removed records before this LSN; 0 if it has not.
     pub(super) horizon_lsn: Lsn,
     /// The checkpoint files that do not match the records, newest first.
@@ -151,7 +151,7 @@ impl Plan {
     }
 
     pub(super) fn has_streams(&self) -> bool {
-        has_streams(self.level)
+        self.level.has_streams()
     }
 
     /// Whether the repair must ask the server to fence all transactional producers

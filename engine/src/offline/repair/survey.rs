@@ -19,6 +19,7 @@ use super::RepairError;
 use crate::directory::files::{LenientFile, is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::format::batch::{HEADER_BYTES, Lost};
+use crate::format::version::FormatLevel;
 use crate::format::{
     BatchHeader, SegmentHeader, Superblock, Trailer, file_name, segment_bytes_are_possible,
     to_usize,
@@ -77,7 +78,7 @@ pub(crate) struct Surveyed {
     /// The end of the segment, which the next batch must continue.
     pub(crate) end: Chain,
     /// The format level that the intact batches need.
-    pub(crate) level: u8,
+    pub(crate) level: FormatLevel,
     /// The LSN of the newest checkpoint by which an intact batch was compacted; 0 if there is none.
     pub(crate) horizon_lsn: Lsn,
 }

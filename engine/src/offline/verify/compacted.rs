@@ -12,7 +12,6 @@ use super::{DamagedFile, VerifyReport, read_horizon_lsn};
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::{Kind, file_name};
-use crate::format::version::has_streams;
 use crate::format::{BatchHeader, Superblock};
 use crate::streams::server::LivingCheck;
 use crate::{Fault, Lsn, checkpoint};
@@ -37,7 +36,7 @@ impl StreamsCheck {
         // not be reported as missing.
         let has_trimmed_streams = superblock.first_lsn > Lsn::FIRST
             && !superblock.cut.installs_snapshot()
-            && has_streams(SuperblockStore::read_requirements(disk)?.level);
+            && SuperblockStore::read_requirements(disk)?.level.has_streams();
         if horizon_lsn == Lsn::NONE && !has_trimmed_streams {
             return Ok(StreamsCheck::default());
         }

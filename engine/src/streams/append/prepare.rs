@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::{BranchPoint, Change, PreparedLsn, StreamAppend};
 use crate::error::ReadError;
 use crate::format::envelope::StreamTime;
-use crate::format::version::LEVEL_CURRENT;
+use crate::format::version::FormatLevel;
 use crate::log::shared::LogShared;
 use crate::streams::error::{Prerequisite, StreamError};
 use crate::streams::replica_streams::ReplicaStreams;
@@ -101,7 +101,9 @@ impl ReplicaStreams {
     /// The superblock cannot be written, or the record cannot be read.
     pub fn fulfill(&self, prerequisite: Prerequisite) -> Result<(), StreamError> {
         match prerequisite {
-            Prerequisite::Streams => Ok(self.log.shared().raise_level(LEVEL_CURRENT)?),
+            Prerequisite::Streams => {
+                Ok(self.log.shared().raise_level(FormatLevel::WITH_STREAMS)?)
+            }
             Prerequisite::LastRecord(lsn) => self.load_last_time(lsn),
         }
     }

@@ -29,7 +29,7 @@ use crate::checkpoint::{ChunkWriter, Protection};
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, transfer_name};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::to_u64;
-use crate::format::version::LEVEL_CURRENT;
+use crate::format::version::FormatLevel;
 use crate::log::later_checkpoint::LaterCheckpoint;
 use crate::log::space;
 use crate::sync::Arc;
@@ -127,7 +127,7 @@ impl LaterRound {
         let Some(content) = self.checkpoint.content.as_ref().filter(|_| is_needed) else {
             return Err(CompactionWait::CatchUp);
         };
-        shared.raise_level(LEVEL_CURRENT).map_err(failure)?;
+        shared.raise_level(FormatLevel::WITH_STREAMS).map_err(failure)?;
         let claim = shared.space.claim(space::Purpose::Checkpoint, to_u64(content.len()));
         let install = || {
             // The suffix differs from that of a snapshot, which may arrive at the same time.

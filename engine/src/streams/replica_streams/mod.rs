@@ -40,7 +40,7 @@ use super::retention::StreamRetention;
 use super::shared::{LiveTable, Streams, TableGuard, leads, timeline_of};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, PendingEnds, StreamInfo, StreamPage};
 use crate::error::{AppendError, ChangeError, IoFailure};
-use crate::format::version::LEVEL_CURRENT;
+use crate::format::version::FormatLevel;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::Replica;
@@ -125,7 +125,7 @@ impl ReplicaStreams {
     /// The format level of the log: which features of the on-disk format it may use.
     #[must_use]
     pub fn format_level(replica: &Replica) -> u8 {
-        replica.log().shared().superblock.level()
+        replica.log().shared().superblock.level().number()
     }
 
     /// Durably enables streams on the log.
@@ -133,7 +133,7 @@ impl ReplicaStreams {
     /// # Errors
     /// The superblock cannot be written.
     pub fn switch_on(replica: &Replica) -> Result<(), ChangeError> {
-        replica.log().shared().raise_level(LEVEL_CURRENT)
+        replica.log().shared().raise_level(FormatLevel::WITH_STREAMS)
     }
 
     /// Applies the committed records to the table.

@@ -40,7 +40,7 @@ use super::shared::LiveTable;
 use super::table::{ConsumerInfo, StreamInfo, StreamTable};
 use crate::disk::Disk;
 use crate::error::{AppendError, OpenError};
-use crate::format::version::LEVEL_CURRENT;
+use crate::format::version::FormatLevel;
 use crate::log::shared::LogShared;
 use crate::log::{Manager, Ticket};
 use crate::read::Waiter;
@@ -288,7 +288,7 @@ impl StreamLog {
         let shared = self.log().shared();
         shared.health.check_process().map_err(AppendError::Poisoned)?;
         if appends.iter().any(StreamAppend::may_begin_streams) {
-            shared.raise_level(LEVEL_CURRENT)?;
+            shared.raise_level(FormatLevel::WITH_STREAMS)?;
         }
         let mut appends = Cow::Borrowed(appends);
         if appends.iter().any(StreamAppend::needs_preparation) {

@@ -350,8 +350,11 @@ pub struct Status {
     pub disk_total_bytes: Option<u64>,
     /// The part of the free space that new segments may use.
     pub headroom_bytes: Option<u64>,
-    /// The format level of the log: 9 with streams, otherwise 1. `None` until the log is open.
+    /// The format level of the log. `None` until the log is open.
     pub format_level: Option<u8>,
+    /// Whether the log has or had streams. `None` until the log is open, and from release 0.1.5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_streams: Option<bool>,
     /// The longest record that the log accepts, in bytes. `None` on a witness.
     pub record_bytes_max: Option<usize>,
     /// The median latency of appends on this leader in the last 10 s, from arrival to response, in

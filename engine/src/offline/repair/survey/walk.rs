@@ -12,9 +12,9 @@ use std::ops::Range;
 
 use super::{Loss, Region, Surveyed};
 use crate::Lsn;
-use crate::format::batch::{BatchHeader, Lost, level_of};
+use crate::format::batch::{BatchHeader, Lost, stated_level};
 use crate::format::stream_runs::stream_runs;
-use crate::format::version::{LEVEL_PLAIN, LEVEL_STREAMS};
+use crate::format::version::FormatLevel;
 use crate::format::{Cut, SegmentHeader};
 use crate::segment::batches::Window;
 use crate::segment::rewriter::Sealing;
@@ -34,7 +34,7 @@ pub(super) struct End {
 pub(super) struct Walk {
     chain: Chain,
     regions: Vec<Region>,
-    level: u8,
+    level: FormatLevel,
     horizon_lsn: Lsn,
 }
 
@@ -43,7 +43,7 @@ impl Walk {
         Walk {
             chain: Chain::at_segment(header, cut),
             regions: Vec::new(),
-            level: LEVEL_PLAIN,
+            level: FormatLevel::PLAIN,
             horizon_lsn: Lsn::NONE,
         }
     }
@@ -54,7 +54,7 @@ impl Walk {
     }
 
     /// The format level that the batches found so far need.
-    pub(super) fn level(&self) -> u8 {
+    pub(super) fn level(&self) -> FormatLevel {
         self.level
     }
 
@@ -74,7 +74,7 @@ impl Walk {
     /// Follows the chain of batches up to its first fault.
     pub(super) fn follow_chain(&mut self, window: &mut Window) -> io::Result<()> {
         while let Ok((header, batch)) = window.next_batch(&self.chain)? {
-            self.level = self.level.max(level_needed(&header, batch));
+            self.level = self.level.join(level_needed(&header, batch));
             self.horizon_lsn = self.horizon_lsn.max(header.horizon_lsn());
             let offset = self.chain.offset;
             self.chain.advance(&header);
@@ -193,7 +193,11 @@ impl Walk {
 
 /// The lowest format level of a log that contains this batch. The version in a batch does not show
 /// whether it uses streams, so its runs are checked too.
-fn level_needed(header: &BatchHeader, batch: &[u8]) -> u8 {
-    let has_streams = !stream_runs(header, batch).is_empty();
-    level_of(batch).max(if has_streams { LEVEL_STREAMS } else { LEVEL_PLAIN })
+fn level_needed(header: &BatchHeader, batch: &[u8]) -> FormatLevel {
+    let level = stated_level(batch);
+    if stream_runs(header, batch).is_empty() {
+        level
+    } else {
+        level.join(FormatLevel::WITH_STREAMS)
+    }
 }

@@ -24,7 +24,7 @@ use crate::node::append::backlogs;
 use crate::node::config::{Coordination, ServerConfig, in_ms};
 use crate::node::operator::{backup, enable_compaction, job_warnings};
 use crate::node::peers::handler::PeerHandler;
-use crate::node::peers::{LogIdentity, roster};
+use crate::node::peers::{LogIdentity, level, roster};
 use crate::node::{Log, ServerError, tables, work};
 
 /// An idle log sends a heartbeat at least this often. It is shorter than the keep-alive interval
@@ -76,6 +76,7 @@ impl Opening {
         let (log, responder_task) = Log::start(context, storage, handle);
         tokio::spawn(tables::run(Arc::clone(&log)));
         roster::storing::spawn(&log);
+        level::spawn(&log);
         backup::spawn(&log)?;
         enable_compaction::spawn(&log);
         job_warnings::spawn(&log);

@@ -189,6 +189,7 @@ impl Log {
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),
             format_level: Some(ReplicaStreams::format_level(self.replica())),
+            has_streams: Some(self.has_streams()),
             append_p50_ms: latency.map(|latency| latency.p50_ms),
             append_p99_ms: latency.map(|latency| latency.p99_ms),
             damaged_segments: self.replica().damaged_segments(),

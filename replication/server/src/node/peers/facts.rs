@@ -29,6 +29,9 @@ pub(super) const ZONE: &str = "zone";
 pub(super) const REPLICAS: &str = "replicas";
 /// The key for the IDs of the nodes to which a node is connected, separated by commas.
 pub(super) const CONNECTED: &str = "connected";
+/// The key for the highest format level that a node allows: its `level_max`, or else the highest
+/// level that it supports. The value is decimal.
+pub(super) const HIGHEST_LEVEL: &str = "highest_level";
 /// The key for the digest of the certificate that a node presents to new connections.
 pub(super) const CERTIFICATE: &str = "certificate";
 /// The maximum number of backup locations that a node accepts from others, or reports.

@@ -12,6 +12,7 @@
 //! | `reach` | which peers are not connected to each other |
 //! | `roster` | what the cluster remembers about its nodes across restarts |
 //! | `required` | which nodes a new log or an erasure waits for, and their lowest version |
+//! | `level` | raises the format level when all nodes allow it |
 //! | `clocks` | compares the clocks of the nodes |
 //!
 //! Bounds: one connection for each peer, which a newer connection replaces.
@@ -21,6 +22,7 @@ pub(super) mod clocks;
 pub(crate) mod dial;
 mod facts;
 pub(super) mod handler;
+pub(super) mod level;
 mod priorities;
 mod reach;
 mod required;
@@ -66,6 +68,8 @@ pub(crate) struct Peers {
     connection_lifetime: Duration,
     /// The priority of this node as a leader.
     leader_priority: u8,
+    /// The [`facts::HIGHEST_LEVEL`] of this node.
+    highest_level: u8,
     /// The configured round-trip time between nodes, which scales the timeouts.
     round_trip: Duration,
     pub(crate) clocks: Arc<Clocks>,
@@ -127,6 +131,8 @@ struct PeersState {
 struct AdmittedPeer {
     connection: PeerConnection,
     identity: ServerIdentity,
+    /// Its [`facts::HIGHEST_LEVEL`], which only a restart changes.
+    highest_level: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -149,6 +155,7 @@ impl Peers {
             address: config.peers.get(&config.node).and_then(|own| own.first().cloned()),
             connection_lifetime: config.connection_lifetime,
             leader_priority: config.leader_priority,
+            highest_level: level::highest_allowed_by(config),
             round_trip: config.round_trip,
             clocks: Clocks::new(),
             event_sink: Arc::clone(event_sink),
@@ -317,6 +324,7 @@ impl Peers {
     fn own_facts(&self, state: &PeersState) -> Facts {
         let mut facts = state.settings.own_facts();
         facts.push((facts::LEADER_PRIORITY.to_owned(), self.leader_priority.to_string()));
+        facts.push((facts::HIGHEST_LEVEL.to_owned(), self.highest_level.to_string()));
         facts.extend(state.identity.facts());
         let replicas = self.configured.iter().filter(|node| Some(**node) != self.witness);
         // More IDs might not fit in a fact.

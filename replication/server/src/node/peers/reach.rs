@@ -55,6 +55,15 @@ impl PeersState {
         (ids.len() <= MEMBERS_MAX).then(|| (CONNECTED.to_owned(), ids.join(",")))
     }
 
+    /// The nodes that are connected to this one, or to one of its peers.
+    pub(super) fn nodes_in_reach(&self) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<NodeId> = self.connections.keys().copied().collect();
+        for reach in self.reach.values() {
+            nodes.extend(reach.nodes.iter().flatten());
+        }
+        nodes
+    }
+
     pub(super) fn remember_reach(&mut self, peer: NodeId, facts: &Facts) {
         let nodes = node_ids_of(facts, CONNECTED);
         if self.reach.get(&peer).is_none_or(|known| known.nodes != nodes) {

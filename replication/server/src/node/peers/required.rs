@@ -11,6 +11,7 @@ use cairnlog_protocol::node_id::NodeId;
 
 use crate::driver::node_status::NodeStatus;
 use crate::node::Log;
+use crate::node::config::ServerConfig;
 
 impl Log {
     /// The configured nodes, without those that were removed, and with the members that were added.
@@ -62,22 +63,27 @@ impl Log {
         nodes.all(|node| node == self.context.config.node || self.context.peers.is_connected(node))
     }
 
-    /// The lowest protocol version among the members and the witness. It is the only gate for what
-    /// the previous release cannot do. Until the cluster has two members, all configured nodes
-    /// count, because they are about to join.
+    /// The lowest protocol version among the [`other_voters`]. It is the gate for messages that the
+    /// previous release cannot handle. What it cannot store waits for the format level (`level`).
     ///
     /// # Errors
     /// The nodes whose version is unknown, because they have not connected to this process.
     pub(crate) fn lowest_member_version(&self) -> Result<u8, Vec<NodeId>> {
-        let config = &self.context.config;
-        let mut nodes = BTreeSet::from_iter(self.protocol_status().members);
-        if nodes.len() < 2 {
-            nodes.extend(config.peers.keys());
-        }
-        nodes.extend(config.witness);
-        nodes.remove(&config.node);
+        let nodes = other_voters(&self.context.config, &self.protocol_status().members);
         lowest_version(&nodes, &self.context.peers.versions())
     }
+}
+
+/// The members and the witness, without this node. Until the cluster has two members, all
+/// configured nodes count, because they are about to join.
+pub(super) fn other_voters(config: &ServerConfig, members: &[NodeId]) -> BTreeSet<NodeId> {
+    let mut nodes: BTreeSet<NodeId> = members.iter().copied().collect();
+    if nodes.len() < 2 {
+        nodes.extend(config.peers.keys());
+    }
+    nodes.extend(config.witness);
+    nodes.remove(&config.node);
+    nodes
 }
 
 /// The lowest among this node's version and those of `peers`, or the peers without a version.

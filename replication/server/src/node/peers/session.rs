@@ -30,7 +30,7 @@ use super::clocks::Clocks;
 use super::dial::{RETRY_MIN, lifetime};
 use super::facts::{Facts, ServerIdentity};
 use super::handler::PeerHandler;
-use super::{AdmittedPeer, Peers, PeersState, RefusedServer};
+use super::{AdmittedPeer, Peers, PeersState, RefusedServer, level};
 use crate::events::{Event, EventKind};
 
 /// A connected server acknowledges a packet within this time, plus a round trip.
@@ -161,6 +161,7 @@ impl Peers {
 
         state.versions.insert(peer, connection.version());
         self.remember_priority(&handler, peer, &introduction.facts);
+        let highest_level = level::highest_stated_in(&introduction.facts);
         self.remember_facts(&mut state, peer, introduction.facts);
         if !introduction.address.is_empty() {
             state.addresses.insert(peer, introduction.address);
@@ -177,7 +178,7 @@ impl Peers {
         state.connection_number += 1;
         let number = state.connection_number;
         handler.handle_connected(connection, number);
-        let admitted = AdmittedPeer { connection: connection.clone(), identity };
+        let admitted = AdmittedPeer { connection: connection.clone(), identity, highest_level };
         if let Some(replaced) = state.connections.insert(peer, admitted) {
             // The old connection closes only now, so that the peer never seems to be disconnected.
             replaced.connection.close();
