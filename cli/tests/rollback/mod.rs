@@ -3,6 +3,7 @@
 mod digests;
 mod dry_run;
 mod readers;
+mod snapshots;
 
 use std::path::Path;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::common::http::{Response, exchange};
 use crate::common::serving::{Node, eventually, serve, serve_directory, serve_short_segments};
 use crate::common::{Running, Scratch, assert_code, cairnlog, feed, stdout_of};
 
-fn get(node: &Node, path: &str, headers: &str) -> Response {
+pub(super) fn get(node: &Node, path: &str, headers: &str) -> Response {
     exchange(&node.http, &format!("GET /v1/{path}"), headers, "").unwrap()
 }
 
@@ -20,25 +20,25 @@ fn json_of(response: &Response) -> Value {
 }
 
 /// The value after the last occurrence of a header's or a field's name.
-fn last_field(text: &str, name: &str) -> String {
+pub(super) fn last_field(text: &str, name: &str) -> String {
     text.lines().rev().find_map(|line| line.strip_prefix(name)).expect(text).trim().to_owned()
 }
 
-fn append(node: &Node, bodies: &[&str]) {
+pub(super) fn append(node: &Node, bodies: &[&str]) {
     let records: Vec<Value> = bodies.iter().map(|body| json!({"body": body})).collect();
     let request = json!([{"stream": "a", "create": true, "records": records}]).to_string();
     assert_eq!(exchange(&node.http, "POST /v1/log/append", "", &request).unwrap().status, 200);
 }
 
 /// What each kind of HTTP reader keeps when it has read the whole stream.
-struct Positions {
+pub(super) struct Positions {
     event_id: String,
     cursor: String,
     offset: String,
 }
 
 impl Positions {
-    fn at_end(node: &Node) -> Positions {
+    pub(super) fn at_end(node: &Node) -> Positions {
         let prefix = json_of(&get(node, "log/records?prefix=a", ""));
         Positions {
             event_id: last_field(&events(node, "").body, "id:"),
@@ -47,12 +47,28 @@ impl Positions {
         }
     }
 
-    fn resume(&self, node: &Node) -> [Response; 3] {
+    pub(super) fn resume(&self, node: &Node) -> [Response; 3] {
         [
             events(node, &self.event_id),
             get(node, &format!("log/records?prefix=a&after={}", self.cursor), ""),
             get(node, &format!("stream/a?offset={}", self.offset), ""),
         ]
+    }
+
+    /// Asserts that each reader is refused, and gets these records where it is told to resume.
+    pub(super) fn assert_resume_with(&self, node: &Node, expected: &[&str]) {
+        let refusals = self.resume(node);
+        assert!(refusals.iter().all(|refusal| refusal.status == 410), "{refusals:?}");
+        let [stream, prefix, durable] = refusals;
+        let (stream, prefix) = (json_of(&stream), json_of(&prefix));
+        assert!(stream["code"] == "history_changed" && prefix["code"] == "history_changed");
+        for path in [
+            format!("streams/a/records?seq_num={}", stream["resume_seq_num"]),
+            format!("log/records?prefix=a&after={}", prefix["resume_after"].as_str().unwrap()),
+            format!("stream/a?offset={}", last_field(&durable.head, "stream-next-offset:")),
+        ] {
+            assert_eq!(words(&get(node, &path, "")), expected, "{path}");
+        }
     }
 }
 
@@ -62,7 +78,7 @@ fn events(node: &Node, last_id: &str) -> Response {
 }
 
 /// Which of the records of the test a response has.
-fn words(response: &Response) -> Vec<&'static str> {
+pub(super) fn words(response: &Response) -> Vec<&'static str> {
     assert_eq!(response.status, 200, "{response:?}");
     let all = ["kept!", "lost!", "new!", "newer!"];
     all.into_iter().filter(|word| response.body.contains(word)).collect()
@@ -98,18 +114,7 @@ fn http_readers_are_told_where_to_resume() {
     }
     let expected: [&[&str]; 2] = [&["new!", "newer!"], &["kept!", "new!", "newer!"]];
     for (positions, expected) in [&original, &abandoned].into_iter().zip(expected) {
-        let refusals = positions.resume(&node);
-        assert!(refusals.iter().all(|refusal| refusal.status == 410), "{refusals:?}");
-        let [stream, prefix, durable] = refusals;
-        let (stream, prefix) = (json_of(&stream), json_of(&prefix));
-        assert!(stream["code"] == "history_changed" && prefix["code"] == "history_changed");
-        for path in [
-            format!("streams/a/records?seq_num={}", stream["resume_seq_num"]),
-            format!("log/records?prefix=a&after={}", prefix["resume_after"].as_str().unwrap()),
-            format!("stream/a?offset={}", last_field(&durable.head, "stream-next-offset:")),
-        ] {
-            assert_eq!(words(&get(&node, &path, "")), expected, "{path}");
-        }
+        positions.assert_resume_with(&node, expected);
     }
 
     let released_id = shared.event_id.split(',').take(4).collect::<Vec<_>>().join(",");

@@ -1,22 +1,30 @@
 //! Decides whether a reader's position is valid in a log.
 //!
 //! A restore, a rollback and a forced promotion each start a [lineage](super::lineages), in which
-//! new records get the LSNs and offsets of lost ones. So a position names the lineage that wrote
-//! the record before it, and every kind of reader checks it with [`History::divergence`].
+//! new records get the LSNs and offsets of lost ones. A return to a disk snapshot does the same
+//! within its lineage, and starts only an epoch. So a position names the *writer* of the record
+//! before it: the mark of its epoch (see `marks`), or below format level 10 its lineage. Every kind
+//! of reader checks it with [`History::divergence`] or [`History::divergence_from`].
 //!
 //! Invariants
 //!
 //! - DIVERGENCE-1. A position is valid exactly if the log has kept the record before it, as far as
-//!   the log remembers its epochs. Test: `a_position_is_valid_up_to_the_end_of_its_lineage`.
+//!   the log remembers its epochs. Tests: `a_position_is_valid_up_to_the_end_of_its_lineage`,
+//!   `a_position_is_valid_up_to_the_end_of_its_epoch`.
 //! - DIVERGENCE-2. Logs that were restored from one backup accept each other's positions in what
 //!   they share. Test: `two_restores_share_their_beginning`.
 //!
 //! Bounds: a history has the newest [`LINEAGES_MAX`] lineages.
 
+mod marks;
+#[cfg(test)]
+mod tests;
+
 use cairnlog_engine::Lsn;
-use cairnlog_engine::answers::EpochEntry;
+use cairnlog_engine::answers::{Epoch, EpochEntry};
 use serde::{Deserialize, Serialize};
 
+use self::marks::Marks;
 use super::lineages::LINEAGES_MAX;
 
 /// The digest that stands for an unknown lineage.
@@ -33,164 +41,224 @@ pub fn lineage_digest(lineage_id: u128) -> u32 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u32, Lsn)", into = "(u32, Lsn)")]
 pub struct HistoryPosition {
-    /// A digest of a lineage that has the records before the position. 0 if it is unknown.
-    pub lineage: u32,
+    /// The mark of an epoch, or the digest of a lineage, that has the records before the position.
+    /// 0 if it is unknown.
+    pub writer: u32,
     /// The reader has seen no record from this LSN on.
     pub next_lsn: Lsn,
 }
 
 impl From<(u32, Lsn)> for HistoryPosition {
     fn from(pair: (u32, Lsn)) -> HistoryPosition {
-        let (lineage, next_lsn) = pair;
-        HistoryPosition { lineage, next_lsn }
+        let (writer, next_lsn) = pair;
+        HistoryPosition { writer, next_lsn }
     }
 }
 
 impl From<HistoryPosition> for (u32, Lsn) {
     fn from(position: HistoryPosition) -> (u32, Lsn) {
-        (position.lineage, position.next_lsn)
+        (position.writer, position.next_lsn)
     }
 }
 
-/// The lineages that have written a log, oldest first. The default is an unknown history, in which
+/// The lineages and the epochs that have written a log. The default is an unknown history, in which
 /// every position is valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct History(Vec<LineageStart>);
+#[serde(from = "Vec<SentLineage>", into = "Vec<SentLineage>")]
+pub struct History {
+    /// Oldest first.
+    lineages: Vec<LineageStart>,
+    marks: Marks,
+}
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LineageStart {
     lineage: u32,
     first_lsn: Lsn,
 }
 
+/// Release 0.1.5 expects a history to be a list of lineages, and ignores unknown fields. So the
+/// marks travel in the last entry of that list.
+#[derive(Serialize, Deserialize)]
+struct SentLineage {
+    lineage: u32,
+    first_lsn: Lsn,
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    marks: Marks,
+}
+
+impl From<Vec<SentLineage>> for History {
+    fn from(sent: Vec<SentLineage>) -> History {
+        let mut history = History::default();
+        for SentLineage { lineage, first_lsn, marks } in sent {
+            history.lineages.push(LineageStart { lineage, first_lsn });
+            history.marks = marks;
+        }
+        history
+    }
+}
+
+impl From<History> for Vec<SentLineage> {
+    fn from(history: History) -> Vec<SentLineage> {
+        let mut sent = Vec::new();
+        for LineageStart { lineage, first_lsn } in history.lineages {
+            sent.push(SentLineage { lineage, first_lsn, marks: Marks::default() });
+        }
+        if let Some(last) = sent.last_mut() {
+            last.marks = history.marks;
+        }
+        sent
+    }
+}
+
 impl History {
     /// The history of a log with these epochs.
     pub fn of_epochs(epochs: &[EpochEntry]) -> History {
-        let mut history = History::default();
+        let mut history = History { lineages: Vec::new(), marks: Marks::of_epochs(epochs) };
         for entry in epochs {
-            history.continue_in(lineage_digest(entry.start.lineage_id), entry.lsn);
+            history.add_lineage(lineage_digest(entry.start.lineage_id), entry.lsn);
         }
         history
     }
 
-    /// Adds a lineage that begins at `first_lsn`, unless it is the newest one already.
+    /// Adds a lineage that has no epoch yet, and begins at `first_lsn`. Does nothing if it is the
+    /// newest one already.
     pub fn continue_in(&mut self, lineage: u32, first_lsn: Lsn) {
+        if lineage != self.newest_lineage() {
+            self.add_lineage(lineage, first_lsn);
+            self.marks.end_at(first_lsn);
+        }
+    }
+
+    fn add_lineage(&mut self, lineage: u32, first_lsn: Lsn) {
         if lineage == self.newest_lineage() {
             return;
         }
-        if self.0.len() >= LINEAGES_MAX {
-            self.0.remove(0);
+        if self.lineages.len() >= LINEAGES_MAX {
+            self.lineages.remove(0);
         }
-        self.0.push(LineageStart { lineage, first_lsn });
+        self.lineages.push(LineageStart { lineage, first_lsn });
     }
 
     /// Whether the history has no lineage.
     pub fn is_unknown(&self) -> bool {
-        self.0.is_empty()
+        self.lineages.is_empty()
     }
 
     /// The digest of the last lineage, or [`UNKNOWN_LINEAGE`].
     pub fn newest_lineage(&self) -> u32 {
-        self.0.last().map_or(UNKNOWN_LINEAGE, |start| start.lineage)
+        self.lineages.last().map_or(UNKNOWN_LINEAGE, |start| start.lineage)
+    }
+
+    /// The last epoch, or [`Epoch::NONE`].
+    pub fn newest_epoch(&self) -> Epoch {
+        self.marks.newest_epoch()
     }
 
     /// The LSN from which on the history is known.
     pub fn first_lsn(&self) -> Lsn {
-        self.0.first().map_or(Lsn::NONE, |start| start.first_lsn)
+        self.lineages.first().map_or(Lsn::NONE, |start| start.first_lsn)
     }
 
-    /// The position before `next_lsn`. It names the lineage that wrote the record before it, rather
-    /// than the newest one, so that it is also valid in other logs that descend from that lineage
-    /// (DIVERGENCE-2).
-    pub fn position(&self, next_lsn: Lsn) -> HistoryPosition {
-        let writer = self.0.iter().rfind(|start| start.first_lsn < next_lsn).or(self.0.first());
-        HistoryPosition { lineage: writer.map_or(UNKNOWN_LINEAGE, |start| start.lineage), next_lsn }
+    /// The records before this LSN are committed, so a failover cannot change their epochs.
+    pub fn commit_lsn(&self) -> Lsn {
+        self.marks.commit_lsn
+    }
+
+    /// See [`History::commit_lsn`]. It must be read before the epochs.
+    pub fn set_commit_lsn(&mut self, commit_lsn: Lsn) {
+        self.marks.commit_lsn = commit_lsn;
+    }
+
+    /// Whether the log has format level 10, at which all nodes accept marks in positions.
+    pub fn has_level_10(&self) -> bool {
+        self.marks.has_level_10
+    }
+
+    /// See [`History::has_level_10`].
+    pub fn set_level_10(&mut self) {
+        self.marks.has_level_10 = true;
+    }
+
+    /// The position before `next_lsn`, with the mark of the epoch that wrote the record before it.
+    /// The caller must know that this history has that epoch. For an epoch that the history has
+    /// forgotten, this is the [`History::lineage_position`].
+    pub fn marked_position(&self, next_lsn: Lsn) -> HistoryPosition {
+        match self.marks.mark_before(next_lsn) {
+            Some(writer) => HistoryPosition { writer, next_lsn },
+            None => self.lineage_position(next_lsn),
+        }
+    }
+
+    /// The position before `next_lsn`, with the lineage that wrote the record before it. Unlike the
+    /// newest lineage, that is also valid in other logs that descend from it (DIVERGENCE-2).
+    pub fn lineage_position(&self, next_lsn: Lsn) -> HistoryPosition {
+        let start = self.lineages.iter().rfind(|start| start.first_lsn < next_lsn);
+        let writer = start.or(self.lineages.first()).map_or(UNKNOWN_LINEAGE, |start| start.lineage);
+        HistoryPosition { writer, next_lsn }
     }
 
     /// `None` if `position` is valid in this history. Otherwise the LSN from which on this history
-    /// may have other records than the reader has seen. A lineage that this history lacks shares at
+    /// may have other records than the reader has seen. A writer that this history lacks shares at
     /// most the records before [`History::first_lsn`].
     pub fn divergence(&self, position: HistoryPosition) -> Option<Lsn> {
-        if position.lineage == UNKNOWN_LINEAGE {
+        if let Some(end_lsn) = self.marks.end_of(position.writer) {
+            return (position.next_lsn > end_lsn).then_some(end_lsn);
+        }
+        let is_lineage = self.lineages.iter().any(|start| start.lineage == position.writer);
+        if !is_lineage && self.marks.has_forgotten_epoch_before(position.next_lsn) {
             return None;
         }
-        let index = self.0.iter().rposition(|start| start.lineage == position.lineage);
-        let successor = self.0.get(index.map_or(0, |index| index + 1))?;
+        self.lineage_divergence(position)
+    }
+
+    /// [`History::divergence`] for a position that names a lineage.
+    fn lineage_divergence(&self, position: HistoryPosition) -> Option<Lsn> {
+        if position.writer == UNKNOWN_LINEAGE {
+            return None;
+        }
+        let index = self.lineages.iter().rposition(|start| start.lineage == position.writer);
+        let successor = self.lineages.get(index.map_or(0, |index| index + 1))?;
         (position.next_lsn > successor.first_lsn).then_some(successor.first_lsn)
     }
 
     /// Like [`History::divergence`], for a reader that has read up to `next_lsn` in the history
-    /// `seen`. It is more exact if this history lacks the reader's last lineage, because the
-    /// earlier lineages in `seen` show how much the two logs share.
+    /// `seen`. It is more exact if this history lacks the reader's last writer, because the earlier
+    /// ones in `seen` show how much the two logs share.
     pub fn divergence_from(&self, seen: &History, next_lsn: Lsn) -> Option<Lsn> {
-        let mut shared_end = self.divergence(seen.position(next_lsn))?;
-        for start in seen.0.iter().skip(1).filter(|start| start.first_lsn < next_lsn) {
-            let earlier = seen.position(start.first_lsn);
-            shared_end = shared_end.max(self.divergence(earlier).unwrap_or(earlier.next_lsn));
+        let of_lineages = self.lineage_divergence_from(seen, next_lsn);
+        let of_epochs = self.marks.divergence_from(&seen.marks, next_lsn);
+        let of_epochs = of_epochs.map(|lsn| lsn.max(self.first_lsn()));
+        of_lineages.into_iter().chain(of_epochs).min()
+    }
+
+    fn lineage_divergence_from(&self, seen: &History, next_lsn: Lsn) -> Option<Lsn> {
+        let mut shared_end = self.lineage_divergence(seen.lineage_position(next_lsn))?;
+        for start in seen.lineages.iter().skip(1).filter(|start| start.first_lsn < next_lsn) {
+            let earlier = seen.lineage_position(start.first_lsn);
+            let end_lsn = self.lineage_divergence(earlier).unwrap_or(earlier.next_lsn);
+            shared_end = shared_end.max(end_lsn);
         }
         Some(shared_end)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use cairnlog_engine::answers::Epoch;
-    use cairnlog_format::batch::EpochStart;
-
-    use super::*;
-
-    /// The history of epochs, each with its first LSN and its lineage.
-    fn history(epochs: &[(u64, u128)]) -> History {
-        let entry = |(number, &(lsn, lineage_id)): (u64, &(u64, u128))| {
-            let start = EpochStart { lineage_id, incarnation: 1, nonce: 1 };
-            EpochEntry::new(Epoch::new(number), Lsn::new(lsn), (1, 0), start)
-        };
-        History::of_epochs(&(1..).zip(epochs).map(entry).collect::<Vec<_>>())
+    /// Replaces the history of a reader before `next_lsn` by that of its new server, from which it
+    /// does not [diverge](History::divergence_from).
+    pub fn move_to(&mut self, of_server: History, next_lsn: Lsn) {
+        // An empty node has no history. The reader needs its own for the next node.
+        if of_server.is_unknown() {
+            return;
+        }
+        // The new server may know of fewer commits.
+        let commit_lsn = of_server.commit_lsn().max(self.commit_lsn().min(next_lsn));
+        *self = of_server;
+        self.set_commit_lsn(commit_lsn);
     }
 
-    fn divergence(history: &History, lineage_id: u128, next_lsn: u64) -> Option<u64> {
-        let lineage = lineage_digest(lineage_id);
-        history.divergence(HistoryPosition { lineage, next_lsn: Lsn::new(next_lsn) }).map(Lsn::get)
-    }
-
-    #[test]
-    fn a_position_is_valid_up_to_the_end_of_its_lineage() {
-        let log = history(&[(10, 5), (20, 5), (30, 6), (40, 7)]);
-        let far = [5, 6, 7, 8].map(|lineage| divergence(&log, lineage, 99));
-        assert_eq!(far, [Some(30), Some(40), None, Some(10)]);
-        assert_eq!([30, 31].map(|next| divergence(&log, 5, next)), [None, Some(30)]);
-        assert_eq!(divergence(&log, 8, 10), None, "the epochs of that time are trimmed");
-        assert_eq!(divergence(&History::default(), 5, 99), None);
-        assert_eq!(log.divergence(History::default().position(Lsn::new(99))), None);
-    }
-
-    #[test]
-    fn two_restores_share_their_beginning() {
-        let first = history(&[(1, 5), (30, 6)]);
-        let second = history(&[(1, 5), (30, 7)]);
-        assert_eq!(second.divergence(first.position(Lsn::new(30))), None);
-        assert_eq!(second.divergence(first.position(Lsn::new(31))), Some(Lsn::FIRST));
-        assert_eq!(second.divergence_from(&first, Lsn::new(31)), Some(Lsn::new(30)));
-
-        let earlier = history(&[(1, 5), (12, 8)]);
-        assert_eq!(earlier.divergence_from(&first, Lsn::new(12)), None);
-        assert_eq!(earlier.divergence_from(&first, Lsn::new(35)), Some(Lsn::new(12)));
-        let later = history(&[(1, 5), (50, 9)]);
-        assert_eq!(later.divergence_from(&first, Lsn::new(35)), Some(Lsn::new(30)));
-    }
-
-    #[test]
-    fn a_lineage_without_records_ends_where_it_began() {
-        let log = history(&[(1, 5), (30, 6), (30, 7)]);
-        assert_eq!(log.position(Lsn::new(30)).lineage, lineage_digest(5));
-        assert_eq!(log.position(Lsn::new(31)).lineage, lineage_digest(7));
-        assert_eq!(divergence(&log, 6, 31), Some(30));
-    }
-
-    #[test]
-    fn the_oldest_lineages_are_forgotten() {
-        let epochs: Vec<(u64, u128)> = (1..=100).map(|lsn| (lsn, u128::from(lsn))).collect();
-        let log = history(&epochs);
-        assert_eq!((log.0.len(), log.newest_lineage()), (LINEAGES_MAX, lineage_digest(100)));
+    /// Notes that a reader has received a committed record. Returns false if this history lacks
+    /// its epoch, as after a failover. The reader must then request the history again, before it
+    /// returns that record.
+    pub fn accepts_committed(&mut self, lsn: Lsn, epoch: Epoch) -> bool {
+        self.marks.accepts_committed(lsn, epoch)
     }
 }

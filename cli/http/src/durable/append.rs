@@ -214,10 +214,8 @@ async fn position_after(
     let sequence = part.sequences.end;
     // An offset needs the LSN of the preceding record, unless it is the start of the stream.
     if part.last_lsn > Lsn::NONE || sequence == 0 {
-        // The offset includes the log's lineage, which this node may have to fetch first. An error
-        // is ignored: the records are stored, so an offset without it is better than a failure.
-        let _ = streams.learn_history(appended.log).await;
-        return Ok(Offset::in_log(streams, appended.log, sequence, part.last_lsn));
+        let position = streams.position_after_append(appended, part.last_lsn.next()).await;
+        return Ok(Offset::new(position.writer, sequence, part.last_lsn));
     }
 
     // If the request is a retry and other appends have followed the original, the leader reports

@@ -5,11 +5,10 @@
 //! offset from a deleted stream of the same name, or from before a restore. Offsets of one stream
 //! sort in order, also when compared as strings.
 //!
-//! A rollback or a restore may put different records at the same LSNs. It begins a new lineage,
-//! which is a branch of the log's history. So the fingerprint includes a number that identifies the
-//! lineage of the previous record.
+//! A rollback, a restore or a return to a disk snapshot may put different records at the same LSNs.
+//! So the fingerprint includes the [writer](HistoryPosition::writer) of the previous record.
 //!
-//! A failover also replaces records, but only uncommitted ones, and within one lineage. So the
+//! A failover also replaces records, but only uncommitted ones. So the
 //! offset of an append that is not committed has `-EPOCH-LSN` after its first number. It sorts just
 //! before the offset that readers get for the same position, so a reader reaches it.
 
@@ -22,7 +21,7 @@ use crate::common::{HttpError, stable};
 
 /// The number of digits in each half of an offset.
 const DIGITS: usize = 16;
-/// A fingerprint consists of the lineage, followed by the last 8 decimal digits of an LSN.
+/// A fingerprint consists of the writer, followed by the last 8 decimal digits of an LSN.
 const LSN_MODULUS: u64 = 100_000_000;
 
 /// The position before a record.
@@ -44,25 +43,20 @@ struct UncommittedAppend {
 }
 
 impl Offset {
-    /// The position before the record `sequence`. `previous_lsn` is the LSN of the previous record
-    /// in this `lineage` of the log, or [`Lsn::NONE`] if there is no previous record.
-    fn new(lineage: u32, sequence: u64, previous_lsn: Lsn) -> Offset {
+    /// The position before the record `sequence`. `previous_lsn` is the LSN of the previous record,
+    /// which has this `writer`, or [`Lsn::NONE`] if there is no previous record.
+    pub(super) fn new(writer: u32, sequence: u64, previous_lsn: Lsn) -> Offset {
         if previous_lsn == Lsn::NONE {
             return Offset::first(sequence);
         }
-        let fingerprint = u64::from(lineage) * LSN_MODULUS + previous_lsn.get() % LSN_MODULUS;
+        let fingerprint = u64::from(writer) * LSN_MODULUS + previous_lsn.get() % LSN_MODULUS;
         Offset { sequence, fingerprint, uncommitted: None }
     }
 
     /// Like [`Offset::new`], in the current history of a log.
-    pub(super) fn in_log(
-        streams: &NodeStreams,
-        log: u32,
-        sequence: u64,
-        previous_lsn: Lsn,
-    ) -> Offset {
-        let lineage = streams.position_before(log, previous_lsn.next()).lineage;
-        Offset::new(lineage, sequence, previous_lsn)
+    fn in_log(streams: &NodeStreams, log: u32, sequence: u64, previous_lsn: Lsn) -> Offset {
+        let writer = streams.position_before(log, previous_lsn.next()).writer;
+        Offset::new(writer, sequence, previous_lsn)
     }
 
     /// The position before record `sequence`, without a fingerprint. Used if there is no previous
@@ -99,18 +93,18 @@ impl Offset {
         })
     }
 
-    /// Whether this is the end of a stream. Any lineage that contains the last record is accepted,
+    /// Whether this is the end of a stream. Any writer that had the last record is accepted,
     /// because versions up to 0.1.3 put the newest lineage into their offsets.
     pub(super) fn is_end_of(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
         self.sequence == info.sequences.end
             && self.lsns_before_last(info) == 0
-            && streams.has_kept(info.log, self.lineage(), info.last_lsn)
+            && streams.has_kept(info.log, self.writer(), info.last_lsn)
     }
 
     /// The position after the records of a chunk. `None` if the chunk has none.
     pub(super) fn after(chunk: &Chunk) -> Option<Offset> {
         let last = chunk.last_record?;
-        Some(Offset::new(last.lineage, chunk.next_sequence, last.lsn))
+        Some(Offset::new(last.writer, chunk.next_sequence, last.lsn))
     }
 
     /// Looks up the position before the record `sequence`. Returns the end of the stream if the LSN
@@ -143,9 +137,10 @@ impl Offset {
             if streams.resume_offset_if_lost(info, epoch, next_lsn).await?.is_some() {
                 return Ok(None);
             }
+            streams.learn_history(info.log, next_lsn).await?;
             // A stream with a later id was created after the append.
             let is_same_stream = info.id < next_lsn
-                && streams.has_kept(info.log, self.lineage(), Lsn::new(next_lsn.get() - 1));
+                && streams.has_kept(info.log, self.writer(), Lsn::new(next_lsn.get() - 1));
             if self.sequence > info.sequences.end && is_same_stream {
                 let message = "the append before this offset is not committed yet: try again";
                 return Err(HttpError::retry_later(message));
@@ -166,16 +161,15 @@ impl Offset {
         let Some(previous_lsn) = streams.lsn_before(info, self.sequence).await? else {
             // A restored stream can begin above 0, without a previous record.
             let is_start = self == Offset::first(info.sequences.start);
-            return Ok((is_start || self.is_plausible(streams, info)).then_some(self));
+            return Ok((is_start || self.is_plausible(streams, info).await?).then_some(self));
         };
 
         let actual = Offset::in_log(streams, info.log, self.sequence, previous_lsn);
         // A difference of 1 is tolerated, because some programs add 1 to an offset to get past it,
         // for example the server of `y-durable-streams`.
         let is_same_lsn = matches!(self.lsn_digits().checked_sub(actual.lsn_digits()), Some(0 | 1));
-        // If the offset is from an earlier lineage, the record must have survived every rollback
-        // and restore since.
-        let is_valid = is_same_lsn && streams.has_kept(info.log, self.lineage(), previous_lsn);
+        // The record must have survived every change of the history since.
+        let is_valid = is_same_lsn && streams.has_kept(info.log, self.writer(), previous_lsn);
         Ok(is_valid.then_some(actual))
     }
 
@@ -192,15 +186,15 @@ impl Offset {
             Some(lsn) if lsns_before < LSN_MODULUS / 2 => Lsn::new(lsn),
             _ => info.last_lsn.plus(LSN_MODULUS - lsns_before),
         };
-        let position = HistoryPosition { lineage: self.lineage(), next_lsn: previous_lsn.next() };
-        let in_lineage = streams.resume_offset(info, position).await?;
+        let position = HistoryPosition { writer: self.writer(), next_lsn: previous_lsn.next() };
+        let in_history = streams.resume_offset(info, position).await?;
         let in_epoch = match self.uncommitted {
             Some(append) => {
                 streams.resume_offset_if_lost(info, append.epoch, append.next_lsn).await?
             }
             None => None,
         };
-        let Some(sequence) = in_lineage.into_iter().chain(in_epoch).min() else { return Ok(None) };
+        let Some(sequence) = in_history.into_iter().chain(in_epoch).min() else { return Ok(None) };
 
         let sequence = sequence.min(self.sequence).min(info.sequences.end);
         Ok(Some(match streams.lsn_before(info, sequence).await? {
@@ -214,10 +208,25 @@ impl Offset {
     /// A weaker check, for when this node cannot look up the LSN of the previous record: the
     /// fingerprint must fit an LSN in the stream's lifetime that the log has not lost. A fork skips
     /// the test of the lifetime, because the records that it inherits are older than the fork.
-    fn is_plausible(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
+    async fn is_plausible(
+        self,
+        streams: &NodeStreams,
+        info: &StreamInfo,
+    ) -> Result<bool, ClientError> {
+        if !self.is_within_lifetime_of(info) && info.branch.is_none() {
+            return Ok(false);
+        }
         let latest_lsn = Lsn::new(info.last_lsn.get().saturating_sub(self.lsns_before_last(info)));
-        (self.is_within_lifetime_of(info) || info.branch.is_some())
-            && streams.has_kept(info.log, self.lineage(), latest_lsn)
+        if streams.has_kept(info.log, self.writer(), latest_lsn) {
+            return Ok(true);
+        }
+        if latest_lsn.get() <= LSN_MODULUS {
+            return Ok(false);
+        }
+        // The digits also fit earlier LSNs, so ask at which offset the writer's kept records end.
+        let position = HistoryPosition { writer: self.writer(), next_lsn: latest_lsn.next() };
+        let kept_end = streams.resume_offset(info, position).await?;
+        Ok(kept_end.is_none_or(|kept_end| self.sequence <= kept_end))
     }
 
     /// How many LSNs the record before this offset precedes the stream's last record, modulo
@@ -240,7 +249,7 @@ impl Offset {
         self.fingerprint % LSN_MODULUS
     }
 
-    fn lineage(self) -> u32 {
+    fn writer(self) -> u32 {
         u32::try_from(self.fingerprint / LSN_MODULUS).unwrap_or_default()
     }
 

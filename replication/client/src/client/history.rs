@@ -1,7 +1,8 @@
 //! Asks servers for the history of their log, so that a reader never continues in another one.
 //!
 //! A restore, a rollback or a forced promotion starts a new lineage, in which new records may get
-//! the LSNs of removed ones. The history of a log lists its lineages, and where each begins.
+//! the LSNs of removed ones. A return to a disk snapshot does the same in a new epoch. The history
+//! of a log lists its lineages and its newest epochs, and where each begins.
 //!
 //! A reader remembers the history in which it has read, and compares it with that of each server to
 //! which it moves. A server that lags, or that a forced promotion has left behind, may differ too.

@@ -314,9 +314,7 @@ impl Fetcher {
                 None => server_lacks_history(),
             });
         }
-        if !history.is_unknown() {
-            self.history = history;
-        }
+        self.history.move_to(history, self.cursor.next_lsn().unwrap_or(Lsn::NONE));
         self.lane.send(&Request::ReadWithGaps(self.cursor.request()));
         Ok(())
     }
@@ -368,9 +366,9 @@ impl Fetcher {
     /// `None`; the caller then calls again, unless the cursor is done.
     async fn step(&mut self, deadline: Instant) -> FetchResult {
         while let Some(received) = self.received.pop_front() {
-            if let (Received::Record(record), Some(seen)) = (&received, &mut self.epochs)
+            if let Received::Record(record) = &received
                 && Some(record.lsn) >= self.cursor.next_lsn()
-                && !seen.accepts(record)
+                && !self.knows_epoch_of(record)
             {
                 self.received.clear();
                 self.lane.close();
@@ -415,6 +413,14 @@ impl Fetcher {
             Err(error) => return Err(self.classify_refusal(error)),
         }
         Ok(None)
+    }
+
+    /// False if the read must start again, in order to learn the epoch of this record.
+    fn knows_epoch_of(&mut self, record: &Record) -> bool {
+        match &mut self.epochs {
+            Some(seen) => seen.accepts(record),
+            None => self.history.accepts_committed(record.lsn, record.epoch),
+        }
     }
 
     /// Counts a node that lacks the next record. Nodes trim and compact independently, so returns

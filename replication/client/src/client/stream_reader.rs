@@ -314,8 +314,9 @@ impl StreamReader {
     ///
     /// # Errors
     /// [`ClientError::Stream`] if there is no such stream or record, also if the stream was deleted
-    /// and created again. [`ErrorKind::HistoryChanged`] if a restore, a rollback or a forced
-    /// promotion has removed records before the reader's position. Other errors mean that no server
+    /// and created again. [`ErrorKind::HistoryChanged`] if a restore, a rollback, a forced
+    /// promotion or a return to a disk snapshot has removed records before the reader's position.
+    /// Other errors mean that no server
     /// sent the record before the deadline; the next call tries the same record again.
     pub async fn next_record(&mut self) -> Result<Option<StreamRecord>, ClientError> {
         let mut deadline = self.lane.cluster().deadline();
@@ -339,7 +340,13 @@ impl StreamReader {
                 return Ok(None);
             }
 
-            let Err(error) = self.receive_response(deadline).await else { continue };
+            let Err(error) = self.receive_response(deadline).await else {
+                if !self.lane.is_open() {
+                    // The read starts again, perhaps after a long wait for records.
+                    deadline = self.lane.cluster().deadline();
+                }
+                continue;
+            };
             // Boxed, because this large future would otherwise be part of every call.
             let error = Box::pin(self.blame_history(error)).await;
             if self.restart_if_trimmed(&error) {
@@ -481,9 +488,7 @@ impl StreamReader {
             return Err(ClientError::Stream(StreamError::Deleted(self.remaining.stream.clone())));
         }
 
-        if !history.is_unknown() {
-            self.history = history;
-        }
+        self.history.move_to(history, self.next_lsn);
         if self.next_lsn == Lsn::NONE {
             self.next_lsn = next_lsn;
         }
@@ -504,6 +509,11 @@ impl StreamReader {
         let mut decoded = VecDeque::with_capacity(records.len());
         for record in records {
             match hole_of(&record) {
+                None if !self.history.accepts_committed(record.lsn, record.epoch) => {
+                    // The next lane begins with a history that has the epoch of this record.
+                    self.lane.close();
+                    break;
+                }
                 None => {
                     decoded.push_back(StreamRecord::new(*sequence, Record::decode(record)?));
                     *sequence = sequence.saturating_add(1);

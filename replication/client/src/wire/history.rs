@@ -107,6 +107,25 @@ mod tests {
     }
 
     #[test]
+    fn the_marks_travel_in_the_list_of_the_last_release() {
+        let start = EpochStart { lineage_id: 5, incarnation: 1, nonce: 100 };
+        let mut log =
+            History::of_epochs(&[EpochEntry::new(Epoch::new(1), Lsn::FIRST, (1, 0), start)]);
+        log.set_commit_lsn(Lsn::new(30));
+        log.set_level_10();
+        let text = concat!(
+            r#"[{"lineage":6,"first_lsn":1,"marks":{"epochs":[{"epoch":1,"first_lsn":1,"#,
+            r#""mark":102}],"commit_lsn":30,"has_level_10":true}}]"#
+        );
+        assert_eq!(serde_json::to_string(&log).unwrap(), text);
+        assert_eq!(serde_json::from_str::<History>(text).unwrap(), log);
+
+        let released: History = serde_json::from_str(r#"[{"lineage":6,"first_lsn":1}]"#).unwrap();
+        assert_eq!(released.divergence_from(&log, Lsn::new(30)), None);
+        assert_eq!(released.marked_position(Lsn::new(30)).writer, 6);
+    }
+
+    #[test]
     fn a_message_tells_where_to_resume() {
         assert_eq!(resume_point(&log_changed_message(Lsn::new(7))), Some(7));
         assert_eq!(resume_point(&failed_over_message(Lsn::new(8))), Some(8));

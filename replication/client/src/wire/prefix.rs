@@ -13,8 +13,8 @@ pub struct Scan {
     pub prefix: String,
     /// The LSN at which the scan starts. 0 means the oldest retained LSN.
     pub from: Lsn,
-    /// A short id of the log's history (lineage) at the time the reader got `from`, to detect a
-    /// restore or rollback since then. 0 if unknown.
+    /// The [writer](cairnlog_protocol::history::HistoryPosition::writer) of the record before
+    /// `from`, to detect that the log has lost that record. 0 if unknown.
     pub lineage: u32,
     /// Maximum number of records to return. 0 only checks whether the log still has the records at
     /// `from`.

@@ -57,9 +57,9 @@ impl NodeStreams {
                 if let Some(result) = search.follow(attempt).await {
                     let mut info = result?;
                     info.log = number;
-                    // The caller builds positions for its clients from the history of the log (its
-                    // list of lineages), so make sure that this node knows it.
-                    self.learn_history(number).await?;
+                    // The caller builds positions for its clients from the history of the log, so
+                    // make sure that this node knows it.
+                    self.learn_history(number, info.last_lsn.max(info.id).next()).await?;
                     return Ok(info);
                 }
             }
@@ -83,6 +83,7 @@ impl NodeStreams {
             return Err(ClientError::Stream(StreamError::Deleted(current.name)));
         }
         current.log = info.log;
+        self.learn_history(info.log, current.last_lsn.max(current.id).next()).await?;
         Ok(current)
     }
 

@@ -1,11 +1,16 @@
 //! Creates and checks the positions from which the clients of a front end resume reading.
 //!
-//! A restore, a rollback or a forced promotion starts a new lineage, in which new records get the
-//! LSNs of lost ones. So a position names a lineage besides an LSN. The history of a log lists its
-//! lineages, and shows whether the record before a position has survived.
+//! After a restore, a rollback, a forced promotion or a return to a disk snapshot, new records get
+//! the LSNs of lost ones. So a position names the writer of the record before it, and the history
+//! of the log shows whether that record has survived.
 //!
-//! A node takes the history of a log from the replica that serves its reads. A witness, and a node
-//! that does not keep up, asks the leader, and keeps the response until it learns of a new lineage.
+//! A node takes the history from its replica, if that has committed the record before the position.
+//! A witness, and a node that lags, ask the leader each time. They keep the response for the
+//! positions that the request then creates.
+//!
+//! Invariant POSITION-1. A position gets a mark only from a history that has the epoch of its
+//! record, and only the leader's history rejects a position. Otherwise a failover would invalidate
+//! it. Test: `a_failover_rejects_no_position` in cli/tests/rollback/snapshots.rs.
 
 use std::sync::Arc;
 
@@ -23,26 +28,70 @@ use super::NodeStreams;
 use super::log_handle::{LeaderHistory, LogHandle};
 use super::route::{Need, Route, local_log, route, with_time_limit};
 
-impl NodeStreams {
-    /// The position before `next_lsn` in the history of a log. On a node without a replica, its
-    /// lineage is unknown before the first [`look`](Self::look) at a stream of that log, or
-    /// [`learn_history`](Self::learn_history).
-    #[must_use]
-    pub fn position_before(&self, log: u32, next_lsn: Lsn) -> HistoryPosition {
-        self.known_history(log).position(next_lsn)
+/// Creates the positions in one part of a log.
+pub(super) struct Positions {
+    history: Arc<History>,
+    /// False below format level 10, and if `history` may lack an epoch of that part.
+    has_marks: bool,
+}
+
+impl Positions {
+    pub(super) fn before(&self, next_lsn: Lsn) -> HistoryPosition {
+        if self.has_marks {
+            self.history.marked_position(next_lsn)
+        } else {
+            self.history.lineage_position(next_lsn)
+        }
     }
 
-    /// Asks the leader for the history of a log, unless this node knows it.
+    fn of_leader(history: Arc<History>) -> Positions {
+        Positions { has_marks: history.has_level_10(), history }
+    }
+}
+
+impl NodeStreams {
+    /// The position before `next_lsn` in the history of a log. On a node without a replica, its
+    /// writer is unknown before the first [`look`](Self::look) at a stream of that log.
+    #[must_use]
+    pub fn position_before(&self, log: u32, next_lsn: Lsn) -> HistoryPosition {
+        match self.log(log) {
+            Ok(log) => log.positions_up_to(next_lsn).before(next_lsn),
+            Err(_) => History::default().lineage_position(next_lsn),
+        }
+    }
+
+    /// The position before `next_lsn`, which is not after the end of an acknowledged append.
+    pub async fn position_after_append(
+        &self,
+        appended: &AppendedToStreams,
+        next_lsn: Lsn,
+    ) -> HistoryPosition {
+        // The epoch saves a request to the leader: a follower learns of a commit after the client.
+        let log = self.log(appended.log);
+        if let Some(positions) = log.ok().and_then(|log| log.positions_in(appended.epoch)) {
+            return positions.before(next_lsn);
+        }
+        // The records are stored, so a position without its writer is better than a failure.
+        let _ = self.learn_history(appended.log, next_lsn).await;
+        self.position_before(appended.log, next_lsn)
+    }
+
+    /// Asks the leader for the history of a log, unless this node's replica has it up to
+    /// `next_lsn`.
     ///
     /// # Errors
     /// No leader was found before the deadline.
-    pub async fn learn_history(&self, log: u32) -> Result<(), ClientError> {
-        self.log(log)?.history().await.map(drop)
+    pub async fn learn_history(&self, log: u32, next_lsn: Lsn) -> Result<(), ClientError> {
+        let log = self.log(log)?;
+        if log.positions_of_replica(next_lsn).is_none() {
+            Box::pin(log.history_of_leader()).await?;
+        }
+        Ok(())
     }
 
-    /// Checks the position of a reader of the stream of `info`. `None` if it is valid. Otherwise a
-    /// restore, a rollback or a forced promotion has removed records that the reader may have seen,
-    /// and this is the offset at which it misses no new record.
+    /// Checks the position of a reader of the stream of `info`. `None` if it is valid. Otherwise
+    /// the log has lost records that the reader may have seen, and this is the offset at which it
+    /// misses no new record.
     ///
     /// # Errors
     /// No leader was found before the deadline, or this node cannot serve the reader.
@@ -93,12 +142,18 @@ impl NodeStreams {
         Box::pin(log.resume_offset(info, divergence_lsn)).await.map(Some)
     }
 
-    /// Whether the record that was at `lsn` in `lineage` is still at that LSN, that is, whether it
-    /// survived all restores and rollbacks since. Returns true if this node cannot tell.
+    /// Whether the record that `writer` had at `lsn` is still at that LSN. Returns true if this
+    /// node cannot tell. A [`look`](Self::look) or [`learn_history`](Self::learn_history) must have
+    /// covered that LSN (POSITION-1).
     #[must_use]
-    pub fn has_kept(&self, log: u32, lineage: u32, lsn: Lsn) -> bool {
+    pub fn has_kept(&self, log: u32, writer: u32, lsn: Lsn) -> bool {
+        let Ok(log) = self.log(log) else { return true };
         let next_lsn = lsn.next();
-        self.known_history(log).divergence(HistoryPosition { lineage, next_lsn }).is_none()
+        let history = match log.positions_of_replica(next_lsn) {
+            Some(positions) => positions.history,
+            None => log.remembered_history().unwrap_or_else(|| log.known_history()),
+        };
+        history.divergence(HistoryPosition { writer, next_lsn }).is_none()
     }
 
     pub(super) fn known_history(&self, log: u32) -> Arc<History> {
@@ -123,13 +178,45 @@ impl LogHandle {
         &self,
         position: HistoryPosition,
     ) -> Result<Option<Lsn>, ClientError> {
-        if self.history().await?.divergence(position).is_none() {
+        let Some(of_replica) = self.positions_of_replica(position.next_lsn) else {
+            return Ok(Box::pin(self.history_of_leader()).await?.divergence(position));
+        };
+        if of_replica.history.divergence(position).is_none() {
             return Ok(None);
         }
         // Confirm it with the leader: after a forced promotion, this node's history may be
         // outdated.
         let at_leader = Box::pin(self.history_of_leader()).await?;
         at_leader.divergence(position).map(Some).ok_or_else(server_lacks_history)
+    }
+
+    /// Creates positions up to `next_lsn`, without a request.
+    pub(super) fn positions_up_to(&self, next_lsn: Lsn) -> Positions {
+        if let Some(positions) = self.positions_of_replica(next_lsn) {
+            return positions;
+        }
+        match self.remembered_history().filter(|history| history.commit_lsn() >= next_lsn) {
+            Some(history) => Positions::of_leader(history),
+            None => Positions { history: self.known_history(), has_marks: false },
+        }
+    }
+
+    /// Creates positions in what the leader of `epoch` has, if that is the newest known epoch.
+    fn positions_in(&self, epoch: Epoch) -> Option<Positions> {
+        let is_in_epoch = |positions: &Positions| positions.history.newest_epoch() == epoch;
+        let of_replica = self.positions_of_replica(Lsn::NONE).filter(is_in_epoch);
+        of_replica
+            .or_else(|| self.remembered_history().map(Positions::of_leader).filter(is_in_epoch))
+    }
+
+    /// `None` unless the replica of this node has the epochs of all records before `next_lsn`.
+    fn positions_of_replica(&self, next_lsn: Lsn) -> Option<Positions> {
+        let node = self.node_even_if_stopping().ok()?;
+        let as_leader =
+            || local_log(&node, Need::Leadership).filter(|log| next_lsn <= log.engine().end_lsn());
+        let log = local_log(&node, Need::RecordsBefore(next_lsn)).or_else(as_leader)?;
+        let history = log.history_cache.whole_history(self.lineage_digest())?;
+        Some(Positions { history, has_marks: log.replica().has_level_10() })
     }
 
     /// Asks the leader for the stream's first offset at or after `divergence_lsn`. A reader whose
@@ -176,11 +263,11 @@ impl LogHandle {
         let node = self.node()?;
         let history = with_time_limit(async {
             match route(&node, Need::Leadership) {
-                Route::Local(replica) => Ok(replica.history().await?),
-                Route::Remote(client) => client.history().await.map(Arc::new),
+                Route::Local(replica) => Ok(replica.history_for_client(true).await?),
+                Route::Remote(client) => client.history().await,
             }
         });
-        let history = history.await?;
+        let history = Arc::new(history.await?);
         *self.leader_history.lock() = Some(LeaderHistory {
             history: Arc::clone(&history),
             // The request itself may have revealed the leader's lineage.

@@ -57,7 +57,7 @@ pub struct PrefixPosition(BTreeMap<u32, HistoryPosition>);
 
 /// The position before the oldest record. It applies to each log for which a [`PrefixPosition`] has
 /// no entry.
-const OLDEST: HistoryPosition = HistoryPosition { lineage: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
+const OLDEST: HistoryPosition = HistoryPosition { writer: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
 
 /// A record of one of the streams of a prefix.
 #[derive(Clone, Debug)]
@@ -149,7 +149,7 @@ impl PrefixPosition {
             // Without a record in common, the reader begins at the oldest one.
             let history = log.history().await?;
             if lsn > history.first_lsn() {
-                resumed.0.insert(*number, history.position(lsn));
+                resumed.0.insert(*number, streams.position_before(*number, lsn));
             }
         }
         Ok((resumed != *self).then_some(resumed))
@@ -296,13 +296,17 @@ impl PrefixReader {
                 return Err(ClientError::retryable(text));
             }
 
+            if scanned.next > position.0.get(&number).unwrap_or(&OLDEST).next_lsn {
+                self.streams.learn_history(number, scanned.next).await?;
+            }
             let lineage = scanned.lineage;
-            let history = self.streams.known_history(number);
+            let is_same_lineage = self.streams.known_history(number).newest_lineage() == lineage;
+            let positions = self.streams.log(number)?.positions_up_to(scanned.next);
             let position_before = |next_lsn| {
-                if history.newest_lineage() == lineage {
-                    history.position(next_lsn)
+                if is_same_lineage {
+                    positions.before(next_lsn)
                 } else {
-                    HistoryPosition { lineage, next_lsn }
+                    HistoryPosition { writer: lineage, next_lsn }
                 }
             };
             for (stream, record) in scanned.records {
@@ -334,7 +338,7 @@ impl PrefixReader {
         let scan = Scan {
             prefix: self.prefix.clone(),
             from: start.next_lsn,
-            lineage: start.lineage,
+            lineage: start.writer,
             records_max,
             bytes_max,
         };
@@ -378,10 +382,15 @@ impl PrefixReader {
         }
         // The old watches end after the new ones have begun, so that no commit lies between them.
         for (number, old) in std::mem::replace(&mut self.watches, watches) {
+            let history = self.streams.known_history(number);
             if let Some(position) = self.position.0.get_mut(&number)
-                && position.lineage == old.lineage
+                && history.newest_lineage() == old.lineage
+                && history.divergence(*position).is_none()
             {
-                position.next_lsn = old.watch.skip_unrelated(position.next_lsn);
+                let next_lsn = old.watch.skip_unrelated(position.next_lsn);
+                if next_lsn > position.next_lsn {
+                    *position = self.streams.position_before(number, next_lsn);
+                }
             }
         }
         Ok(())
@@ -391,8 +400,9 @@ impl PrefixReader {
     fn is_at_end_of_replica(&self, number: u32) -> bool {
         let Some(watched) = self.watches.get(&number) else { return false };
         let Some(replica) = self.current_replica(number) else { return false };
-        let end = HistoryPosition { lineage: watched.lineage, next_lsn: replica.committed_lsn() };
-        self.position.0.get(&number) == Some(&end)
+        let Some(position) = self.position.0.get(&number) else { return false };
+        position.next_lsn == replica.committed_lsn()
+            && replica.history_cache.history_in(watched.lineage).divergence(*position).is_none()
     }
 
     /// Returns when the prefix may have new records, or a new log.

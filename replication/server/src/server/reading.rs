@@ -326,7 +326,6 @@ async fn find_first_record(
         from = StreamStart::Sequence(end_of(&info));
     }
     let may_have_uncommitted = log.has_committed() || log.lacks_quorum();
-    let history = log.history_for_client(false).await?;
     let found = log.with_streams(move |streams| {
         streams.follow()?;
         let info = streams.info_with(&stream, &ConsumerFilter::None).0?;
@@ -350,12 +349,15 @@ async fn find_first_record(
         // Fails if the stream does not have the record.
         streams.read(&stream, first_sequence)?;
         let start = StreamReadBegins { id: info.id, first_sequence };
-        Ok(ReadOpening { start, history, next_lsn: info.last_lsn.max(info.id).next() })
+        Ok((start, info.last_lsn.max(info.id).next()))
     });
-    match found.await {
-        Err(RequestError::Refused(error)) => Err(log.committed_refusal(error).await),
-        found => found,
-    }
+    let (start, next_lsn) = match found.await {
+        Err(RequestError::Refused(error)) => return Err(log.committed_refusal(error).await),
+        found => found?,
+    };
+    // Taken last, so that it has the epochs of the records before the start.
+    let history = log.history_for_client(false).await?;
+    Ok(ReadOpening { start, history, next_lsn })
 }
 
 /// Waits until everything below an LSN is visible, unless the client disconnects.

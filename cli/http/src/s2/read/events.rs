@@ -88,9 +88,8 @@ struct EventId {
     delivered: Delivered,
     /// An extension of S2's id, which has only the other three numbers. The server always sends it.
     stream_id: Option<u64>,
-    /// The client's place in the log: an LSN, and the lineage (the branch of the log's history)
-    /// that it belongs to. It reveals a later restore or rollback. Released versions neither send
-    /// nor accept these two numbers.
+    /// The client's place in the log: an LSN, and the writer of the record before it. It reveals
+    /// that the log has lost that record.
     position: Option<HistoryPosition>,
 }
 
@@ -140,7 +139,7 @@ impl EventId {
         if streams.position_before(info.log, position.next_lsn) == position {
             return Ok(None);
         }
-        // The log may have forgotten the client's lineage together with its trimmed records. A
+        // The log may have forgotten the client's writer together with its trimmed records. A
         // record that has taken the place of a lost one then has a later LSN than the position.
         let previous_lsn = streams.lsn_before(info, self.next_sequence).await?;
         let is_replaced = previous_lsn.is_some_and(|lsn| lsn >= position.next_lsn);
@@ -158,9 +157,9 @@ impl EventId {
         let (&[records, metered_bytes], rest) = numbers.split_first_chunk()?;
         let position = match *rest {
             [] | [_] => None,
-            [_, lineage, next_lsn] => {
-                let lineage = u32::try_from(lineage).ok()?;
-                Some(HistoryPosition { lineage, next_lsn: Lsn::new(next_lsn) })
+            [_, writer, next_lsn] => {
+                let writer = u32::try_from(writer).ok()?;
+                Some(HistoryPosition { writer, next_lsn: Lsn::new(next_lsn) })
             }
             _ => return None,
         };
@@ -192,8 +191,8 @@ impl fmt::Display for EventId {
         if let Some(stream_id) = self.stream_id {
             write!(f, ",{stream_id}")?;
         }
-        if let Some(HistoryPosition { lineage, next_lsn }) = self.position {
-            write!(f, ",{lineage},{next_lsn}")?;
+        if let Some(HistoryPosition { writer, next_lsn }) = self.position {
+            write!(f, ",{writer},{next_lsn}")?;
         }
         Ok(())
     }
@@ -317,7 +316,7 @@ impl EventStream {
             // A branch inherits records that are older than its creation.
             return Some(reader.streams().position_before(info.log, info.id.next()));
         }
-        Some(HistoryPosition { lineage: last.lineage, next_lsn: last.lsn.next() })
+        Some(HistoryPosition { writer: last.writer, next_lsn: last.lsn.next() })
     }
 
     /// Like [`EventStream::id_line`], for a ping or an error. These have no record that supplies

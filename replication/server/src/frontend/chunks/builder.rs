@@ -159,7 +159,7 @@ impl<E: Encoder> ChunkBuilder<E> {
         self.chunk.next_sequence = sequence + 1;
         // The reader fills in the lineage, once for the whole chunk.
         self.chunk.last_record =
-            Some(LastRecord { lineage: UNKNOWN_LINEAGE, lsn, time_ms, stream_time_ms });
+            Some(LastRecord { writer: UNKNOWN_LINEAGE, lsn, time_ms, stream_time_ms });
 
         if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

@@ -190,9 +190,9 @@ impl Chunk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastRecord {
-    /// The oldest known [lineage](super::NodeStreams::lineage) of the log that has the record.
-    pub lineage: u32,
-    /// The LSN of the record in that lineage.
+    /// The [writer](super::HistoryPosition::writer) of the record.
+    pub writer: u32,
+    /// The LSN of the record.
     pub lsn: Lsn,
     /// When the record was appended, in milliseconds since 1970.
     pub time_ms: u64,

@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairnlog_client::client::error::ClientError;
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamInfo;
-use cairnlog_protocol::history::UNKNOWN_LINEAGE;
+use cairnlog_protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::builder::{ChunkBuilder, ChunkPlan, StopReason};
@@ -67,6 +68,8 @@ pub struct ChunkReader<E> {
     watch: Option<Arc<StreamWatch>>,
     /// The newest lineage of the log when the reader began.
     lineage: u32,
+    /// The position after the newest record that the reader knows of.
+    seen: HistoryPosition,
 }
 
 impl<E: Encoder> ChunkReader<E> {
@@ -117,6 +120,7 @@ impl<E: Encoder> ChunkReader<E> {
             is_caught_up: false,
             watch: None,
             lineage: streams.known_history(info.log).newest_lineage(),
+            seen: streams.position_before(info.log, info.last_lsn.max(info.id).next()),
         }
     }
 
@@ -216,20 +220,25 @@ impl<E: Encoder> ChunkReader<E> {
         let Some(chunk) = self.wait_for_chunk(request, deadline).await? else { return Ok(None) };
         // The reader moves only after the check, which may fail or be cancelled.
         let cursor = mem::replace(&mut self.cursor, ReadCursor::at(from));
-        self.check_lineage().await?;
+        self.check_history().await?;
         self.cursor = cursor;
+        if let Some(last) = chunk.last_record.filter(|last| last.lsn >= self.seen.next_lsn) {
+            self.seen = HistoryPosition { writer: last.writer, next_lsn: last.lsn.next() };
+        }
         Ok(Some(chunk))
     }
 
-    /// Fails if the log has a new lineage since the reader began, after a restore, a rollback or a
-    /// forced promotion. A node that reads through other nodes, such as a witness, can keep running
-    /// through these.
-    async fn check_lineage(&mut self) -> Result<(), ClientError> {
+    /// Fails if the log has a new lineage since the reader began, or has lost a record that the
+    /// reader knows of. A node that reads through other nodes, such as a witness, can keep running
+    /// through a restore, a rollback, a forced promotion or a return to a disk snapshot.
+    async fn check_history(&mut self) -> Result<(), ClientError> {
         let lineage = self.streams.log(self.info.log)?.history().await?.newest_lineage();
         if self.lineage == UNKNOWN_LINEAGE {
             self.lineage = lineage;
         }
-        if lineage == self.lineage || lineage == UNKNOWN_LINEAGE {
+        let seen_lsn = Lsn::new(self.seen.next_lsn.get() - 1);
+        let is_same_lineage = lineage == self.lineage || lineage == UNKNOWN_LINEAGE;
+        if is_same_lineage && self.streams.has_kept(self.info.log, self.seen.writer, seen_lsn) {
             return Ok(());
         }
         Err(ClientError::retryable(
@@ -366,7 +375,11 @@ impl<E: Encoder> ChunkReader<E> {
         let (mut chunk, stop_reason) = builder.build();
         chunk.set_progress(progress);
         if let Some(last) = &mut chunk.last_record {
-            last.lineage = self.streams.position_before(self.info.log, last.lsn.next()).lineage;
+            // The reader moves only after the request, which may fail or be cancelled.
+            let cursor = mem::replace(&mut self.cursor, ReadCursor::at(plan.first_sequence));
+            self.streams.learn_history(self.info.log, last.lsn.next()).await?;
+            self.cursor = cursor;
+            last.writer = self.streams.position_before(self.info.log, last.lsn.next()).writer;
         }
         if stop_reason == StopReason::Complete {
             // A hole may reach from the last record to the end of the request.

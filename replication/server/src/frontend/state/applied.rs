@@ -115,7 +115,7 @@ impl<S: StateMachine + 'static> LocalState<S> {
         if let Ok(process) = streams.process() {
             process.node.context.states.register(&health);
         }
-        let position = HistoryPosition { lineage: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
+        let position = HistoryPosition { writer: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
         let applied = Applied { state, next_sequence: 0, position, health: Arc::clone(&health) };
         LocalState {
             streams,

@@ -1,45 +1,66 @@
 //! Derives the history of this node's log, and finds where a reader from another history resumes.
 //!
-//! The history lists the lineages of the log. A restore, a rollback or a forced promotion starts a
-//! new lineage, in which new records get the LSNs of lost ones.
+//! The history lists the lineages and the newest epochs of the log. After a restore, a rollback, a
+//! forced promotion or a return to a disk snapshot, new records get the LSNs of lost ones.
 
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_client::wire::history::ResumeOffset;
 use cairnlog_client::wire::request::Failure;
+use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::streams::server::{ConsumerFilter, StreamUse};
 use cairnlog_protocol::epoch_list::EpochList;
 use cairnlog_protocol::history::{History, lineage_digest};
+use parking_lot::Mutex;
 
 use crate::driver::storage::Storage;
 use crate::node::Log;
 use crate::node::error::RequestError;
 
-/// Derives the history of one log from its epochs, and keeps it once it is whole.
+/// Derives the history of one log from its epochs, and keeps it until the newest epoch changes.
 pub(crate) struct HistoryCache {
     storage: Arc<Storage>,
-    whole: OnceLock<Arc<History>>,
+    lineage: OnceLock<u32>,
+    derived: Mutex<DerivedHistory>,
+}
+
+#[derive(Default)]
+struct DerivedHistory {
+    newest_epoch: Option<EpochEntry>,
+    history: Arc<History>,
 }
 
 impl HistoryCache {
     pub(in crate::node) fn new(storage: Arc<Storage>) -> HistoryCache {
-        HistoryCache { storage, whole: OnceLock::new() }
+        HistoryCache { storage, lineage: OnceLock::new(), derived: Mutex::default() }
     }
 
-    /// A digest of the lineage of this log. May wait for the disk.
+    /// A digest of the lineage of this log. The first call may wait for the disk.
     pub(crate) fn lineage(&self) -> u32 {
-        lineage_digest(self.storage.identity().lineage_id)
+        if let Some(digest) = self.lineage.get() {
+            return *digest;
+        }
+        let digest = lineage_digest(self.storage.identity().lineage_id);
+        *self.lineage.get_or_init(|| digest)
+    }
+
+    fn of_present_epochs(&self) -> Arc<History> {
+        let replica = self.storage.replica();
+        let mut derived = self.derived.lock();
+        if derived.newest_epoch != replica.newest_epoch() {
+            let epochs = replica.log().epochs();
+            derived.newest_epoch = epochs.last().copied();
+            derived.history = Arc::new(History::of_epochs(&epochs));
+        }
+        Arc::clone(&derived.history)
     }
 
     /// The history of this log, whose lineage is `own_lineage`. `None` until the replica has an
-    /// epoch of that lineage. From then on, the history does not change.
+    /// epoch of that lineage.
     pub(crate) fn whole_history(&self, own_lineage: u32) -> Option<Arc<History>> {
-        if let Some(history) = self.whole.get() {
-            return Some(Arc::clone(history));
-        }
-        let history = History::of_epochs(&self.storage.replica().log().epochs());
+        let history = self.of_present_epochs();
         let is_whole = !history.is_unknown() && history.newest_lineage() == own_lineage;
-        is_whole.then(|| Arc::clone(self.whole.get_or_init(|| Arc::new(history))))
+        is_whole.then_some(history)
     }
 
     /// Like [`HistoryCache::whole_history`], but a replica without an epoch of its lineage assumes
@@ -51,22 +72,14 @@ impl HistoryCache {
         }
         // The end is read first, so that the epochs cover all records before it.
         let end_lsn = self.storage.replica().log().durable_lsn();
-        let mut history = History::of_epochs(&self.storage.replica().log().epochs());
+        let mut history = History::clone(&self.of_present_epochs());
         history.continue_in(own_lineage, end_lsn);
         Arc::new(history)
     }
 }
 
 impl Log {
-    /// [`HistoryCache::history_in`] the lineage of this log.
-    pub(crate) async fn history(self: &Arc<Self>) -> Result<Arc<History>, Failure> {
-        if let Some(history) = self.history_cache.whole.get() {
-            return Ok(Arc::clone(history));
-        }
-        self.run_blocking(|log| log.history_cache.history_in(log.history_cache.lineage())).await
-    }
-
-    /// The history for a client. With `needs_leader`, a follower redirects the client.
+    /// The history for a client or another node. With `needs_leader`, a follower redirects it.
     pub(crate) async fn history_for_client(
         self: &Arc<Self>,
         needs_leader: bool,
@@ -74,7 +87,18 @@ impl Log {
         if needs_leader {
             self.read_lsn().await?;
         }
-        Ok(History::clone(&*self.history().await?))
+        let lineage = match self.history_cache.lineage.get() {
+            Some(lineage) => *lineage,
+            None => self.run_blocking(|log| log.history_cache.lineage()).await?,
+        };
+        // Read first, so that the history describes all records before it.
+        let commit_lsn = self.committed_lsn();
+        let mut history = History::clone(&self.history_cache.history_in(lineage));
+        history.set_commit_lsn(commit_lsn);
+        if self.replica().has_level_10() {
+            history.set_level_10();
+        }
+        Ok(history)
     }
 
     /// The newest epochs of this log. With `needs_leader`, a follower redirects the client.

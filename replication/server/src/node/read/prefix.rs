@@ -38,12 +38,16 @@ impl Log {
         let end_lsn = self.committed_lsn();
 
         // The position is still valid (kept) if retention has not removed the next record, and the
-        // last record that was read has survived any change of lineage. `Lsn::NONE` starts at the
+        // last record that was read has survived any change of history. `Lsn::NONE` starts at the
         // oldest record, and is always valid.
-        let position = HistoryPosition { lineage, next_lsn: from };
+        let position = HistoryPosition { writer: lineage, next_lsn: from };
         let is_kept = from == Lsn::NONE
             || (first_lsn <= from
                 && self.history_cache.history_in(own_lineage).divergence(position).is_none());
+        if !is_kept && from > end_lsn && !self.leads() {
+            // This replica may only lack the epoch of the position yet.
+            return Ok(None);
+        }
         let empty = Scanned {
             is_kept,
             lineage: own_lineage,
