@@ -1,11 +1,13 @@
 //! The private routes with which the web UI searches records, and chooses a partition for a key.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 
 use super::web_ui::Browser;
-use crate::common::Scratch;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{eventually, serve};
+use crate::common::serving::{Node, eventually, serve, serve_directory};
+use crate::common::{Scratch, stdout_of};
 
 const SEARCH: &str = "/page/api/search";
 
@@ -205,4 +207,31 @@ fn a_key_gets_the_partition_of_the_java_client() {
         assert_eq!(browser.send("POST", SEARCH, &request.to_string()).0, status, "{request}");
     }
     node.stop();
+}
+
+#[test]
+fn a_search_does_not_follow_a_stream_into_another_history() {
+    let scratch = Scratch::new();
+    let append = |node: &Node| {
+        let records = [json!({"body": "tea"})];
+        Browser::of(node)
+            .append(&json!([{"stream": "orders", "create": true, "records": records}]));
+    };
+    let node = serve(&scratch, &[]);
+    append(&node);
+    node.stop();
+    let snapshot = scratch.path().join("snapshot");
+    stdout_of(Command::new("cp").arg("-a").arg(scratch.log()).arg(&snapshot));
+
+    let node = serve(&scratch, &[]);
+    append(&node);
+    let mut request = json!({"source": {"stream": "orders"}});
+    request["after"] = steps(&Browser::of(&node), request.clone())[0]["ends"].clone();
+    node.stop();
+    for (directory, status) in [(scratch.log(), 200), (snapshot, 409)] {
+        let node = serve_directory(&directory, &[]);
+        append(&node);
+        assert_eq!(Browser::of(&node).send("POST", SEARCH, &request.to_string()).0, status);
+        node.stop();
+    }
 }

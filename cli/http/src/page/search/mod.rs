@@ -17,7 +17,7 @@ use cairnlog_kafka::{
     PARTITIONS_MAX, start_for_timestamp, stream_of_partition, topic_of_stream, topic_stream,
 };
 use cairnlog_replication::{Lsn, StreamInfo};
-use cairnlog_server::frontend::{Permission, StreamUse};
+use cairnlog_server::frontend::{HistoryPosition, Permission, StreamUse};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -67,6 +67,8 @@ struct End {
     id: Lsn,
     created_ms: u64,
     offset: u64,
+    /// The position after the stream's last record. Release 0.1.5 omits it.
+    position: Option<HistoryPosition>,
 }
 
 /// Serves one request. The first step notes which offsets of each partition are to be searched.
@@ -98,9 +100,16 @@ pub(super) async fn step(
         None => {
             let mut parts = Vec::new();
             for (&partition, info) in partitions.iter().zip(&infos) {
-                parts.push(search.begin(partition, info)?);
-                let created_ms = info.created_ms;
-                ends.push(End { partition, id: info.id, created_ms, offset: info.stable_end() });
+                parts.push(search.begin(context, partition, info).await?);
+                let next_lsn = info.last_lsn.max(info.id).next();
+                context.streams.learn_history(info.log, next_lsn).await?;
+                ends.push(End {
+                    partition,
+                    id: info.id,
+                    created_ms: info.created_ms,
+                    offset: info.stable_end(),
+                    position: Some(context.streams.position_before(info.log, next_lsn)),
+                });
             }
             Cursor::new(parts, &infos)
         }
@@ -165,10 +174,20 @@ impl Search {
     }
 
     /// The offsets of a partition that a new search has to cover.
-    fn begin(&self, partition: i32, info: &StreamInfo) -> Result<Unsearched, HttpError> {
+    async fn begin(
+        &self,
+        context: &Context<'_>,
+        partition: i32,
+        info: &StreamInfo,
+    ) -> Result<Unsearched, HttpError> {
         let mut start = info.sequences.start;
         if let Some(earlier) = self.after.iter().find(|end| end.partition == partition) {
             check_same_stream(info, earlier.id, earlier.created_ms, earlier.offset)?;
+            if let Some(position) = earlier.position
+                && context.streams.resume_offset(info, position).await?.is_some()
+            {
+                return Err(replaced(info));
+            }
             start = start.max(earlier.offset);
         }
         // The records of an open transaction may still be aborted.
@@ -248,10 +267,11 @@ fn check_same_stream(
     offset: u64,
 ) -> Result<(), HttpError> {
     let is_same = info.id == id && info.created_ms == created_ms;
-    if is_same && offset <= info.sequences.end {
-        return Ok(());
-    }
+    if is_same && offset <= info.sequences.end { Ok(()) } else { Err(replaced(info)) }
+}
+
+fn replaced(info: &StreamInfo) -> HttpError {
     let name = &info.name;
     let message = format!("the stream {name:?} was replaced or rolled back: search again");
-    Err(HttpError::new(StatusCode::CONFLICT, message))
+    HttpError::new(StatusCode::CONFLICT, message)
 }
