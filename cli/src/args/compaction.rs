@@ -37,8 +37,8 @@ pub(crate) struct CompactArgs {
     /// How long to wait for a node or a backup that makes no progress.
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds(1..=86_400))]
     pub(crate) timeout: u64,
-    /// Turn compaction on although the servers' backup lags or fails. A full disk then removes dead
-    /// records that the backup has not copied.
+    /// Compact although the servers' backup lags or fails. This removes dead records that the
+    /// backup has not copied.
     #[arg(long)]
     pub(crate) skip_backup: bool,
     /// Compact on the servers. Without this flag, --server only explains the cost, and exits with

@@ -154,7 +154,7 @@ fn compact_does_not_wait_for_a_backup_that_has_all_records() {
 }
 
 #[test]
-fn compact_stays_off_while_the_backup_fails() {
+fn compact_waits_for_a_failing_backup_unless_that_is_skipped() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
     let flags = ["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
@@ -174,12 +174,17 @@ fn compact_stays_off_while_the_backup_fails() {
     let lines = printed(compact.args(["--confirm", "--timeout", "1"]), 1);
     assert!(lines.contains("waiting for the backup"), "{lines}");
     assert_eq!(status()["compaction"]["on"], false);
-    // A disk with free space still keeps the segments for the backup.
-    printed(compact.arg("--skip-backup"), 1);
-    eventually("compaction", || match status() {
-        status if status["compaction"]["waits_for"] == "backup" => Ok(()),
-        status => Err(format!("{status} {:?}", compact.output())),
+    let skip_backup = || printed(node.client("compact --skip-backup").args(PATIENT), 0);
+    skip_backup();
+
+    // Compaction is on now, and a later request waits for the backup again.
+    append_to(node.client("append"), CUSTOMER, &records(MARKER, 2000));
+    stdout_of(node.client("stream delete").arg(CUSTOMER));
+    eventually("a wait for the backup", || match printed(&mut compact, 1) {
+        lines if lines.contains("use --skip-backup") => Ok(()),
+        lines => Err(lines),
     });
+    skip_backup();
 
     std::fs::remove_file(&backup).unwrap();
     eventually("the return of the backup", || {

@@ -280,6 +280,17 @@ fn a_full_disk_is_not_read_again_while_a_consumer_holds_the_round_back() {
     assert!(bytes < 2 * SEGMENT_BYTES, "{bytes} bytes were read");
 }
 
+#[test]
+fn a_request_on_a_full_disk_reports_that_it_needs_a_checkpoint() {
+    let leader = Leader::with(config());
+    leader.fill("kept", 2);
+    leader.checkpoint();
+    leader.fill_disk("kept");
+    assert_eq!(leader.compact().waits_for, None);
+    leader.streams.request_compaction(leader.node.log().durable_lsn());
+    assert_eq!(leader.compact().waits_for, Some(CompactionWait::Checkpoint));
+}
+
 /// Each start takes a checkpoint before it has computed where the undo window begins.
 #[test]
 fn frequent_restarts_do_not_keep_the_horizon_back() {
@@ -469,6 +480,27 @@ fn a_request_is_not_fulfilled_before_the_backup_has_the_segments() {
     assert!(status.segments_compacted == 1 && status.compacted_lsn < end_lsn, "{status:?}");
     leader.node.replica.hold_compaction(CompactionHolds::default());
     assert_eq!(leader.compact().compacted_lsn, end_lsn);
+}
+
+#[test]
+fn only_the_request_that_skips_the_backup_does_not_wait_for_it() {
+    let leader = with_new_deletion(config());
+    let mut holds = CompactionHolds::default();
+    holds.backup_segment = Some(1);
+    leader.node.replica.hold_compaction(holds);
+    let end_lsn = leader.node.log().durable_lsn();
+    leader.streams.request_compaction(end_lsn);
+    leader.streams.compact_without_backup(end_lsn);
+    leader.checkpoint();
+    let status = leader.compact();
+    assert_eq!((status.segments_compacted, status.compacted_lsn), (3, end_lsn));
+
+    leader.fill("later", 3);
+    leader.append(StreamAppend::to("later").deleting());
+    leader.streams.request_compaction(leader.node.log().durable_lsn());
+    leader.checkpoint();
+    let status = leader.compact();
+    assert_eq!((status.segments_compacted, status.waits_for), (3, Some(CompactionWait::Backup)));
 }
 
 #[test]

@@ -43,8 +43,8 @@ pub(super) const ROUNDS: &[Mutation] = &[
         what: "rounds: the backup is not waited for",
         edits: &[(
             "streams/compaction/planning.rs",
-            "if is_needed(holds.backup_segment) =>",
-            "if false && is_needed(holds.backup_segment) =>",
+            "if is_needed(holds.backup_segment) &&",
+            "if false && is_needed(holds.backup_segment) &&",
         )],
         test: "all::horizon::rounds::a_routine_round_waits",
     },

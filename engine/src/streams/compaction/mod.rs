@@ -101,6 +101,8 @@ struct Inputs {
     dropped_bytes: u64,
     /// An operator wants the space of what was dead at this LSN now; 0 if none does.
     requested_lsn: Lsn,
+    /// The request for this LSN does not wait for the backup; 0 if none is exempt.
+    skips_backup_lsn: Lsn,
     /// Whether a repair has discarded records, and no operator has accepted that loss.
     has_loss: bool,
     /// The name and the position of the slowest consumer of the whole log.

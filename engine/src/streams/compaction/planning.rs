@@ -128,7 +128,8 @@ impl Compactor {
         let read_live = || self.live_at(lsn)?.ok_or(CompactionWait::UndoWindow);
         if self.shared.space.is_full() {
             if lsn == history.full_disk_lsn {
-                return Ok(None);
+                let needs_newer = Some(lsn) < requested_lsn;
+                return if needs_newer { Err(CompactionWait::Checkpoint) } else { Ok(None) };
             }
             if let Some((known_lsn, obstacle)) = &history.full_disk_obstacle
                 && *known_lsn == lsn
@@ -239,7 +240,9 @@ impl Compactor {
             // A full disk and an erasure wait for neither the backup nor a replica.
             _ if purpose != Purpose::Routine => {}
             None => return Some(CompactionWait::Replica),
-            Some(holds) if is_needed(holds.backup_segment) => return Some(CompactionWait::Backup),
+            Some(holds) if is_needed(holds.backup_segment) && !self.skips_backup_of(segment) => {
+                return Some(CompactionWait::Backup);
+            }
             Some(holds) if is_needed(holds.replica_segment) => {
                 return Some(CompactionWait::Replica);
             }

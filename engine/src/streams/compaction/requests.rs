@@ -11,6 +11,7 @@ use super::Compactor;
 use crate::Lsn;
 use crate::log::compaction_control::CompactionJob;
 use crate::log::space::Level;
+use crate::segment::Segment;
 
 /// A nearly full disk keeps its undo window if it has space for the appends of this many windows.
 const FREE_UNDO_WINDOWS_MIN: u64 = 8;
@@ -58,6 +59,19 @@ impl Compactor {
         if compacts && end_lsn <= self.committed_lsn() {
             self.change_inputs(|inputs| inputs.requested_lsn = inputs.requested_lsn.max(end_lsn));
         }
+    }
+
+    /// Lets the request for `end_lsn` compact segments that the backup has not copied.
+    pub(in crate::streams) fn skip_backup(&self, end_lsn: Lsn) {
+        let mut inputs = self.inputs.lock();
+        inputs.skips_backup_lsn = inputs.skips_backup_lsn.max(end_lsn);
+    }
+
+    /// Whether a request that skips the backup needs this segment. Once that request is fulfilled,
+    /// the backup holds its segments again.
+    pub(super) fn skips_backup_of(&self, segment: &Segment) -> bool {
+        let end_lsn = self.inputs.lock().skips_backup_lsn;
+        segment.header.base_lsn < end_lsn && self.status.lock().compacted_lsn < end_lsn
     }
 
     /// The `end_lsn` of the request that is not fulfilled yet, if there is one.

@@ -78,6 +78,11 @@ impl ReplicaStreams {
         self.compactor.request(end_lsn);
     }
 
+    /// Lets the request for `end_lsn` remove dead records that the backup has not copied.
+    pub fn compact_without_backup(&self, end_lsn: Lsn) {
+        self.compactor.skip_backup(end_lsn);
+    }
+
     /// Whether [`Config::compact`](crate::Config::compact) asks for compaction, and the log does
     /// not have it yet. A leader then appends
     /// [`StreamAppend::compacting`](crate::streams::StreamAppend::compacting).

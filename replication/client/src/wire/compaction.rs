@@ -77,13 +77,14 @@ mod tests {
         let examples = [
             example(&JsonRequest::StartCompaction { backup_lsn: Some(end_lsn) }),
             example(&JsonRequest::LogCompaction { end_lsn }),
-            example(&JsonRequest::NodeCompaction { node_id: 2, end_lsn }),
+            example(&JsonRequest::NodeCompaction { node_id: 2, end_lsn, skips_backup: false }),
             example(&CompactionStart::Started { end_lsn }),
             example(&CompactionStart::WaitsForBackup {
                 copied_lsn: Lsn::FIRST,
                 backup_lsn: end_lsn,
             }),
             example(&NodeCompaction::default()),
+            example(&JsonRequest::NodeCompaction { node_id: 2, end_lsn, skips_backup: true }),
         ];
         assert_kept("compaction", examples);
     }

@@ -102,8 +102,14 @@ pub enum JsonRequest {
     StartCompaction { backup_lsn: Option<Lsn> },
     /// To the leader, which asks all nodes. The response is a list of `NodeCompaction`.
     LogCompaction { end_lsn: Lsn },
-    /// To this node: frees what was dead at `end_lsn` now. The response is a `NodeCompaction`.
-    NodeCompaction { node_id: u64, end_lsn: Lsn },
+    /// To this node: frees what was dead at `end_lsn` now, with `skips_backup` also if the backup
+    /// lacks it. The response is a `NodeCompaction`.
+    NodeCompaction {
+        node_id: u64,
+        end_lsn: Lsn,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        skips_backup: bool,
+    },
 
     /// To the handler that the node's program has registered, which defines `body` and the
     /// response. With `needs_leader`, a follower redirects the client.

@@ -36,6 +36,11 @@ pub(super) fn nodes_without_drain(peers: &Peers) -> Vec<NodeId> {
     older.map(|(node, _)| node).collect()
 }
 
+/// Whether a peer accepts a request to compact without its backup. 0.1.5 would refuse it.
+pub(super) fn can_skip_backup(peers: &Peers, node: NodeId) -> bool {
+    peers.versions().get(&node).is_some_and(|version| *version > VERSION_MIN)
+}
+
 /// An older form of `TakeClaim`, `RenewClaim` or `ListPage`. After any final error of one of those,
 /// a client of 0.1.5 retries with the older form, and reports the error of that retry. So the node
 /// serves the older form too, in order to return the real error again.

@@ -363,8 +363,8 @@ async fn serve_json(
         JsonRequest::LogCompaction { end_lsn } => {
             run(sender, Compaction::new(log, end_lsn).progress_of_all(&process.node)).await
         }
-        JsonRequest::NodeCompaction { node_id, end_lsn } => {
-            Ok(json_response(Compaction::new(log, end_lsn).respond_as(node_id)))
+        JsonRequest::NodeCompaction { node_id, end_lsn, skips_backup } => {
+            Ok(json_response(Compaction::new(log, end_lsn).respond_as(node_id, skips_backup)))
         }
         JsonRequest::StartErasure { dead_for_ms } => {
             run(sender, process.start_erasure(log, client, dead_for_ms)).await

@@ -9,11 +9,14 @@ use cairnlog_client::wire::compaction::{CompactionStart, CompactionState, NodeCo
 use cairnlog_client::wire::json::JsonRequest;
 use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
 use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::JobStatus;
+use cairnlog_engine::replica::Job;
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamAppend};
 use tokio::task::JoinSet;
 
 use super::asking::Survey;
 use super::due::DueAppender;
+use crate::node::previous_release::can_skip_backup;
 use crate::node::{LocalNode, Log, failure};
 
 /// An operator's request to free what was dead at `end_lsn`.
@@ -31,7 +34,7 @@ impl<'a> Compaction<'a> {
 
     /// On the leader: turns compaction on, and applies the limits of streams that are due. While
     /// compaction is off, changes nothing until the backup has reached `backup_lsn`, which by
-    /// default is the start of the newest segment.
+    /// default is the start of the newest segment. With LSN 0, no node waits for the backup.
     pub(crate) async fn start(
         log: &Arc<Log>,
         backup_lsn: Option<Lsn>,
@@ -55,7 +58,19 @@ impl<'a> Compaction<'a> {
         }
         // A full disk may have no space for all trims. Retention appends the rest later.
         let _ = DueAppender::enforce_all_limits(log).await;
-        Ok(CompactionStart::Started { end_lsn: log.wait_until_all_committed().await? })
+        let end_lsn = log.wait_until_all_committed().await?;
+        if backup_lsn == Some(Lsn::NONE) {
+            Compaction::new(log, end_lsn).skip_backup();
+        }
+        Ok(CompactionStart::Started { end_lsn })
+    }
+
+    fn skip_backup(self) {
+        *self.log.compaction_switch.skips_backup_lsn.lock() = Some(self.end_lsn);
+    }
+
+    fn skips_backup(self) -> bool {
+        *self.log.compaction_switch.skips_backup_lsn.lock() == Some(self.end_lsn)
     }
 
     /// On the leader: passes the request to all nodes, and returns their progress.
@@ -73,9 +88,10 @@ impl<'a> Compaction<'a> {
         let mut responses = JoinSet::new();
         for node in others {
             let survey = survey.clone();
+            let skips_backup = self.skips_backup() && can_skip_backup(&log.context.peers, node);
             responses.spawn(async move {
                 let node_id = node.get();
-                let request = JsonRequest::NodeCompaction { node_id, end_lsn };
+                let request = JsonRequest::NodeCompaction { node_id, end_lsn, skips_backup };
                 survey.ask(node, request).await.unwrap_or_else(|reason| NodeCompaction {
                     node_id,
                     state: CompactionState::Waiting,
@@ -105,8 +121,15 @@ impl<'a> Compaction<'a> {
     }
 
     /// [`Compaction::own_progress`] for the leader. Fails if `node_id` is that of another node.
-    pub(crate) fn respond_as(self, node_id: u64) -> Result<NodeCompaction, Failure> {
+    pub(crate) fn respond_as(
+        self,
+        node_id: u64,
+        skips_backup: bool,
+    ) -> Result<NodeCompaction, Failure> {
         self.log.context.check_node_id(node_id)?;
+        if skips_backup {
+            self.skip_backup();
+        }
         Ok(self.own_progress())
     }
 
@@ -115,6 +138,9 @@ impl<'a> Compaction<'a> {
         let Compaction { log, end_lsn } = self;
         if let Some(streams) = log.streams.get() {
             streams.request_compaction(end_lsn);
+            if self.skips_backup() {
+                streams.compact_without_backup(end_lsn);
+            }
         }
         let status = log.compaction_status();
         // Hurry the backup even if this node has finished: other nodes may wait for it.
@@ -141,11 +167,23 @@ impl<'a> Compaction<'a> {
             node.state = CompactionState::Done;
         } else {
             node.state = unfinished_state(&status);
-            node.reason = status.waits_for.as_ref().map(CompactionWait::to_string);
+            node.reason = status.waits_for.as_ref().map(|wait| explain(wait, &log.engine().jobs()));
             node.done = status.segments_done;
             node.total = status.segments_total;
         }
         node
+    }
+}
+
+/// What compaction waits for, and what the operator can do about it.
+fn explain(wait: &CompactionWait, jobs: &[JobStatus]) -> String {
+    let failing = jobs.iter().find(|job| job.name == Job::Checkpoint.name() && job.is_failing);
+    match (wait, failing.and_then(|job| job.last_error.as_ref())) {
+        (CompactionWait::Checkpoint | CompactionWait::UndoWindow, Some(error)) => {
+            format!("the next checkpoint cannot be written: {error}")
+        }
+        (CompactionWait::Backup, _) => format!("{wait}. If it cannot catch up, use --skip-backup"),
+        _ => wait.to_string(),
     }
 }
 
@@ -171,6 +209,16 @@ fn unfinished_state(status: &CompactionStatus) -> CompactionState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wait_for_a_checkpoint_names_why_that_fails() {
+        let mut job = JobStatus::default();
+        job.name = Job::Checkpoint.name().to_owned();
+        job.last_error = Some("no free inodes".to_owned());
+        assert!(!explain(&CompactionWait::Checkpoint, &[job.clone()]).contains("inodes"));
+        job.is_failing = true;
+        assert!(explain(&CompactionWait::Checkpoint, &[job]).contains("no free inodes"));
+    }
 
     #[test]
     fn a_follower_that_lags_names_the_space_that_it_lacks() {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_client::wire::request::{Ack, Failure, Outcome};
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{CompactionStatus, StreamAppend};
 use parking_lot::Mutex;
@@ -61,6 +62,8 @@ pub(in crate::node) struct CompactionSwitch {
     storage: Arc<Storage>,
     /// Why this leader cannot turn compaction on, although its settings ask for it.
     refusal: Mutex<Option<String>>,
+    /// The `end_lsn` of the last request with `--skip-backup`.
+    pub(super) skips_backup_lsn: Mutex<Option<Lsn>>,
 }
 
 impl CompactionSwitch {
@@ -68,7 +71,12 @@ impl CompactionSwitch {
         context: Arc<NodeContext>,
         storage: Arc<Storage>,
     ) -> CompactionSwitch {
-        CompactionSwitch { context, storage, refusal: Mutex::default() }
+        CompactionSwitch {
+            context,
+            storage,
+            refusal: Mutex::default(),
+            skips_backup_lsn: Mutex::default(),
+        }
     }
 
     pub(super) fn refusal(&self) -> Option<String> {
