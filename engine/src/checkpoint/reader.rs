@@ -14,9 +14,9 @@ use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::{fault_of, is_file_content_error};
 use crate::format::checkpoint::{
-    HEADER_BYTES, Kind, PIECE_BYTES, chunk_offset, file_name, open_chunk,
+    HEADER_BYTES, Kind, PIECE_BYTES, PIECE_CONTENT_BYTES, chunk_offset, file_name, open_chunk,
 };
-use crate::format::{CheckpointHeader, to_usize};
+use crate::format::{CheckpointHeader, to_u64, to_usize};
 use crate::{Fault, IoFailure, Lsn, is_of_the_medium};
 
 /// How many times to open a checkpoint whose file keeps being replaced during the open.
@@ -135,6 +135,19 @@ impl CheckpointReader {
     #[must_use]
     pub fn passed_over(&self) -> &[String] {
         &self.passed_over
+    }
+
+    /// Makes the next read begin at this offset of the content, or at its end if that is earlier.
+    ///
+    /// # Errors
+    /// The chunk with that offset cannot be read.
+    pub fn seek_to(&mut self, offset: u64) -> io::Result<()> {
+        let chunk_content_bytes = to_u64(PIECE_CONTENT_BYTES);
+        self.next_chunk_number = offset / chunk_content_bytes;
+        self.unread = 0..0;
+        self.load_next_chunk().map_err(|error| self.describe_fault(error))?;
+        self.unread.start = to_usize(offset % chunk_content_bytes).min(self.unread.end);
+        Ok(())
     }
 
     /// Verifies all of the content. If it is valid, the reader goes back to its start. Calls

@@ -16,7 +16,7 @@ use crate::disk::{Aligned, DiskFile};
 use crate::error::is_full;
 use crate::format::checkpoint::{
     HEADER_BYTES, PIECE_BYTES, PIECE_CONTENT_BYTES, chunk_bytes, chunk_offset, file_name,
-    seal_chunk,
+    open_chunk, seal_chunk,
 };
 use crate::format::{CheckpointHeader, to_u64};
 
@@ -141,6 +141,37 @@ impl ChunkWriter {
         ChunkWriter { file, seed, chunk_number: 0, chunk, filled: 0, content_bytes: 0 }
     }
 
+    /// Continues an unfinished file after its leading chunks that are full and intact, and removes
+    /// the rest.
+    pub(crate) fn resume(
+        file: Arc<dyn DiskFile>,
+        header: &CheckpointHeader,
+    ) -> io::Result<ChunkWriter> {
+        let mut writer = ChunkWriter::new(file, header);
+        loop {
+            let offset = chunk_offset(writer.chunk_number);
+            let filled = writer.file.read_direct_at(&mut writer.chunk, offset)?;
+            let chunk = &writer.chunk[..filled];
+            if open_chunk(chunk, PIECE_CONTENT_BYTES, writer.chunk_number, writer.seed).is_err() {
+                writer.file.resize(offset)?;
+                return Ok(writer);
+            }
+            writer.content_bytes += to_u64(PIECE_CONTENT_BYTES);
+            writer.chunk_number += 1;
+        }
+    }
+
+    /// The bytes of content so far.
+    pub(crate) fn accepted_bytes(&self) -> u64 {
+        self.content_bytes + to_u64(self.filled)
+    }
+
+    pub(crate) fn write_header(&self, header: &CheckpointHeader) -> io::Result<()> {
+        let mut block = Aligned::zeroed(HEADER_BYTES);
+        header.encode(&mut block);
+        self.file.write_at(&block, 0)
+    }
+
     fn flush_chunk(&mut self) -> io::Result<()> {
         if self.filled == 0 {
             return Ok(());
@@ -162,9 +193,7 @@ impl ChunkWriter {
     ) -> io::Result<()> {
         self.flush_chunk()?;
         header.content_bytes = self.content_bytes;
-        let mut block = Aligned::zeroed(HEADER_BYTES);
-        header.encode(&mut block);
-        self.file.write_at(&block, 0)?;
+        self.write_header(header)?;
         if protection == Protection::Parity {
             match parity::append(&self.file, header) {
                 // On a full disk, keep the checkpoint without parity: it may be what allows space

@@ -101,6 +101,19 @@ pub(crate) fn transfer_name(lsn: Lsn) -> String {
     format!("{:020}{TRANSFER_SUFFIX}", lsn.get())
 }
 
+/// The name of a transfer that is still being received.
+pub(crate) fn unfinished_transfer_name(lsn: Lsn) -> String {
+    format!("{}{TEMPORARY_SUFFIX}", transfer_name(lsn))
+}
+
+/// The inverse of [`unfinished_transfer_name`]. `None` for any other name.
+pub(crate) fn parse_unfinished_transfer(name: &str) -> Option<Lsn> {
+    match classify(name.strip_suffix(TEMPORARY_SUFFIX)?) {
+        Name::Transfer(lsn) => Some(lsn),
+        _ => None,
+    }
+}
+
 pub(crate) fn horizon_name(lsn: Lsn) -> String {
     format!("{:020}{HORIZON_SUFFIX}", lsn.get())
 }

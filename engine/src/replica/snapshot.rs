@@ -19,16 +19,19 @@
 //!      otherwise conclude from its LSN that this log has lost durable records.
 //!
 //! Threads: like a truncation, an installation blocks appends, checkpoints and truncations.
-//! Crash: a crash leaves the new log, or the old log and perhaps a transfer that the next open
-//! removes.
+//! Crash: a crash leaves the new log, or the old log and perhaps a transfer. The next open removes
+//! that, unless it is long and unfinished: see [`Replica::resume_transfer`].
 //! Test: `a_power_cut_at_every_operation_of_an_installation`.
 
 use std::io::{self, Write};
 
 use super::{Replica, WantedCheckpoint};
 use crate::checkpoint::{self, CheckpointReader, ChunkWriter};
-use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
-use crate::directory::files::{Allocator, remove_if_exists};
+use crate::directory::file_names::{
+    parse_unfinished_transfer, transfer_name, unfinished_transfer_name,
+};
+use crate::directory::files::{Allocator, read_blocks, remove_if_exists};
+use crate::disk::Access;
 use crate::error::{ChangeError, IoFailure};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::epoch::EpochEntry;
@@ -44,7 +47,7 @@ use crate::log::space::Purpose;
 use crate::log::truncate::LostSectors;
 use crate::sync::Arc;
 use crate::wal::scan::LogPosition;
-use crate::{Epoch, Lsn, layout};
+use crate::{Epoch, Fault, Lsn, layout};
 
 layout! {
     /// Where a trimmed log starts. Another replica needs this to install the log as a snapshot.
@@ -120,12 +123,23 @@ impl Replica {
 
     /// Receives a checkpoint of another replica. It becomes a checkpoint of this log with
     /// [`Replica::install_snapshot`] or `ReplicaStreams::install_checkpoint`. Until it is
-    /// installed, the next transfer or the next open discards it.
+    /// installed, the next transfer discards it. So does the next open, unless the transfer can be
+    /// [resumed](Replica::resume_transfer).
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if it cannot be written.
     pub fn take_transfer(&self, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
         TransferWriter::new(self.shared(), lsn)
+    }
+
+    /// Continues the transfer that was unfinished when the log was opened, after its intact bytes.
+    /// `None` if there is none, or it cannot be read. Call it before [`Replica::take_transfer`].
+    #[must_use]
+    pub fn resume_transfer(&self) -> Option<TransferWriter> {
+        let shared = self.shared();
+        let names = shared.disk.names().ok()?;
+        let lsn = names.iter().find_map(|name| parse_unfinished_transfer(name))?;
+        TransferWriter::resume(shared, lsn).inspect_err(|_| remove_unfinished(shared, lsn)).ok()
     }
 
     /// Replaces this log by the trimmed log of another replica: it becomes empty and starts at
@@ -278,7 +292,7 @@ fn reset_to_empty_log(
 }
 
 /// Writes the content of a checkpoint of another replica. If this is dropped before `finish`, the
-/// checkpoint is ignored, and the next transfer or the next open removes its file.
+/// checkpoint is ignored, and the next transfer removes its file.
 #[derive(Debug)]
 pub struct TransferWriter {
     shared: Arc<LogShared>,
@@ -295,10 +309,42 @@ impl TransferWriter {
         // The claim is for 0 bytes, because the length is not known yet.
         let claim = shared.space.claim(Purpose::Checkpoint, 0);
         let file = claim
-            .create(&temporary_name(lsn), to_u64(HEADER_BYTES))
+            .create(&unfinished_transfer_name(lsn), to_u64(HEADER_BYTES))
             .map_err(|error| write_error(lsn, error))?;
         let writer = ChunkWriter::new(file, &header);
+        // `resume` needs the header to verify the chunks.
+        writer.write_header(&header).map_err(|error| write_error(lsn, error))?;
+        // After a power cut, an earlier transfer must not return and be resumed in place of this.
+        sync_directory(shared)?;
         Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
+    }
+
+    fn resume(shared: &Arc<LogShared>, lsn: Lsn) -> io::Result<TransferWriter> {
+        let file = shared.disk.open(&unfinished_transfer_name(lsn), Access::Write)?;
+        let header = CheckpointHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)?;
+        if header.log_id != shared.log_id || header.lsn != lsn {
+            return Err(Fault::Misplaced.into());
+        }
+        let writer = ChunkWriter::resume(file, &header)?;
+        Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
+    }
+
+    /// The LSN of the checkpoint.
+    #[must_use]
+    pub fn lsn(&self) -> Lsn {
+        self.header.lsn
+    }
+
+    /// The epoch that this replica had promised when the transfer began.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.header.epoch
+    }
+
+    /// How many bytes of the checkpoint the transfer has.
+    #[must_use]
+    pub fn received_bytes(&self) -> u64 {
+        self.writer.accepted_bytes()
     }
 
     /// Makes the transfer durable, and verifies the whole file. It becomes a checkpoint of this log
@@ -312,7 +358,7 @@ impl TransferWriter {
         let shared = &*shared;
         let disk = &*shared.disk;
         let lsn = header.lsn;
-        let name = temporary_name(lsn);
+        let name = unfinished_transfer_name(lsn);
         let finished = writer
             .finish(&mut header, shared.checkpoints.protection())
             .and_then(|()| {
@@ -325,9 +371,7 @@ impl TransferWriter {
             remove_unfinished(shared, lsn);
             return Err(error);
         }
-        shared.health.sync_directory().map_err(|error| {
-            shared.health.poison_with(IoFailure::new("sync", &disk.describe(), error))
-        })
+        sync_directory(shared)
     }
 
     /// Gives up the transfer, and removes its file.
@@ -348,15 +392,17 @@ impl Write for TransferWriter {
     }
 }
 
-fn temporary_name(lsn: Lsn) -> String {
-    format!("{}{TEMPORARY_SUFFIX}", transfer_name(lsn))
+fn sync_directory(shared: &LogShared) -> Result<(), ChangeError> {
+    shared.health.sync_directory().map_err(|error| {
+        shared.health.poison_with(IoFailure::new("sync", &shared.disk.describe(), error))
+    })
 }
 
-/// Best effort: the next transfer or the next open removes what is left.
+/// Best effort: the next transfer removes what is left.
 fn remove_unfinished(shared: &LogShared, lsn: Lsn) {
     // The directory of a closed log may belong to another process.
     if shared.health.check_changes_allowed().is_ok() {
-        let _ = remove_if_exists(&*shared.disk, &temporary_name(lsn));
+        let _ = remove_if_exists(&*shared.disk, &unfinished_transfer_name(lsn));
     }
 }
 

@@ -24,8 +24,7 @@
 //! - SNAPSHOT-5. A candidate that installs a checkpoint leads only after it has every record that
 //!   its voters had. Test: `a_candidate_installs_a_checkpoint_and_leads`.
 //!
-//! Limits: one chunk of at most [`CHUNK_BYTES_MAX`] in flight, and [`STATE_BYTES_MAX`] for a
-//! checkpoint.
+//! Limits: one chunk of at most [`CHUNK_BYTES_MAX`] in flight. Only the disk limits a checkpoint.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LogStart, Promise};
@@ -43,9 +42,6 @@ use crate::layout::layout;
 
 /// Maximum size of a chunk: 256 KiB.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Maximum size of a checkpoint that is sent to another replica: 4 GiB. A million named streams
-/// with names of 37 B take 100 MB.
-pub const STATE_BYTES_MAX: u64 = 4 << 30;
 
 layout! {
     /// Describes the sender's checkpoint, and the position at which the receiver's new log would

@@ -19,7 +19,7 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     },
     Mutation {
         what: "catching up: the chunks of another checkpoint are resumed",
-        edits: &[("protocol/src/partial_checkpoint.rs", "partial.offered == offered", "true")],
+        edits: &[("protocol/src/partial_checkpoint.rs", "earlier == offered", "true")],
         test: "protocol::only_the_same_checkpoint_is_resumed",
     },
     Mutation {

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::Opening;
-use crate::directory::file_names::{Name, classify};
+use crate::directory::file_names::{Name, classify, parse_unfinished_transfer};
 use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::format::checkpoint::Kind;
@@ -13,6 +13,9 @@ use crate::recovery::Examined;
 use crate::segment::Segment;
 use crate::segment_lengths::SegmentLengths;
 use crate::{IoFailure, Lsn, OpenError};
+
+/// A shorter transfer starts over after an open.
+const RESUMED_BYTES_MIN: u64 = 1 << 20;
 
 /// The files that the clean-up has kept, besides the segments of the log.
 #[derive(Default)]
@@ -48,8 +51,9 @@ impl Opening {
     ) -> io::Result<()> {
         let disk = &*self.disk;
         match classify(name) {
+            Name::Temporary if self.is_worth_resuming(name) => {}
             // A transfer is a snapshot that was being received from another replica. If the
-            // superblock refers to it, recovery has already renamed it, so any remaining transfer
+            // superblock refers to it, recovery has already renamed it, so any other transfer
             // file is abandoned.
             Name::Temporary | Name::Transfer(_) => remove_if_exists(disk, name)?,
             Name::Spare(number) => {
@@ -100,6 +104,15 @@ impl Opening {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Whether a file is a long, unfinished transfer, whose space the log does not need to start.
+    fn is_worth_resuming(&self, name: &str) -> bool {
+        let needed_bytes = self.config.segment_bytes + self.config.fork_reserve_bytes;
+        self.config.is_replica
+            && parse_unfinished_transfer(name).is_some()
+            && self.reusable_bytes(name).is_some_and(|bytes| bytes >= RESUMED_BYTES_MIN)
+            && self.disk.space().is_none_or(|space| space.free_bytes >= needed_bytes)
     }
 
     /// Whether a spare file of this length can become a future segment. The full length always can.

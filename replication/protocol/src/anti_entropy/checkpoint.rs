@@ -23,11 +23,12 @@ use crate::layout::{CheckedRest, layout};
 use crate::message::Message;
 use crate::node_id::NodeId;
 use crate::partial_checkpoint::RESUME_WITHIN_MS;
-use crate::snapshot_install::STATE_BYTES_MAX;
 
 /// A transfer that has begun moves to the next peer after this many timeouts at which another peer
 /// was connected.
 const TIMEOUTS_BESIDE_OTHERS_MAX: u64 = 3;
+/// The limit for a checkpoint that frees a full disk, because that one is kept in memory.
+const IN_MEMORY_BYTES_MAX: u64 = 4 << 30;
 
 layout! {
     /// Requests a part of a checkpoint.
@@ -185,9 +186,10 @@ impl AntiEntropy {
         let CheckpointRequest { wanted, offset, .. } = transfer.request;
         let end = offset + part.bytes.len() as u64;
         let checkpoint = (part.lsn, part.total);
+        let bytes_max = if self.fetch.is_to_free_space { IN_MEMORY_BYTES_MAX } else { u64::MAX };
         let fits = *transfer.checkpoint.get_or_insert(checkpoint) == checkpoint
             && (wanted.lsn_min..=wanted.lsn_max).contains(&part.lsn)
-            && (end..=STATE_BYTES_MAX).contains(&part.total);
+            && (end..=bytes_max).contains(&part.total);
         if part.bytes.is_empty() || !fits {
             return self.start_transfer(now_ms, wanted, transfer.untried);
         }

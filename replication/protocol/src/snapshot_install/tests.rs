@@ -9,7 +9,7 @@ use crate::common_tests::{
     LEADERS, actions, leader, new_leader, new_node, node_id, promise, sent, start,
 };
 use crate::gaps::GapMessage;
-use crate::partial_checkpoint::RESUME_WITHIN_MS;
+use crate::partial_checkpoint::{RESUME_WITHIN_MS, StoredCheckpoint};
 
 const OWN_INCARNATION: u128 = 22;
 const MEMBERS: [(u64, u128); 2] = [(1, LEADERS), (2, OWN_INCARNATION)];
@@ -659,6 +659,27 @@ fn only_the_same_checkpoint_is_resumed() {
     actions(&mut node);
     node.handle_message(0, node_id(3), from_other, &mine);
     assert_eq!(sent(&actions(&mut node)), [Message::RequestChunk { flow: 8, offset: 0 }]);
+}
+
+/// Invariant RESUME-3.
+#[test]
+fn a_stored_checkpoint_is_resumed_only_in_its_epoch() {
+    let requested_after_restart = |stored| {
+        let (mut node, mine) = follower(place(2, 10, 1));
+        node.handle_stored_checkpoint(stored);
+        requested_offset(&mut node, install_snapshot(offer(6 << 30)), &mine)
+    };
+    let stored =
+        StoredCheckpoint { epoch: Epoch::new(3), state_lsn: Lsn::new(60), received_bytes: 5 << 30 };
+    assert_eq!(requested_after_restart(stored), 5 << 30);
+    for other in [
+        StoredCheckpoint { epoch: Epoch::new(2), ..stored },
+        StoredCheckpoint { state_lsn: Lsn::new(59), ..stored },
+        StoredCheckpoint { received_bytes: 1000, ..stored },
+        StoredCheckpoint { received_bytes: 6 << 30, ..stored },
+    ] {
+        assert_eq!(requested_after_restart(other), 0, "{other:?}");
+    }
 }
 
 /// Invariant RESUME-2.

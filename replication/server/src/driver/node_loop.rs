@@ -203,6 +203,9 @@ impl NodeLoop {
         // The loop starts each write itself, after it has sent the records to the followers.
         self.storage.replica().defer_writes(true);
         self.node.set_configured(&self.configured);
+        if let Some(checkpoint) = self.storage.stored_checkpoint() {
+            self.node.handle_stored_checkpoint(checkpoint);
+        }
         self.node.handle_lineages(stored);
         if self.node.lineages.has_given_up() && self.node.lineages != *stored {
             // The node inferred abandoned lineages from old epochs of its log. Persist these

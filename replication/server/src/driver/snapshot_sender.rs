@@ -5,12 +5,12 @@
 //! on disk. After an interruption the peer is offered that checkpoint again, as long as the log has
 //! the records after it. A `flow` is the number of one transfer to a peer.
 //!
-//! Invariant SENDER-1. A peer gets only the next chunk of its open checkpoint, or the previous one
-//! again. So the chunks that follow its request for offset 0 all come from one file, even if two
-//! checkpoints have the same LSN and size. Test: `a_reopened_checkpoint_is_not_resumed`.
+//! Invariant SENDER-1. A peer gets only the next chunk of its open checkpoint, or bytes that it was
+//! sent before. So the chunks that follow its request for offset 0 all come from one file, even if
+//! two checkpoints have the same LSN and size. Test: `a_reopened_checkpoint_is_not_resumed`.
 //!
-//! Limits: one checkpoint for each peer, with one chunk in memory, until the peer has requested
-//! nothing for [`RESUME_WITHIN_MS`].
+//! Limits: one checkpoint for each peer, until the peer has requested nothing for
+//! [`RESUME_WITHIN_MS`].
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -20,7 +20,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_protocol::node_id::NodeId;
 use cairnlog_protocol::partial_checkpoint::RESUME_WITHIN_MS;
-use cairnlog_protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
+use cairnlog_protocol::snapshot_install::Offer;
 
 use super::storage::Storage;
 
@@ -50,8 +50,6 @@ struct OpenCheckpoint {
     reader: CheckpointReader,
     /// The offset of the next chunk.
     offset: u64,
-    /// The chunk before `offset`, which may not have arrived.
-    previous_chunk: Vec<u8>,
     /// When [`SnapshotSender::close_abandoned`] first ran after the last read.
     idle_since_ms: Option<u64>,
 }
@@ -101,8 +99,7 @@ impl SnapshotSender {
         self.open.is_empty()
     }
 
-    /// Replaces the open checkpoint of a peer by this one, unless that is too large to send.
-    /// Returns its LSN and its size.
+    /// Replaces the open checkpoint of a peer by this one. Returns its LSN and its size.
     pub(crate) fn start(
         &mut self,
         peer: NodeId,
@@ -111,17 +108,9 @@ impl SnapshotSender {
         reader: Option<CheckpointReader>,
     ) -> Option<(Lsn, u64)> {
         self.open.remove(&peer);
-        let reader = reader.filter(|reader| reader.content_bytes() <= STATE_BYTES_MAX)?;
+        let reader = reader?;
         let found = (reader.lsn(), reader.content_bytes());
-        let previous_chunk = Vec::new();
-        let open = OpenCheckpoint {
-            purpose,
-            flow,
-            reader,
-            offset: 0,
-            previous_chunk,
-            idle_since_ms: None,
-        };
+        let open = OpenCheckpoint { purpose, flow, reader, offset: 0, idle_since_ms: None };
         self.open.insert(peer, open);
         Some(found)
     }
@@ -144,9 +133,9 @@ impl SnapshotSender {
         Some((open.reader.lsn(), open.reader.content_bytes()))
     }
 
-    /// Reads the chunk at `offset`, of at most `bytes_max`. `None` if that is neither the next nor
-    /// the previous chunk, or the checkpoint cannot be read. The checkpoint is then closed, and the
-    /// peer must start over.
+    /// Reads the chunk at `offset`, of at most `bytes_max`. `None` if the peer skips bytes or
+    /// starts over, or the checkpoint cannot be read. The checkpoint is then closed, and the peer
+    /// gets the newest one.
     pub(crate) fn read(
         &mut self,
         peer: NodeId,
@@ -180,18 +169,23 @@ impl SnapshotSender {
 }
 
 impl OpenCheckpoint {
-    /// Reads the next chunk, or repeats the previous one. `None` for any other offset (SENDER-1),
-    /// or if the read fails.
+    /// Reads the next chunk, or an earlier one: a chunk may be lost, and a peer that restarts loses
+    /// its last bytes. `None` for a later offset (SENDER-1), if the peer starts over, or if the
+    /// read fails.
     fn read(&mut self, offset: u64, bytes_max: usize) -> Option<Vec<u8>> {
         self.idle_since_ms = None;
-        if offset == self.offset {
-            let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
-            self.previous_chunk.clear();
-            (&mut self.reader).take(limit).read_to_end(&mut self.previous_chunk).ok()?;
-            self.offset += self.previous_chunk.len() as u64;
+        let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
+        let starts_over = offset == 0 && self.offset > limit;
+        if offset > self.offset || starts_over {
+            return None;
         }
-        let previous_offset = self.offset - self.previous_chunk.len() as u64;
-        (offset == previous_offset).then(|| self.previous_chunk.clone())
+        if offset < self.offset {
+            self.reader.seek_to(offset).ok()?;
+        }
+        let mut chunk = Vec::new();
+        (&mut self.reader).take(limit).read_to_end(&mut chunk).ok()?;
+        self.offset = offset + chunk.len() as u64;
+        Some(chunk)
     }
 
     fn is_sent(&self) -> bool {

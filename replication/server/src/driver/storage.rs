@@ -25,8 +25,9 @@ use cairnlog_protocol::action::Outcome;
 use cairnlog_protocol::divergence::{EPOCHS_MAX, Summary};
 use cairnlog_protocol::drain::Intake;
 use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::partial_checkpoint::StoredCheckpoint;
 use cairnlog_protocol::rollback_detection::ClusterState;
-use cairnlog_protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
+use cairnlog_protocol::snapshot_install::Offer;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -152,17 +153,20 @@ struct Metadata {
 }
 
 impl Storage {
-    /// Wraps an open replica.
+    /// Wraps an open replica. Reads the checkpoint that it was receiving, if there is one.
     pub(crate) fn new(replica: Replica) -> Storage {
         let identity = replica.identity();
         let cluster_state = cluster_state::decode(&replica.log().cell());
         let promised = replica.promised();
         let missing = replica.missing();
         let metadata = Mutex::new(Metadata { promised, missing, cluster_state });
+        let received_checkpoint = replica
+            .resume_transfer()
+            .map(|writer| ReceivedCheckpoint { offset: writer.received_bytes(), writer });
         Storage {
             replica,
             identity,
-            received_checkpoint: Mutex::default(),
+            received_checkpoint: Mutex::new(received_checkpoint),
             sent_checkpoints: SentCheckpoints::default(),
             metadata,
             readers: Mutex::default(),
@@ -187,6 +191,15 @@ impl Storage {
     /// ones.
     pub(crate) fn set_backup_segment(&self, segment: u64) {
         self.backup_segment.store(segment, Ordering::Relaxed);
+    }
+
+    /// The part of a checkpoint that this replica has received, if there is one.
+    pub(super) fn stored_checkpoint(&self) -> Option<StoredCheckpoint> {
+        self.received_checkpoint.lock().as_ref().map(|received| StoredCheckpoint {
+            epoch: received.writer.epoch(),
+            state_lsn: received.writer.lsn(),
+            received_bytes: received.offset,
+        })
     }
 
     /// Whether a quorum waits for the flow to this peer, which must then not be throttled.
@@ -321,8 +334,8 @@ impl Storage {
     }
 
     /// The snapshot for a peer that needs trimmed records: the start of this log, and its newest
-    /// checkpoint. `None` if either is missing, if the checkpoint is older than the start or than
-    /// the one that compaction has used, or if it is too large to send.
+    /// checkpoint. `None` if either is missing, or if the checkpoint is older than the start or
+    /// than the one that compaction has used.
     ///
     /// # Errors
     /// The checkpoints cannot be read.
@@ -331,9 +344,7 @@ impl Storage {
         let Some(reader) = self.replica.log().newest_checkpoint()? else { return Ok(None) };
         let state_lsn = reader.lsn();
         let state_bytes = reader.content_bytes();
-        if state_lsn < beginning.at.lsn.max(self.replica.horizon_lsn())
-            || state_bytes > STATE_BYTES_MAX
-        {
+        if state_lsn < beginning.at.lsn.max(self.replica.horizon_lsn()) {
             return Ok(None);
         }
         Ok(Some((Offer { beginning, state_lsn, state_bytes }, reader)))

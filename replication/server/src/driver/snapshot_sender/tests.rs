@@ -90,6 +90,19 @@ fn a_peer_that_starts_over_gets_the_newest_checkpoint() {
     assert_eq!(sender.read(PEER, 3, 0, 2), Some(b"xx".to_vec()));
 }
 
+#[test]
+fn a_peer_that_has_lost_its_last_bytes_gets_them_again() {
+    let (storage, mut sender, _) = interrupted();
+    let content: Vec<u8> = (0..=250).cycle().take(200_000).collect();
+    take_checkpoint(&storage, &content);
+    assert_eq!(sender.read(PEER, 1, 0, 2), None);
+    offer_in(&mut sender, &storage, 2);
+    for offset in [0, 60_000, 120_000, 70_001, 130_001] {
+        let chunk = sender.read(PEER, 2, offset as u64, 60_000);
+        assert!(chunk.as_deref() == Some(&content[offset..offset + 60_000]), "at {offset}");
+    }
+}
+
 /// SENDER-1.
 #[test]
 fn a_reopened_checkpoint_is_not_resumed() {

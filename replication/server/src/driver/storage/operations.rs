@@ -18,7 +18,6 @@ use cairnlog_engine::replica::{LogPosition, LogStart, Promise, PromiseError, Raw
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_protocol::action::{Operation, Outcome, SnapshotChunk};
 use cairnlog_protocol::segment_offset::SegmentOffset;
-use cairnlog_protocol::snapshot_install::STATE_BYTES_MAX;
 
 use super::{Done, ReceivedCheckpoint, Storage};
 
@@ -152,9 +151,9 @@ impl Storage {
         }
     }
 
-    /// Writes a chunk of a checkpoint. Refuses a chunk that does not continue the previous one,
-    /// makes the checkpoint too large, or cannot be written, and then removes the earlier chunks.
-    /// After the last chunk, the log verifies the whole file.
+    /// Writes a chunk of a checkpoint. Refuses a chunk that does not continue the previous one
+    /// or cannot be written, and then removes the earlier chunks. After the last chunk, the log
+    /// verifies the whole file.
     fn write_chunk(&self, chunk: &SnapshotChunk) -> Result<Outcome, ChangeError> {
         let mut incoming = self.received_checkpoint.lock();
         if chunk.offset == 0 {
@@ -166,7 +165,7 @@ impl Storage {
 
         let Some(mut received) = incoming.take() else { return Ok(Outcome::Refused) };
         let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
-        if received.offset != chunk.offset || end > STATE_BYTES_MAX {
+        if received.offset != chunk.offset {
             received.writer.discard();
             return Ok(Outcome::Refused);
         }

@@ -334,3 +334,42 @@ fn a_discarded_checkpoint_leaves_no_file() {
     assert_eq!(transfers(&disk), [""; 0]);
     assert!(!write_half(&storage, 1));
 }
+
+#[test]
+fn a_checkpoint_may_exceed_four_gibibytes() {
+    let storage = leading_storage(&SimDisk::new(1), Config::with_segment_bytes(64 << 10));
+    assert!(write_half(&storage, 0));
+    storage.received_checkpoint.lock().as_mut().expect("it has begun").offset = 4 << 30;
+    assert!(write_half(&storage, 4 << 10));
+}
+
+#[test]
+fn a_partial_checkpoint_is_continued_after_a_restart() {
+    let disk = SimDisk::new(1);
+    let config = Config::with_segment_bytes(64 << 10);
+    let content: Vec<u8> = (0..=250).cycle().take(3 << 20).collect();
+    let write = |storage: &Storage, range: std::ops::Range<usize>| {
+        let chunk = SnapshotChunk {
+            number: 1,
+            state_lsn: Lsn::new(60),
+            offset: range.start as u64,
+            is_last: range.end == content.len(),
+            bytes: content[range].to_vec(),
+        };
+        assert!(!storage.run(Operation::WriteChunk(chunk)).expect("it is usable").is_refusal());
+    };
+    let storage = leading_storage(&disk, config.clone());
+    write(&storage, 0..2 << 20);
+    storage.close().expect("nothing fails");
+    // A power cut may lose any block that was not synced.
+    disk.flip_bit(&transfers(&disk)[0], 8 * 1_500_000);
+
+    let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config).expect("the log opens");
+    let storage = Storage::new(replica);
+    let stored = storage.stored_checkpoint().expect("the transfer is kept");
+    assert_eq!((stored.epoch, stored.state_lsn), (Epoch::new(1), Lsn::new(60)));
+    let offset = usize::try_from(stored.received_bytes).expect("it is short");
+    assert!((1_400_000..1_500_000).contains(&offset), "{offset}");
+    write(&storage, offset..content.len());
+    assert_eq!(transfers(&disk), ["00000000000000000060.transfer"]);
+}
