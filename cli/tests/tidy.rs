@@ -25,7 +25,9 @@ const ENGINE: &str = "setters clock_jumps sync stats disk config segment_lengths
     error events jobs directory wal record segment checkpoint epoch_history recovery log read
     consumer state_log replica streams offline engine_error raft_log sim";
 const CLIENT: &str = "boxed text_file wire transport status client";
-const DATADIR: &str = "wall_clock storage_error checked_file cluster_state lineage_file producers dates_ahead lineage";
+const DATADIR: &str =
+    "wall_clock storage_error checked_file cluster_state lineage_file producers dates_ahead
+    majority_wait expiry_pause lineage";
 const SERVER: &str = "ticks coordination events driver admission tables traffic survival node
     server frontend sim";
 const STREAMS: &str =

@@ -716,8 +716,10 @@ async fn one_node_goes_on_with_the_newest_list() {
     let server = start_again(&configs[0]).await;
     let deadline = Instant::now() + Duration::from_secs(60);
     let created = loop {
-        match create(&server.streams(), "debug/new").await {
-            Ok(log) => break log,
+        // Without its peers, the node refuses `quorum`.
+        let create = StreamAppend::to("debug/new").creating(StreamSettings::default());
+        match server.streams().append(&[create], Ack::Local).await {
+            Ok(appended) => break appended.log,
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
     };

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cairnlog_datadir::expiry_pause::{self, Expiry};
 use cairnlog_engine::errors::{Fault, OpenError, ReadError};
 use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
@@ -11,7 +12,7 @@ use super::ownership::switch_to_owner_of;
 use super::trim::segment_bytes;
 use crate::args::config_for;
 use crate::completeness::Completeness;
-use crate::exit::Failure;
+use crate::exit::{Context, Failure};
 use crate::members;
 use crate::output::print_message;
 
@@ -124,6 +125,19 @@ pub(super) fn stream_reader_for(
         StreamReader::open_committed(directory).map_err(|error| to_failure(directory, error))?;
     check_end_is_readable(directory, reader.verdict())?;
     Ok(reader)
+}
+
+/// Whether a restore has paused the `retain_seconds` of the server of this log.
+pub(super) fn has_paused_age_limit(directory: &Path) -> Result<bool, Failure> {
+    Ok(expiry_pause::load(directory).context(directory.display())? == Some(Expiry::Paused))
+}
+
+/// Whether expiry is paused in the log that `reader` has opened, with or without streams.
+pub(super) fn is_expiry_paused(directory: &Path, reader: &StreamReader) -> Result<bool, Failure> {
+    if !reader.expires() {
+        return Ok(true);
+    }
+    Ok(has_paused_age_limit(directory)? && !damaged_log_reader(directory)?.has_streams())
 }
 
 pub(super) fn has_other_voters(directory: &Path) -> Result<bool, Failure> {

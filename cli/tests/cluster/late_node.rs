@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::common::http::exchange;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{assert_code, cairnlog, feed, stdout_of};
 
 /// Node 3 continues alone. The directories of the others are empty.
@@ -66,16 +66,61 @@ fn append_to_all(node: &Node, method: &str) -> Option<String> {
     reported_ack(node, &format!("{method} /v1/stream/notes"), headers, "new")
 }
 
+/// The step that each refusal names.
+const TO_CONTINUE_ALONE: &str = "restart with only this node in `peer`";
+
+fn assert_refuses(cluster: &Cluster<Loopback>, ack: &str) {
+    let mut command = cluster.client("append --stream jobs --timeout 1", &[3]);
+    let output = feed(command.args(["--ack", ack]), b"refused\n");
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success() && said.contains(TO_CONTINUE_ALONE), "{said}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_disk_does_not_acknowledge_a_quorum() {
+    let mut cluster = survivor();
+    assert_refuses(&cluster, "all");
+    // The wait survives a restart.
+    cluster.kill(3);
+    cluster.start(3);
+    let status = wait_for_voters(&cluster, &[3], &[1, 2]);
+    assert!(status["degraded_because"].as_str().unwrap().contains(TO_CONTINUE_ALONE), "{status}");
+    assert_refuses(&cluster, "quorum");
+    for (request, body) in [
+        ("POST /v1/streams/jobs/records", r#"{"records": [{"body": "refused"}]}"#),
+        ("PUT /v1/stream/notes", "{}"),
+    ] {
+        let headers = "Content-Type: application/json\r\n";
+        let response = exchange(&cluster.nodes[&3].http, request, headers, body).unwrap();
+        assert_eq!(response.status, 503, "{response:?}");
+        assert!(format!("{response:?}").contains(TO_CONTINUE_ALONE), "{response:?}");
+    }
+    append(&cluster, "local");
+    let mut read = cluster.client("read --stream jobs --visibility linearizable", &[3]);
+    assert_eq!(text(read.output().unwrap()), "old\nnew\n");
+
+    cluster.kill(3);
+    let alone = serve_directory(&cluster.directory(3), &["--node-id", "3"]);
+    text(feed(&mut alone.client("append --stream jobs --ack all"), b"alone\n"));
+    alone.stop();
+
+    // It is now a single node that gets peers, which reports the level that it has reached.
+    cluster.start(3);
+    eventually("a leader", || match cluster.status(3) {
+        status if status["role"] == "leader" => Ok(()),
+        status => Err(status.to_string()),
+    });
+    assert_eq!(append_over_s2(&cluster.nodes[&3]).as_deref(), Some("local"));
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_majority_votes_before_the_last_node_is_back() {
     let mut cluster = survivor();
     let status = wait_for_voters(&cluster, &[3], &[1, 2]);
     assert_eq!(status["degraded"], true, "{status}");
-    let said = append(&cluster, "quorum");
-    assert!(said.contains("only 1 of its 3 nodes"), "{said}");
-    assert_eq!(append_over_s2(&cluster.nodes[&3]).as_deref(), Some("local"));
-    assert_eq!(append_to_all(&cluster.nodes[&3], "PUT").as_deref(), Some("local"));
+    append(&cluster, "local");
 
     cluster.start(2);
     cluster.nodes[&2].wait_until_ready();
@@ -86,7 +131,7 @@ fn a_majority_votes_before_the_last_node_is_back() {
     let said = append(&cluster, "all");
     assert!(said.contains("only 2 of its 3 nodes"), "{said}");
     assert_eq!(append_over_s2(&cluster.nodes[&2]), None);
-    assert_eq!(append_to_all(&cluster.nodes[&2], "POST").as_deref(), Some("quorum"));
+    assert_eq!(append_to_all(&cluster.nodes[&2], "PUT").as_deref(), Some("quorum"));
 
     // The cluster still awaits node 1 after a restart.
     for number in [2, 3] {
@@ -101,5 +146,5 @@ fn a_majority_votes_before_the_last_node_is_back() {
     cluster.kill(3);
     append(&cluster, "quorum");
     let read = text(cluster.client("read --stream jobs", &[cluster.leader()]).output().unwrap());
-    assert_eq!(read, format!("old\n{}", "new\n".repeat(7)));
+    assert_eq!(read, format!("old\n{}", "new\n".repeat(6)));
 }

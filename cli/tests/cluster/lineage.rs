@@ -14,6 +14,11 @@ fn append(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
     text(feed(cluster.client("append", numbers).args(["--ack", "quorum"]), lines.as_bytes()));
 }
 
+/// The only voter of a new cluster accepts no higher level.
+fn append_to_survivor(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
+    text(feed(cluster.client("append", numbers).args(["--ack", "local"]), lines.as_bytes()));
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_survivor_continues_and_old_nodes_join_it() {
@@ -38,7 +43,7 @@ fn a_survivor_continues_and_old_nodes_join_it() {
     assert!(left["warning"].as_str().unwrap().contains(&format!("LSN {commit_lsn} on")));
     cluster.start(2);
     assert_eq!(cluster.leader(), 2);
-    append(&cluster, &[2], "three\n");
+    append_to_survivor(&cluster, &[2], "three\n");
     // The old nodes return, and would be a majority of the old cluster. They stop.
     for number in [1, 3] {
         cluster.start(number);
@@ -51,7 +56,7 @@ fn a_survivor_continues_and_old_nodes_join_it() {
         let status = cluster.status(number);
         assert!(status["end_lsn"] == 3 && status["ready"] == false, "{status}");
     }
-    append(&cluster, &[1, 3, 2], "four\n");
+    append_to_survivor(&cluster, &[1, 3, 2], "four\n");
     // They know it also after a restart without the new cluster.
     cluster.kill(2);
     cluster.kill(1);
@@ -160,8 +165,9 @@ fn an_appender_learns_of_lost_records() {
     let left: Value = serde_json::from_slice(&left).unwrap();
     assert_eq!(left["end_lsn"], 2);
     assert!(left["commit_lsn"].as_u64().unwrap() <= 2, "{left}");
+    std::fs::remove_dir_all(cluster.directory(2)).unwrap();
     cluster.start(3);
-    assert_eq!(cluster.leader(), 3);
+    cluster.start(2);
     lines.write_all(b"three\n").unwrap();
     drop(lines);
     assert_eq!(appending.wait().unwrap().code(), Some(1));

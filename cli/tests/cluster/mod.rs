@@ -11,6 +11,7 @@ mod full_follower;
 mod late_node;
 mod lineage;
 mod lost_records;
+mod paused_expiry;
 mod reading_elsewhere;
 mod recover;
 mod same_disk;

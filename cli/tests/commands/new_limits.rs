@@ -1,6 +1,6 @@
 //! `stream resume-expiry` and a start with a new limit for the log count before they delete.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -109,15 +109,49 @@ fn a_restore_to_a_time_before_the_limit_pauses_it() {
     node.stop();
 }
 
-/// Nothing could resume the expiry of such a log.
-#[test]
-fn a_continued_log_without_streams_applies_its_age_limit() {
-    let scratch = Scratch::new();
+/// Restores a log without streams, and returns its directory.
+fn restored_without_streams(scratch: &Scratch) -> PathBuf {
+    let [backup, restored] = ["backup", "restored"].map(|name| scratch.path().join(name));
     let node = serve_short_segments(&scratch.log(), &[]);
     text(feed(&mut node.client("append"), lines_of(0..RECORDS).as_bytes()));
     node.stop();
-    stdout_of(&mut cairnlog("promote --force", &scratch.log()));
-    let node = serve_short_segments(&scratch.log(), &["--retain-seconds", "1s"]);
+    stdout_of(cairnlog("backup", &scratch.log()).arg("--to").arg(&backup));
+    stdout_of(cairnlog("restore", &restored).arg("--from").arg(&backup));
+    restored
+}
+
+#[test]
+fn a_restored_log_without_streams_pauses_its_age_limit() {
+    let scratch = Scratch::new();
+    let restored = restored_without_streams(&scratch);
+    let node = serve_short_segments(&restored, &["--retain-seconds", "1s"]);
+    node.wait_for_log(&[" warn expiry_paused: "]);
+    wait_until_due(&node, &json!([RECORDS, RECORDS, true]));
+    let refusal = said(node.client("stream resume-expiry"), 1);
+    assert!(refusal.contains("expiry stays paused"), "{refusal}");
+    said(cairnlog("stream resume-expiry --confirm", &restored), 2);
+    node.stop();
+    said(cairnlog("stream resume-expiry", &restored), 1);
+    assert!(stdout_of(&mut cairnlog("read", &restored)) == lines_of(0..RECORDS).as_bytes());
+
+    said(cairnlog("stream resume-expiry --confirm", &restored), 0);
+    let node = serve_short_segments(&restored, &["--retain-seconds", "1s"]);
+    node.wait_for_log(&["records_dropped"]);
+    let status: Value = serde_json::from_str(&node.status()).unwrap();
+    assert!(status["streams"].is_null() && status["end_lsn"] == RECORDS + 1, "{status}");
+    node.stop();
+}
+
+#[test]
+fn the_first_stream_does_not_end_the_pause() {
+    let scratch = Scratch::new();
+    let restored = restored_without_streams(&scratch);
+    let node = serve_short_segments(&restored, &["--retain-seconds", "1s"]);
+    fill(&node, "first", 1);
+    node.wait_for_round("stream_retention");
+    let status: Value = serde_json::from_str(&node.status()).unwrap();
+    assert!(status["streams"]["expiry_paused_because"].is_string(), "{status}");
+    said(node.client("stream resume-expiry --confirm"), 0);
     node.wait_for_log(&["records_dropped"]);
     node.stop();
 }

@@ -6,6 +6,7 @@ use super::KAFKA;
 use super::client::{Connection, batch_of, fetch_request, produce_request, record, records_in};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::eventually;
+use crate::common::{cairnlog, stdout_of};
 
 #[test]
 #[ignore = "slow"]
@@ -24,6 +25,36 @@ fn acks_1_waits_for_a_majority() {
     let (code, offset) = kafka.produced().unwrap();
     let retried = [Error::RequestTimedOut.code(), Error::NotLeaderOrFollower.code()];
     assert!(retried.contains(&code) && offset == -1, "{code}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_producer_retries_until_a_new_cluster_has_a_majority() {
+    let mut cluster = Cluster::automatic(Loopback, &KAFKA);
+    let leader = cluster.leader();
+    let mut kafka = Connection::to(&cluster.nodes[&leader]);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    assert_eq!(kafka.produce("a", 0, &record("old")), (0, 0));
+    for number in 1..=3 {
+        cluster.kill(number);
+    }
+    stdout_of(&mut cairnlog("promote --force", &cluster.directory(leader)));
+    cluster.start(leader);
+    cluster.leader();
+    let (code, offset) = Connection::to(&cluster.nodes[&leader]).produce("a", 0, &record("x"));
+    let is_retriable = Error::try_from_code(code).is_some_and(|error| error.is_retriable());
+    assert!(is_retriable && offset == -1, "{code}");
+
+    let other = leader % 3 + 1;
+    std::fs::remove_dir_all(cluster.directory(other)).unwrap();
+    cluster.start(other);
+    let offset = eventually("a majority", || {
+        match Connection::to(&cluster.nodes[&cluster.leader()]).produce("a", 0, &record("x")) {
+            (0, offset) => Ok(offset),
+            (code, _) => Err(code.to_string()),
+        }
+    });
+    assert_eq!(offset, 1, "the refused record is not stored");
 }
 
 #[test]

@@ -62,6 +62,8 @@ pub(super) const FENCE_FILE_NAME: &str = "fence";
 const LIMITS_FILE_NAME: &str = "limits";
 /// The file in which a server notes when records were dated ahead of its clock.
 const DATES_FILE_NAME: &str = "dates";
+/// The empty files that mark the state of a server's log after a restore.
+const RESTORE_MARK_NAMES: [&str; 3] = ["awaits-majority", "expiry-paused", "expiry-resumed"];
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 /// The file that the local clients of a server with tokens and without certificates must read.
@@ -153,6 +155,7 @@ pub(crate) fn is_unknown(name: &str) -> bool {
         .contains(&finished_name)
         && !is_backup_list(name)
         && !is_secret(name)
+        && !RESTORE_MARK_NAMES.contains(&name)
         && ![FENCE_FILE_NAME, FINDER_FILE_NAME].contains(&name)
 }
 

@@ -6,6 +6,7 @@
 //! | [`cluster_state`] | the members, in the superblock |
 //! | [`producers`] | the table that recognizes retried appends, in checkpoints |
 //! | [`lineage_file`], [`dates_ahead`] | small files, each a [`checked_file`] |
+//! | [`majority_wait`], [`expiry_pause`] | empty files that protect a log after a restore |
 //! | [`lineage`] | rollback, and recovery after the loss of most nodes |
 //! | [`storage_error`], [`wall_clock`] | how the log fails, and the time |
 //!
@@ -16,11 +17,13 @@
 pub mod checked_file;
 pub mod cluster_state;
 pub mod dates_ahead;
+pub mod expiry_pause;
 #[cfg(test)]
 #[path = "../../tests/common/golden.rs"]
 mod golden_tests;
 pub mod lineage;
 pub mod lineage_file;
+pub mod majority_wait;
 pub mod producers;
 #[cfg(test)]
 #[path = "../../server/src/sim/random.rs"]

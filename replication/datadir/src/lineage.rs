@@ -35,8 +35,9 @@ use cairnlog_protocol::members::Members;
 use cairnlog_protocol::node_id::NodeId;
 use cairnlog_protocol::rollback_detection::ClusterState;
 
+use crate::expiry_pause::{self, Expiry};
 use crate::producers::{encode, stored_table};
-use crate::{cluster_state, lineage_file};
+use crate::{cluster_state, lineage_file, majority_wait};
 
 pub use adoption::{Adoption, Choice};
 pub use directories::{move_logs_back, set_aside};
@@ -223,6 +224,10 @@ fn start_lineage<T>(
         lineages.note(lineage_id, true);
     }
     lineages.continue_in(new.lineage_id, &lineage_file::try_load(directory)?);
+
+    // These come before the change, so that no crash leaves the new lineage without them.
+    majority_wait::begin(directory)?;
+    expiry_pause::store(directory, Expiry::Paused)?;
 
     let state = ClusterState { members, ..ClusterState::default() };
     let changed = change(new, &cluster_state::encode(&state))?;

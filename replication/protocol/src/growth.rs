@@ -48,11 +48,15 @@ impl Node {
         awaited
     }
 
+    /// Whether this node leads an epoch in which its own disk is a quorum.
+    pub fn leads_as_only_voter(&self) -> bool {
+        self.leads() && self.set().len() == 1
+    }
+
     /// Whether this leader is the only member, and waits for other configured nodes. False in a
     /// cluster of two whose leader continues without its partner (see `alone`).
     pub fn is_growing(&self) -> bool {
-        self.leads()
-            && self.set().len() == 1
+        self.leads_as_only_voter()
             && self.settings.partner.is_none()
             && self.configured.iter().any(|node| *node != self.own())
     }

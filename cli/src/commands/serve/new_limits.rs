@@ -133,7 +133,9 @@ impl Limits {
         config.retain_bytes = self.retain_bytes;
         config.retain_disk_bytes = self.retain_disk_bytes;
         // `stream resume-expiry` counts what a paused limit deletes.
-        config.retain_seconds = self.retain_seconds.filter(|_| reader.expires());
+        if !open::is_expiry_paused(directory, &reader)? {
+            config.retain_seconds = self.retain_seconds;
+        }
         let first_lsn = reader.first_lsn_within(&config)?;
         let lsns = open::damaged_log_reader(directory)?.range();
         cost.log = Removal::of_log(lsns.start.get()..lsns.end.get(), first_lsn.get());

@@ -8,6 +8,8 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::path::Path;
 
+use cairnlog_client::wire::json::JsonRequest;
+use cairnlog_datadir::expiry_pause::{self, Expiry};
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_engine::{Config, Lsn};
@@ -21,7 +23,7 @@ use crate::commands::removal::{Losses, Removal, Report, Stored, first_appended_s
 use crate::commands::serve::new_limits::Limits;
 use crate::commands::streams::{Access, PAGE_STREAMS, Streams, for_each_page};
 use crate::commands::{connecting, open, server_logs};
-use crate::exit::Failure;
+use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
 /// What the user has asked for.
@@ -70,8 +72,7 @@ pub(super) fn run(target: &Target, mode: Mode) -> Result<(), Failure> {
         )));
     }
     for log in resumable {
-        let append = StreamAppend::to_log().resuming_expiry();
-        let resumed = Streams::with(&log.location, Access::Append, |log| log.append(append));
+        let resumed = Streams::with(&log.location, Access::Append, resume);
         failures.extend(resumed.err().map(|failure| (log.number, failure)));
     }
     if due.is_paused && failures.len() < logs.len() {
@@ -81,6 +82,35 @@ pub(super) fn run(target: &Target, mode: Mode) -> Result<(), Failure> {
         print_message(format_args!("expiry is resumed, and deletes {records} now"));
     }
     conclude(failures, logs.len())
+}
+
+/// Ends the pause of one log. A log without streams gets no operation, because its readers would
+/// receive that as a record.
+fn resume(log: &Streams<'_>) -> Result<(), Failure> {
+    let has_streams = match log {
+        Streams::Directory(path) => resume_age_limit_in(path)?,
+        Streams::Servers { runtime, client } => {
+            match runtime.block_on(client.request_about_streams(&JsonRequest::ResumeAgeLimit)) {
+                // In 0.1.5, the operation ends every pause.
+                Err(error) if error.needs_upgrade() => true,
+                response => response?,
+            }
+        }
+    };
+    if has_streams { log.append(StreamAppend::to_log().resuming_expiry()) } else { Ok(()) }
+}
+
+/// Ends the pause of the age limit in a directory. Returns whether the log has streams.
+fn resume_age_limit_in(path: &Path) -> Result<bool, Failure> {
+    let reader = open::log_reader(path)?;
+    if open::has_paused_age_limit(path)? {
+        if reader.writer_lives() {
+            let directory = path.display();
+            return Err(format!("{directory} is open in another process: use --server").into());
+        }
+        expiry_pause::store(path, Expiry::Resumed).context(path.display())?;
+    }
+    Ok(reader.has_streams())
 }
 
 /// Turns the failures of single logs into the result of the command.
@@ -237,7 +267,7 @@ impl<'a> PausedLog<'a> {
             Streams::Servers { runtime, client } => Source::Servers { runtime, client },
         };
         let expires = match &source {
-            Source::Directory { reader, .. } => reader.expires(),
+            Source::Directory { path, reader } => !open::is_expiry_paused(path, reader)?,
             Source::Servers { runtime, client } => runtime.block_on(client.streams_expire())?,
         };
         let log = PausedLog { streams, source, number, now_ms: now_ms(), ends: HashMap::new() };

@@ -44,7 +44,7 @@ done
 eventually has_logged lineage_stopped
 run split-brain-two-clusters-continue-one-log
 eventually cairnlog ready
-echo kept | cairnlog append --server 10.0.0.1:7400
+echo kept | cairnlog append --server 10.0.0.1:7400 --ack local
 equal "$(cairnlog read --server 10.0.0.1:7400)" $'common\nkept'
 
 # A failover loses a record. With manual coordination, the leader accepts it at `local` without its followers.

@@ -72,6 +72,8 @@ pub struct ReplicaStreams {
     index_lock: Mutex<()>,
     /// Set by [`ReplicaStreams::expect_logs`].
     expects_logs: AtomicBool,
+    /// Set by [`ReplicaStreams::inherit_pause`].
+    inherits_pause: AtomicBool,
 }
 
 /// When the index entries in memory are written to a file.
@@ -106,6 +108,7 @@ impl ReplicaStreams {
             stored_bytes: Mutex::default(),
             index_lock: Mutex::default(),
             expects_logs: AtomicBool::new(false),
+            inherits_pause: AtomicBool::new(false),
             compactor,
         };
         streams.feed_compaction();
@@ -213,7 +216,8 @@ impl ReplicaStreams {
         live.reserve_for_ends(self.shared(), PendingEnds::default());
         live.table.set_timeline(&timeline);
         live.table.set_requested_fence(must_fence);
-        let limits_log_age = restored_end.is_some() && config.retain_seconds.is_some();
+        let is_restored = restored_end.is_some() || self.inherits_pause.load(Relaxed);
+        let limits_log_age = is_restored && config.retain_seconds.is_some();
         live.table.inherit_limits(restored_end.unwrap_or(Lsn::NONE), limits_log_age);
         let has_other_logs = live.table.logs().is_some() || self.expects_logs.load(Relaxed);
         live.table.require_log_list_on(has_other_logs.then_some(timeline));
@@ -404,6 +408,12 @@ impl ReplicaStreams {
     #[must_use]
     pub fn has_decided_expiry(&self) -> bool {
         self.streams.with_table(|table| table.expiry_on(table.timeline()) != Expiry::Undecided)
+    }
+
+    /// Sets whether the server has paused the age limit of the whole log. If so, the next
+    /// [`ReplicaStreams::lead`] pauses expiry, unless it was enabled or paused before.
+    pub fn inherit_pause(&self, is_paused: bool) {
+        self.inherits_pause.store(is_paused, Relaxed);
     }
 
     /// The LSN at which the log's own records begin after a restore, a rollback or a forced

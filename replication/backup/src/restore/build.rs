@@ -18,6 +18,7 @@ use std::panic::resume_unwind;
 use std::path::Path;
 use std::thread::{self, ScopedJoinHandle};
 
+use cairnlog_datadir::expiry_pause::{self, Expiry};
 use cairnlog_datadir::lineage::{next_lineage, next_lineage_id, random};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::{ChangeError, Fault, OpenError};
@@ -93,7 +94,12 @@ impl<'a> Builder<'a> {
             config.lineage_id = Some(lineage_id);
             Ok(Replica::open(folder, config)?.0)
         };
-        self.build_with(&open, meter)
+        let built = self.build_with(&open, meter)?;
+        // Only a log that is embedded in a program has a cell.
+        if matches!(built, Built::Done { .. }) && self.job.manifest.cell.is_none() {
+            expiry_pause::store(folder, Expiry::Paused)?;
+        }
+        Ok(built)
     }
 
     /// Builds the log in the replica that `open` returns.

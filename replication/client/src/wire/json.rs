@@ -55,6 +55,9 @@ pub enum JsonRequest {
     LogConsumers,
     /// Whether expiry of streams and their records is in effect for this log: a `bool`.
     Expires,
+    /// To the leader: ends the pause of the log's age limit on all nodes. The response is whether
+    /// the log has streams, whose expiry needs an operation too.
+    ResumeAgeLimit,
     /// The server's logs: a pair of a `LogList`, and whether the responding node knows that this
     /// list is the newest one.
     Logs,

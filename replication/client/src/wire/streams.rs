@@ -389,6 +389,7 @@ mod tests {
             JsonRequest::WatchCommits,
             JsonRequest::LogConsumers,
             JsonRequest::Expires,
+            JsonRequest::ResumeAgeLimit,
             JsonRequest::Logs,
             request_of(StreamRead {
                 id: Some(Lsn::new(3)),

@@ -33,6 +33,9 @@ pub(crate) struct AckProgress {
     /// Whether this node is still the only voter although its operator has configured more nodes.
     /// Until they join, no record is considered to be on a quorum.
     pub(crate) awaits_members: bool,
+    /// Whether this node has begun a new lineage, and is still its only voter although it has other
+    /// replicas. It commits on its own disk, so it refuses appends at `quorum` and `all`.
+    pub(crate) lacks_majority: bool,
     /// On the leader: for each voter that has reported its log, the LSN below which that voter
     /// stores all records. Includes this node.
     pub(crate) replicas: Arc<[(NodeId, Lsn)]>,

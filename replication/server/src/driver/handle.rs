@@ -100,6 +100,11 @@ impl Handle {
         (progress.led == Some(epoch)).then_some(progress.degraded)
     }
 
+    /// See [`AckProgress::lacks_majority`].
+    pub(crate) fn lacks_majority(&self) -> bool {
+        self.ack_progress.borrow().lacks_majority
+    }
+
     /// The epoch that this node leads, if it does.
     pub(crate) fn led(&self) -> Option<Epoch> {
         self.ack_progress.borrow().led

@@ -71,6 +71,8 @@ pub(crate) struct NodeStatus {
     pub(crate) has_committed: bool,
     /// Whether the node leads alone, without its partner in a cluster of two.
     pub(crate) is_alone: bool,
+    /// See [`AckProgress::lacks_majority`](super::ack_progress::AckProgress::lacks_majority).
+    pub(crate) lacks_majority: bool,
     /// The voters that the cluster should have.
     pub(crate) intended_voters: Vec<NodeId>,
     /// Those of `intended_voters` that have not joined yet.
@@ -135,7 +137,9 @@ impl NodeStatus {
         if !self.degraded {
             return None;
         }
-        let reason = if self.is_alone {
+        let reason = if self.lacks_majority {
+            self.explain_lacking_majority()
+        } else if self.is_alone {
             "the other node is unavailable: records are stored on this node only"
         } else if self.awaited.is_empty() {
             "too few followers are in sync: appends that request ack level `quorum` or `all` are \
@@ -153,6 +157,19 @@ impl NodeStatus {
              leader's fsync"
         };
         Some(reason)
+    }
+
+    /// Why the first node of a new lineage refuses appends, and both ways to end that.
+    pub(crate) fn explain_lacking_majority(&self) -> &'static str {
+        if self.is_manual {
+            "after a recovery, restore or rollback, appends at ack level `quorum` or `all` are \
+             refused while this node is the only voter. Start the other node, and run `cairnlog \
+             member add` for it. To continue alone, restart with only this node in `peer`"
+        } else {
+            "after a recovery, restore or rollback, appends at ack level `quorum` or `all` are \
+             refused until a majority of the nodes in `peer` has the log. Start the other nodes. \
+             To continue alone, restart with only this node in `peer`"
+        }
     }
 
     /// The members that have joined, which operators see as the members.

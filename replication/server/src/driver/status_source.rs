@@ -51,6 +51,8 @@ pub(super) struct StatusSource {
     shared: Option<Shared>,
     /// See [`AckProgress::awaits_members`].
     pub(super) awaits_members: bool,
+    /// See [`AckProgress::lacks_majority`].
+    pub(super) lacks_majority: bool,
     /// The first `commit_lsn` that a leader reported to this process.
     first_commit_lsn: Option<Lsn>,
     /// Equal to `first_commit_lsn` while this node is still catching up to that LSN, then `None`.
@@ -225,6 +227,7 @@ impl StatusSource {
             led: self.led,
             degraded: self.is_degraded(),
             awaits_members: self.awaits_members,
+            lacks_majority: self.lacks_majority,
             confirmed_ms: node.confirmed_ms(now_ms),
             durable_lsn,
             commit_lsn,
@@ -309,6 +312,7 @@ impl StatusSource {
             degraded: self.is_degraded() || lacks_voters(node),
             has_committed: node.has_committed(),
             is_alone: node.is_alone(),
+            lacks_majority: self.lacks_majority,
             intended_voters: node.intended_voters().into_iter().collect(),
             awaited: node.awaited_members().into_iter().collect(),
             connected,

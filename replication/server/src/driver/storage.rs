@@ -12,7 +12,7 @@ pub(crate) mod reading;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairnlog_backup::{SentCheckpoints, ServedLog};
 use cairnlog_datadir::cluster_state;
@@ -133,6 +133,8 @@ pub(crate) struct Storage {
     waiting: Arc<()>,
     /// The oldest segment that the backup lacks; [`u64::MAX`] without a backup.
     backup_segment: AtomicU64,
+    /// See [`Storage::awaits_majority`].
+    awaits_majority: AtomicBool,
     /// The peers whose flows a quorum waits for.
     awaited_peers: Mutex<Vec<NodeId>>,
     /// Up to which record this node may have acknowledged appends without a quorum.
@@ -176,6 +178,7 @@ impl Storage {
             conflict_promise: Mutex::new(None),
             waiting: Arc::default(),
             backup_segment: AtomicU64::new(u64::MAX),
+            awaits_majority: AtomicBool::new(false),
             awaited_peers: Mutex::default(),
             weak_acks: WeakAcks::default(),
             intake: watch::Sender::new(Intake::Open),
@@ -191,6 +194,15 @@ impl Storage {
     /// ones.
     pub(crate) fn set_backup_segment(&self, segment: u64) {
         self.backup_segment.store(segment, Ordering::Relaxed);
+    }
+
+    /// Whether this node has begun a new lineage, whose other replicas have yet to become members.
+    pub(crate) fn awaits_majority(&self) -> bool {
+        self.awaits_majority.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_awaits_majority(&self, awaits_majority: bool) {
+        self.awaits_majority.store(awaits_majority, Ordering::Relaxed);
     }
 
     /// The part of a checkpoint that this replica has received, if there is one.

@@ -40,7 +40,7 @@ use super::read::following::Following;
 use super::read::history::HistoryCache;
 use super::read::replays::ReplayPermits;
 use super::work::WorkQueues;
-use super::{NodeContext, failure};
+use super::{AgeLimit, NodeContext, failure};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::event::Event;
 use crate::driver::handle::Handle;
@@ -61,6 +61,7 @@ pub(crate) struct Log {
     pub(crate) following: Following,
     pub(crate) history_cache: HistoryCache,
     pub(crate) replay_permits: ReplayPermits,
+    pub(super) age_limit: AgeLimit,
 
     pub(crate) context: Arc<NodeContext>,
     pub(super) storage: Arc<Storage>,
@@ -82,6 +83,7 @@ impl Log {
         context: &Arc<NodeContext>,
         storage: Arc<Storage>,
         handle: Handle,
+        age_limit: AgeLimit,
     ) -> (Arc<Log>, JoinHandle<()>) {
         let (appends, responder_task) = Appends::new(&context.config.engine);
         let log = Arc::new(Log {
@@ -94,6 +96,7 @@ impl Log {
             following: Following::new(Arc::clone(&storage), handle.clone()),
             history_cache: HistoryCache::new(Arc::clone(&storage)),
             replay_permits: ReplayPermits::new(),
+            age_limit,
             context: Arc::clone(context),
             storage,
             disk_id: super::disk_id(&context.config.directory),

@@ -25,6 +25,7 @@ mod disk_id;
 pub(crate) mod error;
 mod local_node;
 mod log;
+mod majority_wait;
 pub(crate) mod opening;
 mod operator;
 pub(crate) mod other_nodes;
@@ -37,6 +38,7 @@ mod streams;
 mod tables;
 pub(crate) mod work;
 
+pub(crate) use age_limit::AgeLimit;
 pub(crate) use context::{CommittedLogs, NodeContext};
 pub use disk_id::disk_id;
 pub(crate) use error::failure;

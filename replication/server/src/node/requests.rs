@@ -32,10 +32,10 @@ impl Log {
     }
 
     /// Whether expiry is in effect. A restore or a truncation pauses it until an operator resumes
-    /// it. True for a log without streams.
+    /// it.
     pub(crate) async fn streams_expire(self: &Arc<Self>) -> Result<bool, Failure> {
         let expires = self.metadata_view(|streams| streams.expires().0).await?;
-        Ok(expires.unwrap_or(true))
+        Ok(expires.unwrap_or_else(|| !self.age_limit.is_paused()))
     }
 
     /// The sequence number of the first record of a stream whose timestamp is at least `timestamp`.

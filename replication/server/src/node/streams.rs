@@ -253,7 +253,10 @@ impl Log {
 
     /// Stores the list of logs in this log.
     pub(crate) async fn set_logs(self: &Arc<Self>, list: &LogList) -> Result<(), Failure> {
-        self.append_operation(StreamAppend::set_logs(self.number(), list), Ack::Quorum).await
+        // The only voter of a new lineage refuses `quorum`, but needs the list to create streams.
+        // It commits a record as soon as that is durable.
+        let ack = if self.handle.lacks_majority() { Ack::Local } else { Ack::Quorum };
+        self.append_operation(StreamAppend::set_logs(self.number(), list), ack).await
     }
 
     /// Appends an operation of this node's own, which concerns the whole log.

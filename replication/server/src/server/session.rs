@@ -33,7 +33,7 @@ use crate::node::error::RequestError;
 use crate::node::peers::dial::lifetime;
 use crate::node::previous_release::ResentRequest;
 use crate::node::requests::json;
-use crate::node::{Compaction, Erasure, Log, failure};
+use crate::node::{AgeLimit, Compaction, Erasure, Log, failure};
 use crate::traffic::{RequestKind, StartedRequests};
 
 /// How long a new lane may wait for memory. Later lanes of the same connection queue behind it.
@@ -342,6 +342,7 @@ async fn serve_json(
         }
         JsonRequest::LogConsumers => run(sender, log.log_consumers()).await,
         JsonRequest::Expires => run(sender, log.streams_expire()).await,
+        JsonRequest::ResumeAgeLimit => run(sender, AgeLimit::resume(log)).await,
 
         JsonRequest::Logs => list_logs(log, sender).await,
         // A change of the logs continues if its client disconnects.

@@ -70,6 +70,8 @@ impl NodeLoop {
             self.update_retention_and_followers();
             self.storage.set_awaited_peers(self.node.awaited_peers(now_ms));
         }
+        self.status_source.lacks_majority =
+            self.storage.awaits_majority() && self.node.leads_as_only_voter();
         let commit_lsn = self.node.commit_lsn();
         let progress =
             self.status_source.ack_progress(&self.node, self.durable, commit_lsn, now_ms);
@@ -121,11 +123,10 @@ impl NodeLoop {
         }
         let log_start = SegmentOffset::of(&replica.front_place());
         self.status_source.update_retained(&self.node, replica.first_segment(), log_start);
-        // A leader that is the only member awaits the other voters. The exception is the survivor
-        // of a forced promotion (`has_given_up`): its own disk is the quorum until others have the
-        // log. It stays ready, and is only reported as degraded.
+        // A single server that has got peers acknowledges all appends at `local` until they have
+        // joined. The first node of a new lineage refuses those at `quorum` instead.
         self.status_source.awaits_members =
-            self.node.is_growing() && !self.node.lineages.has_given_up();
+            self.node.is_growing() && !self.storage.awaits_majority();
     }
 
     /// Runs the checks of disk space that are due with each status. Then builds and publishes the

@@ -49,7 +49,7 @@ use cairnlog_client::wire::request::{Ack, Failure, Outcome, Reason};
 use cairnlog_datadir::producers::ProducerTable;
 use cairnlog_protocol::drain::Intake;
 
-use super::{Log, failure};
+use super::{Log, failure, majority_wait};
 use crate::admission::{
     AckTarget, Acknowledgement, Admission, Admitter, Append, Confirmation, Content, FinishedWrite,
     LeaderLog, PendingAppend, ReachedLevel, Rejection,
@@ -236,6 +236,7 @@ impl Log {
         // The budget is closed only after the event loop has ended, so this node no longer leads.
         let permits = permits.await.map_err(|_| self.not_leading())?;
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
+        majority_wait::check(self, append.ack)?;
 
         let decision = match in_another_log {
             Some(error) => Decision::Pending(PendingAppend::for_another_log(

@@ -25,7 +25,7 @@ use crate::node::config::{Coordination, ServerConfig, in_ms};
 use crate::node::operator::{backup, enable_compaction, job_warnings};
 use crate::node::peers::handler::PeerHandler;
 use crate::node::peers::{LogIdentity, level, roster};
-use crate::node::{Log, ServerError, tables, work};
+use crate::node::{AgeLimit, Log, ServerError, majority_wait, tables, work};
 
 /// An idle log sends a heartbeat at least this often. It is shorter than the keep-alive interval
 /// of its connections, so that these send nothing else.
@@ -59,6 +59,8 @@ impl Opening {
         let quorum_store = self.start_quorum_store(identity.incarnation);
         let setup = self.event_loop_setup(settings, &storage, quorum_store.as_ref());
         self.prepare_storage(&storage);
+        majority_wait::load(&context.config, &storage)?;
+        let age_limit = AgeLimit::open(context, &storage)?;
 
         let (handle, task) = event_loop::start(setup, context.catch_up_throttle())?;
         *self.task.lock() = Some(task);
@@ -73,7 +75,7 @@ impl Opening {
         let own_log = LogIdentity { log_id: identity.log_id, directory: identity.incarnation };
         context.peers.set_handler(handler, Some(own_log));
 
-        let (log, responder_task) = Log::start(context, storage, handle);
+        let (log, responder_task) = Log::start(context, storage, handle, age_limit);
         tokio::spawn(tables::run(Arc::clone(&log)));
         roster::storing::spawn(&log);
         level::spawn(&log);

@@ -12,7 +12,6 @@ use cairnlog_format::compaction_mark::with_compaction_mark;
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::node::age_limit::AgeLimit;
 use crate::node::config::ServerConfig;
 use crate::node::{NodeContext, ServerError};
 
@@ -104,8 +103,6 @@ async fn open(
     });
     // The outer error is a panic of the task, and the inner error is a failure to open the log.
     let (storage, report) = opened.await.map_err(std::io::Error::other)??;
-    // Nothing has been dropped yet, because of `awaits_retain_from`.
-    AgeLimit::await_streams(storage.replica(), &config.engine);
     event_sink.emit(opened_event(&report));
     Ok(storage)
 }

@@ -201,7 +201,10 @@ impl Log {
             standbys: self.standby_statuses(protocol),
             archive: Some(self.engine().archive()),
             backup: self.backup.status(),
-            streams: self.streams.get().map(ReplicaStreams::summary).map(StreamsStatus::from),
+            streams: match self.streams.get() {
+                Some(streams) => Some(StreamsStatus::from(streams.summary())),
+                None => self.age_limit.status_without_streams(),
+            },
             compaction: self
                 .compaction_switch
                 .reported_status(self.streams.get())

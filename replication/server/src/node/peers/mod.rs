@@ -8,6 +8,7 @@
 //! | `facts` | what nodes report about themselves when they connect |
 //! | `settings` | exchanges the settings that must be the same on all nodes |
 //! | `certificates` | which certificate each node has at present |
+//! | `expiry` | whether the age limit of the log is paused |
 //! | `priorities` | which nodes the operator prefers as leaders |
 //! | `reach` | which peers are not connected to each other |
 //! | `roster` | what the cluster remembers about its nodes across restarts |
@@ -20,6 +21,7 @@
 mod certificates;
 pub(super) mod clocks;
 pub(crate) mod dial;
+mod expiry;
 mod facts;
 pub(super) mod handler;
 pub(super) mod level;
@@ -43,6 +45,7 @@ use cairnlog_protocol::node_id::NodeId;
 use cairnlog_protocol::priorities::Priorities;
 use certificates::Certificates;
 use clocks::Clocks;
+use expiry::KnownExpiry;
 use facts::{BACKUP, BACKUP_WRITER, BACKUPS_MAX, Facts, ServerIdentity, value_of};
 use handler::PeerHandler;
 use parking_lot::Mutex;
@@ -126,6 +129,7 @@ struct PeersState {
     /// For each node id, the last server that was refused because another server was using that id.
     refused: BTreeMap<NodeId, RefusedServer>,
     settings: KnownSettings,
+    expiry: KnownExpiry,
 }
 
 struct AdmittedPeer {
@@ -270,6 +274,7 @@ impl Peers {
     fn remember_facts(&self, state: &mut PeersState, peer: NodeId, facts: Facts) {
         state.settings.remember(peer, &facts);
         state.remember_reach(peer, &facts);
+        state.expiry.remember(&facts);
         self.remember_certificate(peer, &facts);
         self.change_roster(|roster| roster.merge(Roster::of(&facts)));
         if let Some(replicas) = facts::node_ids_of(&facts, facts::REPLICAS) {
@@ -326,6 +331,7 @@ impl Peers {
         facts.push((facts::LEADER_PRIORITY.to_owned(), self.leader_priority.to_string()));
         facts.push((facts::HIGHEST_LEVEL.to_owned(), self.highest_level.to_string()));
         facts.extend(state.identity.facts());
+        facts.extend(state.expiry.fact());
         let replicas = self.configured.iter().filter(|node| Some(**node) != self.witness);
         // More IDs might not fit in a fact.
         let ids: Vec<String> = replicas.take(MEMBERS_MAX).map(NodeId::to_string).collect();

@@ -32,8 +32,7 @@ use tokio::time::Instant;
 use self::health::{Health, report_damaged_checkpoints};
 use self::pace::Pace;
 use self::upkeep::Upkeep;
-use super::age_limit::AgeLimit;
-use super::{CommittedLogs, Log};
+use super::{CommittedLogs, Log, majority_wait};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::clock::Clock;
 use crate::driver::event::Event as LoopEvent;
@@ -135,7 +134,6 @@ struct Task {
     tables: Tables,
     clock: Clock,
     health: Health,
-    age_limit: AgeLimit,
     /// False while the directory may still hold a request to fence Kafka's transactional producers,
     /// as after a restore from a snapshot of the disk.
     is_fence_settled: bool,
@@ -147,7 +145,6 @@ impl Task {
             tables: Tables::new(log.context.config.engine.segment_bytes, Pacing::SERVER),
             clock: Clock::start(),
             health: Health::default(),
-            age_limit: AgeLimit::default(),
             is_fence_settled: false,
         }
     }
@@ -160,6 +157,7 @@ impl Task {
         // continue.
         let streams = self.update_streams(log);
         report_damaged_checkpoints(log);
+        majority_wait::end_if_grown(log);
         match (&producers, &streams) {
             (Err(error), _) => self.health.handle_error(log, error),
             (Ok(()), Err(error)) => self.health.handle_error(log, error),
@@ -228,19 +226,21 @@ impl Task {
         log.appends.handle_epoch(led);
         if let Some(table) = self.tables.change_epoch(log.replica(), led)? {
             log.appends.handle_producer_table(table, log.engine());
+            log.age_limit.warn_if_paused();
         }
         Ok(())
     }
 
-    /// Updates the table of streams, if the log has streams.
+    /// Updates the table of streams, if the log has streams, and the pause of the age limit.
     fn update_streams(&mut self, log: &Log) -> Result<(), StreamError> {
         if !log.has_streams() {
+            log.age_limit.update(None);
             return Ok(());
         }
         let streams = open_streams(log)?;
         streams.follow()?;
         publish_list_of_logs(log, streams);
-        self.age_limit.update(log.replica(), &log.context.config.engine, streams);
+        log.age_limit.update(Some(streams));
 
         if self.tables.lead_streams(log.replica(), streams)? {
             let (is_expiring, _) = streams.expires();

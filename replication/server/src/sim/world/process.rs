@@ -126,6 +126,8 @@ impl World {
         let node_loop = &mut machine.process.insert(process).node_loop;
         let begun = node_loop.begin(&machine.lineages);
         begun.map_err(|error| Broken(format!("node {id}: {error}")))?;
+        // A server reads this from a file that a new lineage creates.
+        node_loop.storage.set_awaits_majority(node_loop.node.lineages.has_given_up());
 
         // A log on a fixed disk computes parity and packs by itself, and is never damaged.
         if self.space.is_none() {
