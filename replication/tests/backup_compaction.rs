@@ -208,6 +208,16 @@ fn prune_all(store: &dyn Store) -> Result<Pruned, BackupError> {
     prune(store, Kept { checkpoints: 1, time: Some(Duration::ZERO) }, true, &mut |_| ())
 }
 
+/// Makes a prune to the newest `count` checkpoints drop the segments before the oldest of them,
+/// although the log still had those. Version 0.1.5 did that.
+fn doom_records_before(store: &dyn Store, count: usize) {
+    let mut manifest = read_manifest(store).unwrap();
+    let checkpoints = &mut manifest.spans.last_mut().unwrap().checkpoints;
+    let oldest_kept = checkpoints.iter_mut().nth_back(count - 1).unwrap();
+    oldest_kept.first_lsn = oldest_kept.lsn;
+    store.put("manifest.json", manifest.encode()).unwrap();
+}
+
 /// The content of every file of a backup but the pages, whether a manifest lists it or not.
 fn files_in(backup: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();

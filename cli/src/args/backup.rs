@@ -151,7 +151,7 @@ pub(crate) struct BackupPruneArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
     /// Keep the newest N checkpoints. The log can be restored to the oldest of them, and to any
-    /// later time. A server backs up one checkpoint every hour.
+    /// later time. A server backs up one checkpoint every hour. Deletes older forks.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keep: Option<u32>,
     /// Keep what is needed to restore the log to any time within this period, for example 30d.

@@ -324,7 +324,7 @@ fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), 
 
     // The messages come first, because a closed pipe ends the command.
     for log in &logs {
-        report_dropped(log, args, completeness);
+        report_forks(log, args);
         if let Some(lsn) = log.horizon_lsn.filter(|_| !args.confirm) {
             print_message(format_args!(
                 "--confirm also compacts {}, which frees the space of deleted records, and can \
@@ -338,7 +338,8 @@ fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), 
         }
     }
     facts::print(&prune_report(&logs, args), args.format)?;
-    if !args.confirm && logs.iter().any(|log| !log.pruned.objects.is_empty()) {
+    let deletes = |log: &LogPrune| !log.pruned.objects.is_empty() || !log.forks.is_empty();
+    if !args.confirm && logs.iter().any(deletes) {
         print_message(
             "nothing was deleted: to delete these objects, run the command again with --confirm",
         );
@@ -346,32 +347,25 @@ fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), 
     Ok(())
 }
 
-/// Warns if a prune drops records that the log still had, and that a restore then lacks.
-fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, completeness: &Completeness) {
-    if log.dropped_lsns.is_empty() {
-        return;
+/// Names the forks with records that a prune deletes.
+fn report_forks(log: &LogPrune, args: &BackupPruneArgs) {
+    let verb = if args.confirm { "has deleted" } else { "would delete" };
+    for fork in log.forks.iter().filter(|fork| fork.has_own_records()) {
+        print_message(format_args!(
+            "in {}, the prune {verb} the fork of lineage {:032x}: the records before LSN {} that a \
+             recovery has undone",
+            lacking::backup_name(log.log),
+            fork.owner_id,
+            fork.end_lsn
+        ));
     }
-    let verb = if args.confirm { "has dropped" } else { "would drop" };
-    let what = match &log.dropped_streams {
-        Ok(streams) if streams.is_empty() => "No stream needs them".to_owned(),
-        Ok(streams) => format!("Among them are {}", lacking::describe(streams)),
-        Err(error) => format!("Live records may be among them, and cannot be counted: {error}"),
-    };
-    completeness.removed(format_args!(
-        "the prune {verb} the records from LSN {} to before LSN {}, which the log still had, also \
-         those without a stream. {what}. A prune with --keep-for keeps such records",
-        log.dropped_lsns.start, log.dropped_lsns.end
-    ));
 }
 
 fn prune_report(logs: &[LogPrune], args: &BackupPruneArgs) -> Value {
     let results = || logs.iter().map(|log| &log.pruned);
     let objects = || results().flat_map(|pruned| &pruned.objects);
     let first_manifest = logs.first().map(|log| log.outline.sparse());
-    let dropped: Vec<LackingStream> =
-        logs.iter().flat_map(|log| log.dropped_streams.iter().flatten()).cloned().collect();
     let freed_bytes: u64 = results().map(|pruned| pruned.compaction_freed_bytes).sum();
-    let is_counted = logs.iter().all(|log| log.dropped_streams.is_ok());
     let mut restorable_from_lsn = first_manifest.and_then(first_restorable_lsn);
     if !args.confirm {
         // A dry run compacts nothing, so its manifest does not show that restores would begin at
@@ -386,11 +380,12 @@ fn prune_report(logs: &[LogPrune], args: &BackupPruneArgs) -> Value {
         "restorable_from_lsn": restorable_from_lsn,
         "compacted_objects": results().map(|pruned| pruned.compacted_objects).sum::<u64>(),
         "compaction_freed_bytes": freed_bytes,
-        "dropped_records": is_counted.then(|| lacking::count_records(&dropped)),
     });
     if args.format == Format::Json {
         report["names"] = objects().map(|(name, _)| name.as_str()).collect();
-        report["dropped_streams"] = lacking::to_json(&dropped);
+        // A prune drops no live record. Scripts check these fields before they confirm.
+        report["dropped_records"] = 0.into();
+        report["dropped_streams"] = json!([]);
     }
     report
 }

@@ -199,7 +199,7 @@ fn serve_command(log: &Path) -> Command {
 }
 
 #[test]
-fn a_server_is_backed_up_and_its_oldest_records_pruned() {
+fn a_server_is_backed_up_and_a_prune_keeps_its_records() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
@@ -223,13 +223,11 @@ fn a_server_is_backed_up_and_its_oldest_records_pruned() {
     assert_eq!(object(&mut backup("verify", url), 0)["whole"], true);
 
     let restored = scratch.path().join("restored");
-    let said = refusal(restore(&restored, url).args(["--to-lsn", "100"]), 1);
-    assert!(said.contains("the possible end LSNs are 40001 to 40001"), "{said}");
     object(&mut restore(&restored, url), 0);
     let node = Node::start_ready(&mut serve_command(&restored));
     text(feed(&mut node.client("append"), b"new\n"));
     let records = text(node.client("read").output().unwrap());
-    assert!(records.ends_with("\n40000\nnew\n"), "{records}");
+    assert!(records == lines_of(1..40_001) + "new\n");
     node.stop();
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use cairnlog_backup::Manifest;
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 use serde_json::{Value, json};
@@ -379,6 +380,12 @@ fn pruned_records_only_cause_a_warning() {
             log.checkpoint().unwrap();
         });
     }
+    // Version 0.1.5 pruned all segments before the checkpoint.
+    let path = place.path("backup/manifest.json");
+    let mut manifest = Manifest::decode(&fs::read(&path).unwrap()).unwrap();
+    let newest = manifest.spans[0].checkpoints.last_mut().unwrap();
+    newest.first_lsn = newest.lsn;
+    fs::write(&path, manifest.encode()).unwrap();
     stdout_of(backup("prune", place.path("backup")).args(["--keep", "1", "--confirm"]));
     let said = place.restore("--stream s --keep-offsets --confirm", 0);
     let offsets = place.offsets("s");

@@ -84,6 +84,8 @@ pub(super) struct Round<'a> {
     /// The size of the objects to read.
     total_bytes: u64,
     last_round: LastRound,
+    /// The tag of the new objects.
+    owner_tag: u32,
 }
 
 /// A round whose checkpoint has passed the check.
@@ -197,6 +199,7 @@ impl<'a> Round<'a> {
             start: span.start_place(),
             total_bytes: 0,
             last_round,
+            owner_tag: after_cut.sparse.owner_tag(),
         };
         round.measure(after_cut).map(Some)
     }
@@ -213,10 +216,18 @@ impl<'a> Round<'a> {
         let span = span_of_oldest_checkpoint(&after_cut.sparse, &cut.checkpoint)?;
         // The cut may remove all those segments, and an interrupted copy may have left later ones.
         let last_segment = last_segment.max(span.start_place().segment);
-        let start = span.start_place();
-        let gain = Gain::Any;
-        Round { store, cut, live, gain, last_segment, start, total_bytes: 0, last_round }
-            .measure(after_cut)
+        let round = Round {
+            store,
+            cut,
+            live,
+            gain: Gain::Any,
+            last_segment,
+            start: span.start_place(),
+            total_bytes: 0,
+            last_round,
+            owner_tag: after_cut.sparse.owner_tag(),
+        };
+        round.measure(after_cut)
     }
 
     /// Sets `total_bytes` to the size of the objects that the round will read.
@@ -328,7 +339,7 @@ impl<'a> Round<'a> {
         observer: &mut Observer<'_>,
     ) -> Result<(), BackupError> {
         let rewrite = |store: &dyn Store, old: &Object| {
-            object::rewrite(store, old, filter, self.gain, uploaded)
+            object::rewrite(store, old, filter, self.gain, self.owner_tag, uploaded)
         };
         let mut done_count = 0;
         let width = readers_of(self.store);

@@ -7,7 +7,7 @@
 //! This file has the steps of a copy. `head` loads and saves the head of the manifest, which is the
 //! object `manifest.json`. `batches` copies the batches of the log, and `checkpoints` its
 //! checkpoints. `lease` keeps out a server that runs on a copy of this one's disk, and `slots`
-//! limits the uploads that run at the same time.
+//! limits the uploads that run at the same time. `unsaved` copies for a recovery.
 //!
 //! A span is a part of the log that the backup has without gaps. The horizon of a compacted object
 //! is the LSN of the checkpoint that decided which of its records were dead. A restore cannot
@@ -22,6 +22,9 @@
 //!          Test: `a_store_that_forbids_deletion_gets_no_endless_list`.
 //!  COPY-3. A backup keeps records that the log has lost since.
 //!          Test: `a_backup_keeps_what_the_log_has_lost`.
+//!  COPY-4. Both manifests get the format of level 10 before the first object of that level is
+//!          stored. Otherwise version 0.1.5 would restore a part, and report success.
+//!          Test: `level_10_raises_the_format_of_both_manifests_first` in owner/tests.rs.
 //!  COPY-5. A copy that adds compacted objects also adds a checkpoint at or after their horizon, or
 //!          fails. Test: `a_copy_through_gaps_brings_its_checkpoint` in tests/backup_compaction.rs.
 //!  COPY-6. Replaying compacted objects cannot verify that checkpoint. So the copier takes the one
@@ -36,6 +39,7 @@ mod checkpoints;
 mod head;
 mod lease;
 mod slots;
+mod unsaved;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,13 +58,14 @@ use cairnlog_datadir::wall_clock::now_ms;
 
 use super::BackupError;
 use super::compact::delete_late_uploads;
+use super::edit::store_spare_manifest;
 use super::elements::disk_order;
 use super::free_space::Uploader;
-use super::manifest::{Head, MANIFEST_COPY, Manifest, PageId, Span};
+use super::manifest::{Head, Manifest, PageId, Span};
 use super::pages::{PageCache, delete_removed};
 use super::parallel::try_each;
 use super::source::{Source, SourceError, SourceStart, SourceState};
-use super::store::{Store, StoreError, Version};
+use super::store::{Store, Version};
 
 /// The target size of an object.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
@@ -135,6 +140,7 @@ pub struct Copier {
     leaseholder: Option<Leaseholder>,
     /// See [`Copier::may_edit`].
     may_edit: bool,
+    saving: Saving,
     /// When this copier last saved the manifest.
     saved_at: Option<Instant>,
     save_times: SaveTimes,
@@ -164,6 +170,15 @@ struct CachedManifest {
     stored_removed_count: usize,
 }
 
+impl CachedManifest {
+    /// Whether the store has a backup of this log. The manifest that a dropped log has left under
+    /// the same number is none.
+    fn is_begun(&self) -> bool {
+        let manifest = &self.head.recent;
+        self.version.is_some() && !(manifest.is_swapped() && manifest.spans.is_empty())
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Compression {
     Off,
@@ -181,6 +196,14 @@ impl Compression {
         }
         content
     }
+}
+
+/// Whether a long copy saves the manifest on its way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Saving {
+    AsDue,
+    /// The caller stores the head.
+    Never,
 }
 
 /// When a copy does its optional work: copying the newest checkpoint, refreshing the spare copy of
@@ -206,6 +229,7 @@ impl Copier {
             found_complete_ms: None,
             leaseholder: None,
             may_edit: false,
+            saving: Saving::AsDue,
             saved_at: None,
             save_times: SaveTimes::default(),
             manifest_copy_saved_at: None,
@@ -300,7 +324,7 @@ impl Copier {
 
         loop {
             let attempt = self.copy_once(source, extras, progress);
-            let uploaded = std::mem::take(&mut self.uploaded);
+            let uploaded = self.take_uploaded();
             let error = match attempt {
                 Ok(copied) => {
                     bytes += copied.bytes;
@@ -347,7 +371,7 @@ impl Copier {
         }
         self.load(&source.state()?)?;
         match self.cached.take() {
-            Some(CachedManifest { head, version: Some(_), .. }) => Ok(Copied::of(&head.recent)),
+            Some(cached) if cached.is_begun() => Ok(Copied::of(&cached.head.recent)),
             _ => Err(BackupError::Missing),
         }
     }
@@ -430,9 +454,8 @@ impl Copier {
         }
     }
 
-    fn save_manifest_copy(&mut self) -> Result<(), StoreError> {
-        let bytes = self.head().encode();
-        let result = self.store.put(MANIFEST_COPY, bytes);
+    fn save_manifest_copy(&mut self) -> Result<(), BackupError> {
+        let result = store_spare_manifest(&*self.store(), self.head());
         self.manifest_copy_saved_at = Some(Instant::now());
         result
     }

@@ -11,13 +11,13 @@
 //!      read or written it. A copier reads no page for this, so it checks the entries of the head.
 //!      An object that an abridged page may have counts as listed.
 //!      On a full disk, a prune checks the manifest that it is about to write (BACKUPFULL-1).
-//!  BACKUPDELETE-2. A [`Deleter`] takes only from the folders of batches, checkpoints and pages. So
-//!      both manifests stay, and so do the backups of other logs.
+//!  BACKUPDELETE-2. A [`Deleter`] takes only from the folders of batches, checkpoints, pages and
+//!      forks. So both manifests stay, and so do the backups of other logs.
 //!
 //! Bounds: a check sends no request. It is a binary search in the batches of each span, or reads
 //! the LSNs of the checkpoints, or the ids of the pages in the head.
 
-use super::manifest::{CHECKPOINTS, Head, MANIFEST_COPY, Manifest, PAGES, SEGMENTS};
+use super::manifest::{CHECKPOINTS, FORKS, Head, MANIFEST_COPY, Manifest, PAGES, SEGMENTS};
 use super::parallel::try_each;
 use super::store::{Store, StoreError, list_if_allowed};
 
@@ -69,7 +69,7 @@ impl<'a> Deleter<'a> {
     /// Deletes an object that the caller has found to be unlisted.
     pub(super) fn delete(self, name: &str) -> Result<(), StoreError> {
         assert!(
-            matches!(name.split_once('/'), Some((SEGMENTS | CHECKPOINTS | PAGES, _))),
+            matches!(name.split_once('/'), Some((SEGMENTS | CHECKPOINTS | PAGES | FORKS, _))),
             "BACKUPDELETE-2: {name} is outside the folders of objects"
         );
         assert!(!self.is_listed(name), "BACKUPDELETE-1: the manifest lists {name}");
@@ -95,6 +95,7 @@ impl<'a> Deleter<'a> {
     fn is_listed(self, name: &str) -> bool {
         match name.split_once('/') {
             Some((PAGES, _)) => self.head.is_none_or(|head| head.lists_page(name)),
+            Some((FORKS, _)) => self.manifest.lists_fork(name),
             _ => self.manifest.lists(name) || self.manifest.omits(name),
         }
     }
@@ -116,7 +117,13 @@ mod tests {
     fn head() -> Head {
         let mut manifest = manifest(&[(1, 8192, 3), (2, 8192, 9), (2, 16384, 12)]);
         let parts = vec![(1, digest(b"a")), (1, digest(b"b"))];
-        manifest.spans[0].checkpoints.push(Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts });
+        manifest.spans[0].checkpoints.push(Checkpoint {
+            lsn: 9,
+            time_ms: 1,
+            first_lsn: 1,
+            parts,
+            owner_tag: 0,
+        });
         let mut head = Head::new(manifest);
         head.pages.push(SpanPages { epochs: vec![page()], ..SpanPages::default() });
         head

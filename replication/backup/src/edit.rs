@@ -2,7 +2,8 @@
 //!
 //! Nobody holds a lock for longer than one write. Each change, or edit, is applied to the newest
 //! manifest, and stored by compare-and-swap. A copier then finds its own version outdated, and
-//! reloads it. Both manifests are written: `manifest.json` and its spare copy.
+//! reloads it. Both manifests are written in that way: `manifest.json` and its spare copy. The
+//! store of an edit is an [`OwnedStore`](crate::OwnedStore), so an edit fails after a recovery.
 //!
 //! An edit works on an outline: the manifest without the entries of most old objects. These stay in
 //! pages, which are separate objects.
@@ -253,11 +254,33 @@ fn store_manifests<'a>(
     head: &'a Head,
     manifest: &'a Manifest,
     replaced_version: &Version,
-) -> Result<Option<Deleter<'a>>, StoreError> {
-    let encoded = head.encode();
-    if store.replace(MANIFEST, encoded.clone(), Some(replaced_version))?.is_none() {
+) -> Result<Option<Deleter<'a>>, BackupError> {
+    if store.replace(MANIFEST, head.encode(), Some(replaced_version))?.is_none() {
         return Ok(None);
     }
-    store.put(MANIFEST_COPY, encoded)?;
+    store_spare_manifest(store, head)?;
     Ok(Some(Deleter::new(store, manifest).with_head(head)))
+}
+
+/// Stores `head` as the spare copy of the manifest, unless that has a later owner.
+pub(super) fn store_spare_manifest(store: &dyn Store, head: &Head) -> Result<(), BackupError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let stored = match store.get(MANIFEST_COPY) {
+            // It is in cold storage, or missing from a bucket that does not allow listing. A swap
+            // would have written it anew.
+            Err(error) if !error.may_pass() => return Ok(store.put(MANIFEST_COPY, head.encode())?),
+            stored => stored?,
+        };
+        if let Some((bytes, _)) = &stored
+            && let Ok(spare) = Head::decode(bytes)
+            && spare.recent.owners.len() > head.recent.owners.len()
+        {
+            return Err(BackupError::Replaced);
+        }
+        let version = stored.as_ref().map(|(_, version)| version);
+        if store.replace(MANIFEST_COPY, head.encode(), version)?.is_some() {
+            return Ok(());
+        }
+    }
+    Err(BackupError::Busy)
 }

@@ -10,8 +10,11 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::errors::Fault;
 use cairnlog_engine::replica::LogPosition;
-use cairnlog_format::batch::{BatchHeader, EpochStart, may_be_compacted};
+use cairnlog_format::batch::{BatchHeader, EpochStart, level_of, may_be_compacted};
 use cairnlog_format::segment::SegmentHeader;
+
+/// The newest format level that version 0.1.5 can restore.
+const RELEASED_LEVEL_MAX: u8 = 9;
 
 /// A cursor over elements, which checks that each element continues the previous one.
 #[derive(Debug)]
@@ -133,6 +136,8 @@ pub(super) struct CommittedPrefix {
     pub(super) has_lost: bool,
     /// Whether the log of these batches may be compacted.
     pub(super) may_be_compacted: bool,
+    /// Whether one of its batches has format level 10.
+    pub(super) has_level_10: bool,
     /// The greatest horizon of its batches; 0 if none is compacted.
     pub(super) horizon_lsn: Lsn,
 }
@@ -160,6 +165,7 @@ pub(super) fn committed_prefix(
             epochs: Vec::new(),
             has_lost: false,
             may_be_compacted: false,
+            has_level_10: false,
             horizon_lsn: Lsn::NONE,
         });
         prefix.bytes = element.range.end;
@@ -167,6 +173,7 @@ pub(super) fn committed_prefix(
         if let Some(batch) = &element.batch {
             prefix.has_lost |= batch.is_lost_range();
             prefix.may_be_compacted |= may_be_compacted(&bytes[element.range.clone()]);
+            prefix.has_level_10 |= level_of(&bytes[element.range.clone()]) > RELEASED_LEVEL_MAX;
             prefix.horizon_lsn = prefix.horizon_lsn.max(batch.horizon_lsn());
             prefix.last_ms = batch.last_time_ms();
         }

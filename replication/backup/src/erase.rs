@@ -9,6 +9,8 @@
 //!           Test: `an_erasure_leaves_the_marker_in_no_object`.
 //!  ERASE-2. "Erased" means that no object has such a record, whether a manifest lists it or not.
 //!           Test: `an_erasure_deletes_unlisted_objects`.
+//!  ERASE-3. An erasure deletes all forks, because no checkpoint tells which of their records it
+//!           means. Test: `an_erasure_deletes_all_forks` in owner/tests.rs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,9 +22,11 @@ use cairnlog_engine::streams::server::{KeyFinder, LivingStreams};
 use super::compact::{Observer, Round};
 use super::edit::{Change, Edited, Unlisted};
 use super::fetch::{read_checkpoint, read_outline};
+use super::forks::erase_forks;
 use super::free_space::SpaceMaker;
 use super::lacking::each_batch_of;
 use super::manifest::Manifest;
+use super::owner::OwnedStore;
 use super::plan::Cut;
 use super::source::Source;
 use super::store::Store;
@@ -83,7 +87,8 @@ pub fn erase(
     // This fails if there is no backup, or if its LSNs are those of other records.
     copier.look(source)?;
     copier.copy(source, true, progress)?;
-    erase_copied(&*copier.store(), end_lsn, &mut |current| {
+    let store = OwnedStore::new(copier.store(), source.state()?.lineage_id);
+    erase_copied(&store, end_lsn, &mut |current| {
         progress(current);
         Ok(())
     })
@@ -126,8 +131,13 @@ pub fn erase_copied(
     end_lsn: Lsn,
     observer: &mut Observer<'_>,
 ) -> Result<BackupErasure, BackupError> {
+    let store = &OwnedStore::of_first_read(store);
     for _ in 0..ATTEMPTS_MAX {
-        match erase_once(store, end_lsn, observer) {
+        let result = erase_once(store, end_lsn, observer).and_then(|erasure| match erasure {
+            BackupErasure::Erased { .. } => erase_forks(store).map(|()| erasure),
+            BackupErasure::NeedsCheckpoint => Ok(erasure),
+        });
+        match result {
             // An earlier leader, for example, may still be pruning or erasing.
             Err(BackupError::Busy) => {}
             result => return result,

@@ -82,7 +82,7 @@ pub(super) fn if_usable<T>(read: Result<T, BackupError>) -> Result<Option<T>, Ba
     match read {
         Ok(value) => Ok(Some(value)),
         Err(BackupError::Store(error)) if error.may_pass() => Err(error.into()),
-        Err(BackupError::Busy) => Err(BackupError::Busy),
+        Err(error @ (BackupError::Busy | BackupError::Replaced)) => Err(error),
         Err(_) => Ok(None),
     }
 }

@@ -37,7 +37,7 @@ use super::listing::visit_stretches;
 use super::manifest::{
     CHECKPOINTS, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, end_in, number_in,
 };
-use super::pages::PageCache;
+use super::pages::{PageCache, read_head};
 use super::store::{Replaced, Store, StoreError, Version};
 
 /// The reserve grows in such steps, and exceeds the largest object by one of them.
@@ -262,6 +262,8 @@ impl<'a> SpaceMaker<'a> {
         error: &StoreError,
         state: &mut State,
     ) -> Result<bool, BackupError> {
+        // This fails after a recovery, whose history may need what the cut removes.
+        read_head(self.store, MANIFEST)?;
         if delete_reserve(self.store)? {
             return Ok(true);
         }
@@ -340,15 +342,15 @@ impl Store for SpaceMaker<'_> {
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
-        self.write(name, || self.put_once(name, &bytes))?;
-        if name == MANIFEST_COPY {
-            self.state.lock().is_swept = false;
-        }
-        Ok(())
+        self.write(name, || self.put_once(name, &bytes))
     }
 
     fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&Version>) -> Replaced {
-        self.write(name, || self.store.replace(name, bytes.clone(), version))
+        let replaced = self.write(name, || self.store.replace(name, bytes.clone(), version))?;
+        if name == MANIFEST_COPY && replaced.is_some() {
+            self.state.lock().is_swept = false;
+        }
+        Ok(replaced)
     }
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {
@@ -385,7 +387,8 @@ enum RunningUploads {
     Fail,
 }
 
-/// Deletes the objects that no manifest lists or can list later. Returns whether there were any.
+/// Deletes the present owner's objects that no manifest lists or can list later. Returns whether
+/// there were any.
 fn delete_leftovers(store: &dyn Store, uploads: RunningUploads) -> Result<bool, BackupError> {
     let known = read_outline(store)?;
     let mut spare_cache = PageCache::default();
@@ -394,7 +397,8 @@ fn delete_leftovers(store: &dyn Store, uploads: RunningUploads) -> Result<bool, 
         let manifest = &outline.sparse;
         names.retain(|name| {
             let is_unfinished = uploads == RunningUploads::Fail && name.ends_with(".tmp");
-            !manifest.lists(name) && (is_unfinished || is_overtaken(manifest, name))
+            let is_unlisted = manifest.is_own(name) && !manifest.lists(name);
+            is_unlisted && (is_unfinished || is_overtaken(manifest, name))
         });
         // A damaged spare copy is of no use with or without its objects.
         if let Some(spare) = if_usable(spare_cache.load(store, MANIFEST_COPY))? {

@@ -8,8 +8,6 @@
 //! checkpoint. Only if a stream may begin before the backup does the search read batches: those
 //! after the newest checkpoint, and those before the oldest one.
 
-use std::collections::BTreeMap;
-
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::server::{LackingSearch, LackingStream, ReplayedTable};
@@ -66,40 +64,6 @@ pub fn is_cut_at_checkpoint(
     let mut outline = outline.clone();
     outline.expand_start(store, lsn)?;
     Ok(outline.sparse.spans.first().is_some_and(|span| span.start_index_for(lsn) == 0))
-}
-
-/// The live records that a restore of the whole backup has before a cut, and lacks after it.
-/// Both outlines must show where that restore starts.
-pub(super) fn dropped_by_cut(
-    store: &dyn Store,
-    before: &Outline,
-    after: &Outline,
-) -> Result<Vec<LackingStream>, BackupError> {
-    let end_lsn = before.sparse.end_place().unwrap_or_default().lsn;
-    let (Some(old_plan), Some(new_plan)) =
-        (before.sparse.plan(end_lsn), after.sparse.plan(end_lsn))
-    else {
-        return Ok(Vec::new());
-    };
-    if old_plan.start == new_plan.start {
-        return Ok(Vec::new());
-    }
-    let mut dropped = lacking_in_plan(store, after, &new_plan, end_lsn)?;
-    if !dropped.is_empty() {
-        let earlier = lacking_in_plan(store, before, &old_plan, end_lsn)?;
-        let earlier: BTreeMap<_, _> = earlier.iter().map(|stream| (stream.id, stream)).collect();
-        for stream in &mut dropped {
-            match earlier.get(&stream.id) {
-                Some(earlier) if earlier.is_exact => {
-                    stream.records = stream.records.saturating_sub(earlier.records);
-                }
-                Some(_) => stream.is_exact = false,
-                None => {}
-            }
-        }
-        dropped.retain(|stream| stream.records > 0);
-    }
-    Ok(dropped)
 }
 
 /// The streams that have live records at `end_lsn` which precede the start of `plan`.

@@ -7,6 +7,8 @@
 //!   with `ServerConfig::backup_keep_for` prunes by itself. The [`Manifest`] lists the objects in a
 //!   backup.
 //! - [`erase`] removes deleted records from a backup.
+//! - A [`Swap`] gives the backup to a recovered cluster. [`Heads`] lists the owners, and
+//!   [`open_history`] reads what a replaced one has left.
 //!
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
 //!
@@ -25,6 +27,7 @@ mod elements;
 mod erase;
 mod fetch;
 mod folders;
+mod forks;
 mod free_space;
 mod history;
 mod lacking;
@@ -33,6 +36,7 @@ mod logs;
 mod manifest;
 mod omitted;
 mod outline;
+mod owner;
 mod pages;
 mod parallel;
 mod plan;
@@ -55,11 +59,17 @@ pub use copy::{Copied, Copier, PeerWriters, Progress, UploadSlots};
 pub use erase::{BackupErasure, count_key, erase, erase_copied};
 pub use fetch::{read_manifest, read_outline};
 pub use folders::url_of_lineage;
+pub use forks::{delete_forks, open_history};
 pub use history::{LogBackup, Replayed};
 pub use lacking::{is_cut_at_checkpoint, lacking_records};
 pub use logs::{LogStore, directories, directory_of, has_log, logs_in};
-pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span, fuzzing};
+pub use manifest::{
+    Checkpoint, Fork, Lease, Manifest, ManifestError, Object, Owner, Span, fuzzing,
+};
 pub use outline::Outline;
+pub use owner::{
+    Heads, LogHead, NewLog, OwnedStore, Standing, Swap, SwapOptions, read_standing, shared_end,
+};
 pub use plan::Restorable;
 pub use presence::has_backup;
 pub use prune::{Kept, LogPrune, Pruned, Unfinished, prune, prune_before, prune_logs};
@@ -88,7 +98,7 @@ pub use verify::{DamagedObject, Verified, verify};
 pub enum BackupError {
     /// The store failed. Try again: the work continues where it stopped.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(StoreError),
     /// The log cannot be read.
     #[error(transparent)]
     Source(#[from] SourceError),
@@ -119,6 +129,24 @@ pub enum BackupError {
          recovered with `promote --force`: keep that backup, and use another location from now on"
     )]
     AnotherLineage,
+    /// A recovery has given the backup to another cluster.
+    #[error(
+        "`cairnlog recover` has replaced this cluster, and the backup now belongs to the recovered \
+         one"
+    )]
+    Replaced,
+    /// A recovery has changed the owner of log 1, and not yet that of all other logs.
+    #[error(
+        "a recovery has changed the owner of some logs in this backup, but not of all: run \
+         `cairnlog recover` again"
+    )]
+    UnfinishedRecovery,
+    /// The backup does not have the whole history of the owner with this id.
+    #[error(
+        "the backup does not have the history of the lineage {0:032x}: it has expired, an erasure \
+         has deleted it, or its recovery was never finished"
+    )]
+    NoHistory(u128),
     /// The log and the backup have diverged before this LSN.
     #[error(
         "the log and the backup have diverged: the backup ends at LSN {0} with a record that is \
@@ -177,6 +205,16 @@ pub enum BackupError {
          stop the clone, and then restart this server"
     )]
     AnotherWriter,
+}
+
+impl From<StoreError> for BackupError {
+    fn from(error: StoreError) -> BackupError {
+        match error.reason.as_str() {
+            store::REPLACED_OWNER => BackupError::Replaced,
+            store::ANOTHER_LINEAGE => BackupError::AnotherLineage,
+            _ => BackupError::Store(error),
+        }
+    }
 }
 
 impl From<Fault> for BackupError {

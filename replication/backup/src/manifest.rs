@@ -17,11 +17,12 @@
 //!  MANIFEST-2. The name of an object follows from its position in the log and its last checksum,
 //!              so a node that takes over the backup from another node writes the same bytes under
 //!              the same name. Nodes compact differently, so the name of a compacted object also
-//!              has its horizon and its digest.
+//!              has its horizon and its digest. After a recovery, it also has the tag of the owner.
 
 mod encoding;
 pub mod fuzzing;
 mod head;
+mod owners;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
@@ -32,7 +33,11 @@ pub(super) use encoding::{
     CONTRADICTION, PageTexts, StoredStart, checkpoint_in, checkpoint_lines, epoch_lines,
     first_object_in, is_object_name, object_end_in, object_lines, objects_in,
 };
-pub(super) use head::{Head, Lease, PageId, SpanPages};
+pub use head::Lease;
+pub(super) use head::{Head, PageId, SpanPages};
+pub(super) use owners::{Base, NO_LINEAGE, tag_in};
+pub use owners::{Fork, Owner};
+use owners::{with_tag, without_tag};
 
 /// The name of the manifest.
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -44,8 +49,14 @@ pub(super) const SEGMENTS: &str = "segments";
 pub(super) const CHECKPOINTS: &str = "checkpoints";
 /// The folder of the pages of the manifest.
 pub(super) const PAGES: &str = "pages";
-/// The format version that this build writes. It also reads all earlier ones.
-const FORMAT: u32 = 7;
+/// The folder of the lists of forks.
+pub(super) const FORKS: &str = "forks";
+/// The end of the name of the spare copy of a page, or of the list of a fork.
+const COPY_SUFFIX: &str = "-copy";
+/// The newest format version. This build also reads all earlier ones.
+const FORMAT: u32 = 8;
+/// The format version of a manifest without anything of level 10, which version 0.1.5 accepts.
+const FORMAT_OF_LEVEL_9: u32 = 7;
 /// The oldest format version.
 const FORMAT_MIN: u32 = 1;
 /// The oldest format version in which each span lists its pages.
@@ -72,6 +83,12 @@ pub struct Manifest {
     /// The names of objects that are no longer needed, each with the time of its removal in
     /// milliseconds since 1970. Deletion is delayed, because a restore may still be reading them.
     pub removed: Vec<(String, u64)>,
+    /// Oldest first; the last one is the present owner. Empty until the first swap.
+    pub(crate) owners: Vec<Owner>,
+    /// The histories of replaced owners, oldest first.
+    pub(crate) forks: Vec<Fork>,
+    /// Whether the backup was swapped, or may have batches of format level 10.
+    pub(crate) has_level_10: bool,
 }
 
 /// A part of the log without gaps.
@@ -101,6 +118,8 @@ pub struct Object {
     /// The first half of the content's BLAKE3 hash, in hexadecimal digits. In a compacted object,
     /// `-` and the horizon follow: see [`Object::content_digest`] and [`Object::horizon_lsn`].
     pub digest: String,
+    /// Identifies the owner that has written the object; 0 before the first recovery.
+    pub owner_tag: u32,
 }
 
 /// A snapshot of the application's state. For a server, this includes the state of its idempotent
@@ -115,6 +134,13 @@ pub struct Checkpoint {
     pub first_lsn: u64,
     /// The size in bytes and the digest of each part. A part is stored as one object.
     pub parts: Vec<(u64, String)>,
+    /// Identifies the owner that has written the parts; 0 before the first recovery.
+    #[serde(default, skip_serializing_if = "is_untagged")]
+    pub owner_tag: u32,
+}
+
+fn is_untagged(owner_tag: &u32) -> bool {
+    *owner_tag == 0
 }
 
 /// The name, size and digest of a stored object, which holds either batches or a checkpoint part.
@@ -182,14 +208,16 @@ impl Object {
     }
 
     /// The object's name in the store: its segment, its start and end offsets, and the checksum
-    /// that links it to the next batch. If it is compacted, also its horizon and digest.
+    /// that links it to the next batch. If it is compacted, also its horizon and digest. The tag of
+    /// its owner comes last.
     #[must_use]
     pub fn name(&self) -> String {
         if !self.is_compacted() {
-            return self.range_name();
+            return with_tag(self.range_name(), self.owner_tag);
         }
         let short_digest = self.digest.get(..SHORT_DIGEST_DIGITS).unwrap_or_default();
-        format!("{}-{}-{short_digest}", self.range_name(), self.horizon_lsn().get())
+        let name = format!("{}-{}-{short_digest}", self.range_name(), self.horizon_lsn().get());
+        with_tag(name, self.owner_tag)
     }
 
     /// The part of the name that compaction does not change.
@@ -201,7 +229,7 @@ impl Object {
     /// Splits the name of a compacted object into its [`Object::range_name`] and its horizon.
     /// `None` for any other name.
     pub(super) fn range_and_horizon_in(name: &str) -> Option<(&str, u64)> {
-        let (rest, short_digest) = name.rsplit_once('-')?;
+        let (rest, short_digest) = without_tag(name).rsplit_once('-')?;
         let (range, horizon) = rest.rsplit_once('-')?;
         let is_valid = short_digest.len() == SHORT_DIGEST_DIGITS && range.split('-').count() == 4;
         is_valid.then_some((range, horizon.parse().ok()?))
@@ -218,7 +246,8 @@ impl Checkpoint {
     pub fn names(&self) -> impl Iterator<Item = String> {
         self.parts.iter().enumerate().map(|(index, (_, digest))| {
             let short_digest = digest.get(..SHORT_DIGEST_DIGITS).unwrap_or_default();
-            format!("{CHECKPOINTS}/{:020}-{index}-{short_digest}", self.lsn)
+            let name = format!("{CHECKPOINTS}/{:020}-{index}-{short_digest}", self.lsn);
+            with_tag(name, self.owner_tag)
         })
     }
 
@@ -267,6 +296,13 @@ impl Span {
         self.horizon_lsn().get() > self.checkpoints.last().map_or(0, |newest| newest.lsn)
     }
 
+    /// The objects at the end of the span that this owner has written. Only those may be merged
+    /// into a longer one, because a fork may begin after any other (BACKUPFORK-2).
+    pub(super) fn newest_objects_of(&self, owner_tag: u32) -> &[Object] {
+        let own = self.objects.iter().rev().take_while(|object| object.owner_tag == owner_tag);
+        &self.objects[self.objects.len() - own.count()..]
+    }
+
     /// Whether an object of this segment has this name.
     fn lists_object(&self, segment: u64, name: &str) -> bool {
         let first = self.objects.partition_point(|object| object.end.segment < segment);
@@ -299,6 +335,9 @@ impl Manifest {
             complete_ms: 0,
             spans: Vec::new(),
             removed: Vec::new(),
+            owners: Vec::new(),
+            forks: Vec::new(),
+            has_level_10: false,
         }
     }
 
@@ -331,6 +370,11 @@ impl Manifest {
             CHECKPOINTS => self.spans.iter().any(|span| span.lists_part(number, name)),
             _ => false,
         }
+    }
+
+    /// Whether this is the name of the list of one of the forks, or of its spare copy.
+    pub(super) fn lists_fork(&self, name: &str) -> bool {
+        self.forks.iter().flat_map(Fork::list_names).any(|listed| listed == name)
     }
 
     /// Whether the name falls into a hole between two listed objects. Only the partial manifest of
@@ -391,15 +435,14 @@ pub(super) mod tests {
             let end = position(*segment, *offset, *lsn);
             let last_ms = 1000 * lsn;
             let digest = digest(&offset.to_le_bytes());
-            span.objects.push(Object { start, end, last_ms, bytes: *offset, digest });
+            span.objects.push(Object { start, end, last_ms, bytes: *offset, digest, owner_tag: 0 });
         }
         Manifest {
-            log_id: 7,
-            lineage_id: 8,
             cell: Some(vec![1, 2]),
             complete_ms: 9,
             spans: vec![span],
             removed: vec![("segments/07-0".to_owned(), 5)],
+            ..Manifest::new(7, 8)
         }
     }
 
@@ -422,7 +465,7 @@ pub(super) mod tests {
         let started = EpochEntry::new(Epoch::new(1), Lsn::FIRST, (1, 4096), start);
         manifest.spans[0].epochs.push(started);
         let parts = vec![(7, digest(b"x"))];
-        let checkpoint = Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts };
+        let checkpoint = Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts, owner_tag: 0 };
         manifest.spans[0].checkpoints.push(checkpoint);
         let at = position(5, 4096, 40);
         manifest.spans.push(Span::new(Some(LogStart { at, time_ms: 3, started })));
@@ -438,6 +481,38 @@ pub(super) mod tests {
         assert_eq!(names[1], "segments/00000000000000000001-8192-16384-00004000");
         assert_eq!(names[2], "segments/00000000000000000002-0-8192-00002000");
         assert!(names[3].starts_with("checkpoints/00000000000000000009-0-"), "{names:?}");
+    }
+
+    /// The golden file has the JSON of a head, and after `#` that of the list of its fork.
+    #[test]
+    fn the_bytes_of_a_swapped_manifest_stay() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/swapped_manifest");
+        let text = std::fs::read_to_string(path).unwrap();
+        let [present, fork] = fuzzing::decode_unchecked_histories(&text).try_into().unwrap();
+        let encoded = String::from_utf8(present.encode()).unwrap();
+        assert_eq!(encoded.lines().next(), text.lines().next());
+
+        let names_of = |manifest: &Manifest| Vec::from_iter(manifest.all().map(|(name, ..)| name));
+        let present_names = [
+            "segments/00000000000000000001-0-8192-00000005",
+            "segments/00000000000000000001-8192-12288-00000006_abcd1234",
+            "segments/00000000000000000002-0-8192-00000007-9-01234567_abcd1234",
+            "checkpoints/00000000000000000003-0-01234567",
+            "checkpoints/00000000000000000009-0-01234567_abcd1234",
+        ];
+        assert_eq!(names_of(&present), present_names);
+        assert_eq!(present_names.map(tag_in), [0, 0xabcd_1234, 0xabcd_1234, 0, 0xabcd_1234]);
+        assert_eq!(Object::range_and_horizon_in(present_names[2]).unwrap().1, 9);
+        let fork_names = [
+            present_names[0],
+            "segments/00000000000000000001-8192-20480-00000009",
+            present_names[3],
+            "checkpoints/00000000000000000006-0-01234567",
+        ];
+        assert_eq!(names_of(&fork), fork_names);
+
+        let without_level_10 = text.replacen(r#""format":8"#, r#""format":7"#, 1);
+        assert_eq!(fuzzing::decode_unchecked_histories(&without_level_10), []);
     }
 
     #[test]
@@ -472,8 +547,8 @@ pub(super) mod tests {
             other.removed = vec![(name.to_owned(), 0)];
             assert!(Manifest::decode(&other.encode()).is_err(), "{name}");
         }
-        let newer = br#"{"format":8}"#;
+        let newer = br#"{"format":9}"#;
         let newer = [&newer[..], b"\n", digest(newer).as_bytes()].concat();
-        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(8)));
+        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(9)));
     }
 }

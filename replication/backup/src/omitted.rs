@@ -1,8 +1,8 @@
 //! Finds the intact objects that continue a backup, and that its manifest does not list.
 //!
-//! Only committed batches are ever uploaded, so such objects have records of the log, whoever wrote
-//! them. A copy that runs or was interrupted leaves them too. The manifest is outdated only if it
-//! cannot be the newest one that was stored:
+//! Only committed batches are ever uploaded, so such objects have records of the log, whichever
+//! node of the present owner wrote them. A copy that runs or was interrupted leaves them too. The
+//! manifest is outdated only if it cannot be the newest one that was stored:
 //!
 //! - Its spare copy is newer. Every writer stores the spare copy second.
 //! - It was written after the objects that it omits, and not by a prune, by a server or in the
@@ -15,6 +15,10 @@
 //!      Test: `an_interrupted_copy_is_no_fault_and_its_records_are_restored`.
 //!  OMITTED-3. Only a refused listing ends the search without an error, and the caller is told.
 //!      Test: `a_refused_listing_is_reported` in tests/each_call.rs.
+//!  OMITTED-4. An object of another owner is never added: a recovery may have undone its records.
+//!      Test: `undone_records_do_not_return_as_omitted_objects` in owner/tests.rs.
+//!  OMITTED-5. A listing has failed if it lacks the newest object of the manifest, and that object
+//!      exists. Test: `a_listing_without_the_newest_object_has_failed` in owner/tests.rs.
 //!
 //! Bounds: a listing from the newest segment on, and one object in memory. Only unlisted objects
 //! that end after the manifest are read.
@@ -32,7 +36,7 @@ use super::copy::REMOVED_MS;
 use super::elements::{ElementCursor, disk_order};
 use super::fetch::{if_usable, read_outline, retry_if_busy, salvage_outline};
 use super::listing::list_segments;
-use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, Span};
+use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, Span, tag_in};
 use super::outline::Outline;
 use super::pages::{describe_object, read_head, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
@@ -88,6 +92,7 @@ pub(super) fn complete(store: &dyn Store, stored: &Outline) -> Result<Listing, B
     let mut refusal = None;
     match list_segments(store, &(last_segment..u64::MAX)) {
         Ok(names) => {
+            check_listing(store, &names, &outline.sparse)?;
             if let Some(last) = add_unlisted_objects(store, &names, &mut outline.sparse)? {
                 is_outdated = is_outdated || was_put_back(store, stored, &last)?;
             }
@@ -107,13 +112,33 @@ pub(super) fn complete(store: &dyn Store, stored: &Outline) -> Result<Listing, B
     Ok(Listing { outline, omitted: (is_outdated || objects > 0).then_some(omitted), refusal })
 }
 
+/// Fails if these file names cannot be a complete listing (OMITTED-5). A bucket or a proxy may
+/// respond with status 200 and the body of an error, which reads as a listing without names.
+fn check_listing(
+    store: &dyn Store,
+    names: &[String],
+    manifest: &Manifest,
+) -> Result<(), StoreError> {
+    let newest = manifest.spans.last().and_then(|span| span.objects.last());
+    let Some(newest) = newest.map(Object::name) else { return Ok(()) };
+    let is_in_listing = names.iter().any(|name| format!("{SEGMENTS}/{name}") == newest);
+    if is_in_listing || store.head(&newest)?.is_none() {
+        return Ok(());
+    }
+    let reason = format!("the response omits {newest}, although that object exists. Try again");
+    Err(StoreError::new("list", SEGMENTS, reason))
+}
+
 /// The spare copy, if it is newer than the manifest. A damaged one proves nothing.
 fn newer_spare_copy(store: &dyn Store) -> Result<Option<Outline>, BackupError> {
     // In this order, a running copier cannot make the spare copy seem newer.
     let Some(spare) = if_usable(read_head(store, MANIFEST_COPY))? else { return Ok(None) };
     let Some(head) = if_usable(read_head(store, MANIFEST))? else { return Ok(None) };
     let history_of = |head: &Head| (head.recent.log_id, head.recent.lineage_id);
-    if history_of(&spare) != history_of(&head) || progress_of(&spare) <= progress_of(&head) {
+    let has_later_owner = spare.recent.owners.len() > head.recent.owners.len();
+    let is_ahead =
+        history_of(&spare) == history_of(&head) && progress_of(&spare) > progress_of(&head);
+    if !has_later_owner && !is_ahead {
         return Ok(None);
     }
     if_usable(salvage_pages(store, MANIFEST_COPY))
@@ -199,12 +224,14 @@ fn add_unlisted_objects(
     names: &[String],
     manifest: &mut Manifest,
 ) -> Result<Option<Object>, BackupError> {
+    let owner_tag = manifest.owner_tag();
     let Some(span) = manifest.spans.last_mut().filter(|span| !span.lacks_checkpoint()) else {
         return Ok(None);
     };
     let listed_end = disk_order(span.end_place());
     let mut candidates: Vec<_> = names.iter().filter_map(|name| Candidate::parse(name)).collect();
     candidates.retain(|candidate| (candidate.segment, candidate.end_offset) > listed_end);
+    candidates.retain(|candidate| tag_in(&candidate.name) == owner_tag);
     candidates.sort();
 
     // The objects to which a chain leads, by their ends.
@@ -237,7 +264,7 @@ fn read_candidate(
     reached: &BTreeMap<(u64, u64), Object>,
 ) -> Result<Option<Object>, BackupError> {
     let listed_end = span.end_place();
-    let absorbable = span.objects.iter().rev();
+    let absorbable = span.newest_objects_of(tag_in(&candidate.name)).iter().rev();
     let absorbable = absorbable.take_while(|object| object.end.segment == candidate.segment);
     let mut starts: Vec<_> = absorbable.map(|object| object.start).collect();
     starts.push(listed_end);

@@ -237,23 +237,23 @@ impl Manifest {
         }
         let checkpoint = (*checkpoints.get(oldest_kept)?).clone();
 
-        // A point-in-time restore needs all records that the log retained at that time. Otherwise
-        // the records after the checkpoint suffice.
-        let first_lsn = if kept_ms.is_some() { checkpoint.first_lsn } else { checkpoint.lsn };
-        // Decoding does not check that the stored `first_lsn` precedes the checkpoint.
-        let first_lsn = first_lsn.min(checkpoint.lsn);
+        // A restore needs all records that the log retained at that checkpoint. Decoding does not
+        // check that the stored `first_lsn` precedes the checkpoint.
+        let first_lsn = checkpoint.first_lsn.min(checkpoint.lsn);
         // If the first checkpoint is kept, keep everything before it too: the backup may reach back
         // to the start of the log.
         Some(Cut { checkpoint, first_lsn: (oldest_kept > 0).then_some(Lsn::new(first_lsn)) })
     }
 
-    /// Removes what precedes a cut. Fails if another process has removed or changed its checkpoint.
+    /// Removes what precedes a cut, and the forks that need it. Fails if another process has
+    /// removed or changed its checkpoint.
     pub(super) fn cut(&mut self, cut: &Cut) -> Result<(), BackupError> {
         let found = self.spans.iter().enumerate().find_map(|(span_index, span)| {
             let index = span.checkpoints.iter().position(|known| *known == cut.checkpoint)?;
             Some((span_index, index))
         });
         let (span_index, index) = found.ok_or(BackupError::Busy)?;
+        self.forks.retain(|fork| !cut.passes(fork));
         if let Some(first_lsn) = cut.first_lsn {
             self.spans.drain(..span_index);
             let span = &mut self.spans[0];
@@ -274,7 +274,7 @@ mod tests {
 
     fn checkpoint(lsn: u64, first_lsn: u64) -> Checkpoint {
         let parts = vec![(1, "0".repeat(32))];
-        Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts }
+        Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts, owner_tag: 0 }
     }
 
     fn sample() -> Manifest {
@@ -313,13 +313,13 @@ mod tests {
     #[test]
     fn a_plan_needs_a_checkpoint_of_a_trimmed_log() {
         let mut sample = sample();
-        // Three objects and a checkpoint.
-        assert_eq!(prune(&mut sample, None, 2), 4);
+        // Two objects and a checkpoint.
+        assert_eq!(prune(&mut sample, None, 2), 3);
         let span = &sample.spans[0];
         assert_eq!(sample.restorable(span), Some(Lsn::new(17)..Lsn::new(25)));
-        assert_eq!(span.start.unwrap().at, position(2, 8192, 15));
+        assert_eq!(span.start.unwrap().at, position(1, 16384, 10));
         assert_eq!(sample.plan(Lsn::new(16)), None);
-        assert_eq!(sample.plan(Lsn::new(17)).unwrap().objects.len(), 1);
+        assert_eq!(sample.plan(Lsn::new(17)).unwrap().objects.len(), 2);
         assert_eq!(Manifest::decode(&sample.encode()), Ok(sample.clone()));
         // Of a server, not of an embedder.
         sample.cell = None;
@@ -335,6 +335,7 @@ mod tests {
             (Some(16_999), 1, 5),
             (Some(17_000), 1, 3),
             (None, 3, 5),
+            (None, 2, 3),
             (None, 1, 2),
         ] {
             let mut sample = sample();
@@ -344,7 +345,7 @@ mod tests {
         // An old span is removed completely.
         let mut sample = sample();
         sample.spans.insert(0, manifest(&[(1, 12288, 3)]).spans.remove(0));
-        assert_eq!(prune(&mut sample, None, 2), 5);
+        assert_eq!(prune(&mut sample, None, 2), 4);
         assert_eq!(sample.spans.len(), 1);
     }
 

@@ -15,22 +15,24 @@
 //!      what the log itself has dropped, as without compaction, and reports the rest.
 //!      Test: `a_prune_that_cannot_replay_still_cuts`.
 //!  PRUNE-5. A dry run makes the same checks. Test: `a_dry_run_refuses_a_wrong_checkpoint`.
+//!  PRUNE-6. A prune keeps every record that the log had at the oldest checkpoint that stays.
+//!      Test: `a_prune_by_checkpoints_spares_live_records`.
 
 use std::fmt;
 use std::time::Duration;
 
 use cairnlog_datadir::wall_clock::now_ms;
-use cairnlog_engine::streams::server::LackingStream;
-use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_engine::Lsn;
 
 use super::compact::{CheckedRound, Compacted, Observer, Round, unreadable_name};
 use super::edit::{Change, Edited, edit_manifest};
+use super::forks::expire_forks;
 use super::free_space::{SpaceMaker, sweep_if_full};
-use super::lacking::dropped_by_cut;
 use super::logs::logs_in;
-use super::manifest::{MANIFEST, Manifest};
+use super::manifest::{Fork, MANIFEST, Manifest};
 use super::outline::Outline;
-use super::pages::{Loaded, PageCache};
+use super::owner::{Heads, OwnedStore};
+use super::pages::{Loaded, PageCache, read_head};
 use super::plan::Cut;
 use super::store::Store;
 use super::{BackupError, Progress};
@@ -70,10 +72,8 @@ pub struct LogPrune {
     pub pruned: Pruned,
     /// The manifest after these objects are removed.
     pub outline: Outline,
-    /// The records that a restore of the whole backup has before the prune, and lacks after it.
-    pub dropped_lsns: LsnRange,
-    /// The streams with live records among them, or why that is unknown.
-    pub dropped_streams: Result<Vec<LackingStream>, BackupError>,
+    /// The forks that were deleted. `pruned` does not count their objects.
+    pub forks: Vec<Fork>,
     /// Set if objects are due for compaction. It can cost the restore points before this LSN.
     pub horizon_lsn: Option<Lsn>,
     /// Set if dead records stay.
@@ -163,6 +163,12 @@ pub fn prune_logs(
     let mut reports: Vec<LogPrune> = Vec::new();
     let mut full_error = None;
     let logs = logs_in(store)?;
+    // The next recovery begins with the forks of the previous owner.
+    if read_head(store, MANIFEST)?.recent.is_swapped()
+        && !Heads::read(store)?.disagreeing_logs().is_empty()
+    {
+        return Err(BackupError::UnfinishedRecovery);
+    }
     let has_several_logs = logs.len() > 1;
     for (log, store) in logs {
         let observer = &mut |current| {
@@ -210,6 +216,17 @@ struct Policy {
     since_ms: Option<u64>,
 }
 
+impl Policy {
+    /// Whether a prune with this cut deletes a fork. Without a period, the checkpoints decide.
+    fn expires(self, fork: &Fork, cut: Option<&Cut>) -> bool {
+        match (self.since_ms, cut) {
+            (Some(since_ms), _) => fork.replaced_ms <= since_ms,
+            (None, Some(cut)) => cut.passes(fork) || fork.replaced_ms <= cut.checkpoint.time_ms,
+            (None, None) => false,
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     DryRun,
@@ -225,29 +242,49 @@ impl LogPrune {
             log: 1,
             pruned: Pruned::default(),
             outline,
-            dropped_lsns: Lsn::NONE..Lsn::NONE,
-            dropped_streams: Ok(Vec::new()),
+            forks: Vec::new(),
             horizon_lsn: None,
             unfinished: None,
         }
     }
 }
 
-/// Prunes the backup of one log: plans the cut, which removes its oldest part, and checks the
-/// checkpoint if compaction is due. Unless this is a dry run, it then cuts and compacts.
+/// Prunes the backup of one log: plans the cut, which removes its oldest part, applies it, and
+/// deletes the expired forks.
 fn prune_log(
     store: &dyn Store,
     policy: Policy,
     mode: Mode,
     observer: &mut Observer<'_>,
 ) -> Result<LogPrune, BackupError> {
+    let store = &OwnedStore::of_first_read(store);
     let Loaded { outline, .. } = PageCache::default().load(store, MANIFEST)?;
     if mode != Mode::DryRun {
         sweep_if_full(store)?;
     }
-    let Some(PlannedCut { cut, is_old_enough }) = plan_cut(store, &outline, policy)? else {
-        return Ok(LogPrune::unchanged(outline));
+    let planned = plan_cut(store, &outline, policy)?;
+    let is_expired = |fork: &&Fork| policy.expires(fork, planned.as_ref().map(|it| &it.cut));
+    let forks: Vec<_> = outline.sparse.forks.iter().filter(is_expired).cloned().collect();
+    let is_swapped = outline.sparse.is_swapped();
+    let report = match planned {
+        Some(planned) => cut_and_compact(store, outline, planned, mode, observer)?,
+        None => LogPrune::unchanged(outline),
     };
+    if is_swapped && mode != Mode::DryRun {
+        expire_forks(store, &|fork| forks.contains(fork))?;
+    }
+    Ok(LogPrune { forks, ..report })
+}
+
+/// Checks the checkpoint of a cut if compaction is due. Unless this is a dry run, then cuts and
+/// compacts.
+fn cut_and_compact(
+    store: &dyn Store,
+    outline: Outline,
+    PlannedCut { cut, is_old_enough }: PlannedCut,
+    mode: Mode,
+    observer: &mut Observer<'_>,
+) -> Result<LogPrune, BackupError> {
     let change = Change::of_cut(&cut);
     let planned = Edited::of(store, outline.clone(), &change)?;
     let space_maker = SpaceMaker::new(store, &planned);
@@ -268,13 +305,6 @@ fn prune_log(
         }
     }
 
-    // With a period, the backup keeps all records that the log had.
-    if policy.since_ms.is_none() {
-        let before = with_start_of_restore(store, &outline)?;
-        let after = with_start_of_restore(store, &planned.outline)?;
-        report.dropped_lsns = first_restored_lsn(&before)..first_restored_lsn(&after);
-        report.dropped_streams = dropped_by_cut(store, &before, &after);
-    }
     if mode != Mode::DeleteUnnamed {
         report.pruned.objects = planned.unlisted.read_all(store)?;
     }
@@ -307,7 +337,7 @@ struct PlannedCut {
 }
 
 /// Chooses the oldest checkpoint and record that `policy` keeps. `None` if the backup has no
-/// checkpoint.
+/// checkpoint, or none that the remaining forks share.
 fn plan_cut(
     store: &dyn Store,
     outline: &Outline,
@@ -321,6 +351,8 @@ fn plan_cut(
     let recent_count = checkpoints.filter(|checkpoint| checkpoint.lsn >= recent_lsn).count();
     let count = policy.checkpoints.max(recent_count + 1);
     let Some(cut) = outline.sparse.cut_for(policy.since_ms, count) else { return Ok(None) };
+    let kept_forks = outline.sparse.forks.iter().filter(|fork| !policy.expires(fork, Some(&cut)));
+    let Some(cut) = outline.sparse.limit_cut(cut.clone(), kept_forks) else { return Ok(None) };
     // Compaction makes a restore to a time before the checkpoint impossible. In a young backup,
     // even the oldest checkpoint is too recent for that (PRUNE-2).
     let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms)
@@ -355,19 +387,6 @@ fn cuts_without_check(planned: &Edited, cut: &Cut, cause: &BackupError) -> bool 
     let unreadable = unreadable_name(cause).unwrap_or_default();
     let mut names = planned.unlisted.others.iter().map(|(name, _)| name);
     planned.unlisted.has_batches() || names.any(|name| unreadable.ends_with(name.as_str()))
-}
-
-/// A copy of the outline that shows where a restore of the whole backup starts.
-fn with_start_of_restore(store: &dyn Store, outline: &Outline) -> Result<Outline, BackupError> {
-    let mut copy = outline.clone();
-    copy.expand_plan_start(store, outline.sparse.end_place().unwrap_or_default().lsn)?;
-    Ok(copy)
-}
-
-/// The first record of a log that is restored from the whole backup.
-fn first_restored_lsn(Outline { sparse, .. }: &Outline) -> Lsn {
-    let plan = sparse.plan(sparse.end_place().unwrap_or_default().lsn);
-    plan.and_then(|plan| plan.start).map_or(Lsn::FIRST, |start| start.at.lsn)
 }
 
 /// The end of the first object whose last record is dated after `since_ms` (PRUNE-3). Timestamps in

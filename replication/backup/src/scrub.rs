@@ -118,6 +118,9 @@ impl<'a> Round<'a> {
     /// [`BackupError::Busy`] if the host has stopped it, or another process has overtaken it.
     pub fn run(&mut self) -> Result<Reading, BackupError> {
         let result = self.do_what_is_due();
+        if matches!(result, Err(BackupError::Replaced | BackupError::AnotherLineage)) {
+            return result;
+        }
         let saved = self.save();
         result.and_then(|reading| saved.map(|()| reading))
     }

@@ -38,6 +38,10 @@ pub(super) const COLD_STORAGE: &str =
 const FULL_BUCKET: &str = "the bucket is full";
 /// The [`StoreError::reason`] of a store that does not implement [`Store::list`].
 const NO_LISTING: &str = "this store cannot list its objects";
+/// The [`StoreError::reason`] of an [`OwnedStore`](crate::OwnedStore) after a recovery.
+pub(super) const REPLACED_OWNER: &str = "a recovery has replaced the owner of this backup";
+/// The [`StoreError::reason`] of an [`OwnedStore`](crate::OwnedStore) of a guest.
+pub(super) const ANOTHER_LINEAGE: &str = "this backup belongs to another lineage";
 /// The size limit for reading an object. Valid objects are much smaller.
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 

@@ -9,7 +9,8 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamAppend;
 
 use super::{
-    Fixture, MARKER, failing_after, files_in, files_with_marker, hooked, prune_all, store_at,
+    Fixture, MARKER, doom_records_before, failing_after, files_in, files_with_marker, hooked,
+    prune_all, store_at,
 };
 
 /// Erases what is dead now, and returns the `end_lsn`. Fills the segment, and takes a checkpoint.
@@ -67,6 +68,7 @@ fn an_erasure_removes_a_checkpoint_at_the_start_of_the_backup() {
     fixture.back_up();
     let end_lsn = fixture.log.erase().unwrap().end_lsn;
     fixture.back_up();
+    doom_records_before(&*fixture.store, 2);
     prune(&*fixture.store, Kept { checkpoints: 2, time: None }, true, &mut |_| ()).unwrap();
     // Only the checkpoint at the end of the erased segment is left, with the deleted name.
     assert_eq!(fixture.manifest().spans[0].start_place().lsn, end_lsn);

@@ -8,7 +8,7 @@ use cairnlog_backup::{
 };
 use cairnlog_engine::{LogReader, Lsn};
 
-use super::{Fixture, hooked, prune_all, streams_in};
+use super::{Fixture, doom_records_before, hooked, prune_all, streams_in};
 
 const MANIFESTS: [&str; 2] = ["manifest.json", "manifest-copy.json"];
 
@@ -120,6 +120,7 @@ fn an_older_checkpoint_replaces_a_damaged_one() {
     }
     fixture.append("kept", b"last");
     fixture.copy_to(Arc::clone(&fixture.store), false).unwrap();
+    doom_records_before(&*fixture.store, 2);
     prune(&*fixture.store, Kept { checkpoints: 2, time: None }, true, &mut |_| ()).unwrap();
     let checkpoints = fixture.manifest().spans.remove(0).checkpoints;
     let names: Vec<_> = checkpoints.iter().flat_map(Checkpoint::names).collect();

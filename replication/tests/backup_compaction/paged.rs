@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use super::full::with_dropped_front;
 use super::{
-    Fixture, Hooked, MARKER, failing_after, files_in, files_with_marker, hooked, prune_all,
-    store_at, streams_in,
+    Fixture, Hooked, MARKER, doom_records_before, failing_after, files_in, files_with_marker,
+    hooked, prune_all, store_at, streams_in,
 };
 
 /// A page of this size is full: no copier merges it, or the pages before it.
@@ -98,6 +98,7 @@ fn assert_same(paged: &Path, twin: &Path) {
 #[test]
 fn a_paged_backup_is_pruned_like_any_other() {
     let fixture = long_fixture();
+    doom_records_before(&*fixture.store, 2);
     let by_time = Kept { checkpoints: 1, time: Some(Duration::ZERO) };
     for kept in [by_time, Kept { checkpoints: 2, time: None }] {
         let twin = fixture.clone_backup();
@@ -110,7 +111,6 @@ fn a_paged_backup_is_pruned_like_any_other() {
             let parallel = Hooked { store, hook: Box::new(|_, _, _| true), requests_max: 4 };
             let report = prune_logs(&parallel, kept, true, &mut |_| ()).unwrap().remove(0);
             assert_eq!(report.pruned, expected.pruned, "{page_objects}");
-            assert_eq!(report.dropped_lsns, expected.dropped_lsns);
             assert_same(&paged, &twin);
         }
     }
@@ -119,6 +119,7 @@ fn a_paged_backup_is_pruned_like_any_other() {
 #[test]
 fn a_prune_rewrites_only_the_page_that_it_cuts() {
     let fixture = long_fixture();
+    doom_records_before(&*fixture.store, 2);
     let store = store_at(&paged_clone(&fixture, 3));
     let before = store.list("pages").unwrap();
     let kept = Kept { checkpoints: 2, time: None };

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_backup::{Copier, DirectorySource, Kept, open_store, prune, verify};
+use cairnlog_backup::{Copier, DirectorySource, Kept, open_store, prune, read_manifest, verify};
 use cairnlog_client::{BackupStatus, Restorability};
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Config;
@@ -173,6 +173,11 @@ async fn pruned_records_that_the_log_still_has_count_as_lost() {
         let mut source = DirectorySource::open(&config.directory).unwrap();
         Copier::new(Arc::clone(&store)).copy(&mut source, true, &mut |_| ()).unwrap();
     }
+    // Version 0.1.5 pruned all segments before the checkpoint.
+    let mut manifest = read_manifest(&*store).unwrap();
+    let newest = manifest.spans[0].checkpoints.last_mut().unwrap();
+    newest.first_lsn = newest.lsn;
+    store.put("manifest.json", manifest.encode()).unwrap();
     let pruned = prune(&*store, Kept { checkpoints: 1, time: None }, true, &mut |_| ()).unwrap();
     let dropped = pruned.manifest.unwrap().spans[0].start_place().lsn.get() - 1;
     assert!(dropped > 0);

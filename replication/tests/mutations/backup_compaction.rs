@@ -62,11 +62,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: the spare manifest lists deleted objects",
-        edits: &[(
-            "backup/src/edit.rs",
-            "store.put(MANIFEST_COPY, encoded)?;",
-            "let _ = MANIFEST_COPY;",
-        )],
+        edits: &[("backup/src/edit.rs", "store_spare_manifest(store, head)?;", "")],
         test: "all::an_interrupted_prune_leaves_all_live_records",
     },
     Mutation {

@@ -60,6 +60,7 @@ pub(super) fn rewrite(
     old: &Object,
     filter: Filter<'_>,
     gain: Gain,
+    owner_tag: u32,
     uploaded: &Uploaded,
 ) -> Result<Option<Rewritten>, BackupError> {
     let old_content = read_intact(store, old.to_ref())?;
@@ -71,7 +72,7 @@ pub(super) fn rewrite(
     let old_summary = summarize(&old_content, old.start, filter.live)?;
     // Several objects are rewritten at once, so each holds as little as it can.
     drop(old_content);
-    let object = old.clone().with_content(&content, horizon_lsn);
+    let object = Object { owner_tag, ..old.clone() }.with_content(&content, horizon_lsn);
     // A batch fills a block however few records are left, so the padding must be compressed.
     let stored = Compression::On.apply(content);
     let new_bytes = stored.len() as u64;

@@ -2,7 +2,8 @@
 //! they may have records that were erased everywhere else.
 //!
 //! A running copy also has objects that are not listed yet. So only those in the settled part are
-//! deleted: before the oldest checkpoint, where no copy adds anything.
+//! deleted: before the oldest checkpoint, where no copy adds anything. The objects of other
+//! owners may be those of forks, so `forks` decides about them.
 //!
 //! The horizon of a compacted object is the LSN of the checkpoint that decided which of its records
 //! were dead.
@@ -20,9 +21,11 @@ use super::object::Filter;
 use crate::BackupError;
 use crate::deletion::Deleter;
 use crate::fetch::read_outline;
+use crate::forks::{delete_disowned, delete_foreign};
 use crate::listing::visit_stretches;
 use crate::manifest::{CHECKPOINTS, MANIFEST, Manifest, Object, SEGMENTS, number_in};
 use crate::outline::Outline;
+use crate::owner::OwnedStore;
 use crate::pages::read_head;
 use crate::store::{OBJECT_BYTES_MAX, Store};
 
@@ -47,9 +50,11 @@ pub(super) fn delete_unlisted(
     let horizon_lsn = filter.live.horizon_lsn().get();
     visit_stretches(store, known, last_segment, &mut |names, outline| {
         let settled = Settled { manifest: &outline.sparse, horizon_lsn, last_segment };
-        settled.delete_unlisted(store, names, &|name, listed| {
+        let (own, foreign) = names.into_iter().partition(|name| outline.sparse.is_own(name));
+        settled.delete_unlisted(store, own, &|name, listed| {
             is_free_of_dead_records(store, name, listed, filter)
-        })
+        })?;
+        delete_foreign(store, foreign, outline)
     })
 }
 
@@ -62,7 +67,18 @@ pub(crate) fn delete_late_uploads(
     if names.is_empty() {
         return Ok(());
     }
+    let store = &OwnedStore::of_first_read(store);
+    match delete_late_uploads_of_owner(store, &names) {
+        Err(BackupError::Replaced) => delete_disowned(store, names),
+        result => result,
+    }
+}
+
+fn delete_late_uploads_of_owner(store: &dyn Store, names: &[String]) -> Result<(), BackupError> {
     let head = read_head(store, MANIFEST)?;
+    let (names, foreign): (Vec<_>, Vec<_>) =
+        names.iter().cloned().partition(|name| head.recent.is_own(name));
+    delete_disowned(store, foreign)?;
     // An erasure cleans only the settled part, so later uploads can stay.
     if !may_be_settled(&head.recent, &names) {
         return Ok(());

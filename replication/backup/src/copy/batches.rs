@@ -25,7 +25,7 @@ use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::disk::set_thread_nice;
 use cairnlog_engine::replica::LogPosition;
 
-use super::{Compression, Copier, OBJECT_BYTES, Progress};
+use super::{Compression, Copier, OBJECT_BYTES, Progress, Saving};
 use crate::BackupError;
 use crate::elements::{committed_prefix, disk_order};
 use crate::free_space::has_space_for_uploads;
@@ -38,7 +38,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The information about a new object that goes into the manifest.
 struct ObjectMetadata {
-    /// The digest is empty until the object is written.
+    /// The digest and the tag are empty until the object is written.
     object: Object,
     /// The epochs that start in the object.
     epochs: Vec<EpochEntry>,
@@ -48,6 +48,8 @@ struct ObjectMetadata {
     has_lost: bool,
     /// Whether the log of its batches may be compacted.
     may_be_compacted: bool,
+    /// Whether one of its batches has format level 10.
+    has_level_10: bool,
     /// The greatest horizon of its batches; 0 if none is compacted.
     horizon_lsn: Lsn,
 }
@@ -89,7 +91,12 @@ impl Copier {
         let result = thread::scope(|scope| {
             let mut copied_bytes = 0;
             let mut uploads = VecDeque::new();
-            while let Some(ObjectToUpload { new, content }) = next {
+            while let Some(ObjectToUpload { mut new, content }) = next {
+                new.object.owner_tag = self.manifest().owner_tag();
+                if new.has_level_10 && !self.manifest().has_level_10 {
+                    self.finish_uploads(&mut uploads, 0)?;
+                    self.raise_format()?;
+                }
                 self.take_upload_slot(&mut uploads)?;
                 if new.may_be_compacted {
                     uploader.keep_reserve();
@@ -161,7 +168,8 @@ impl Copier {
             self.upload_limit.handle_success(time);
             new.object = object;
             self.add_object(new);
-            if self.saved_at.is_none_or(|saved_at| saved_at.elapsed() > SAVE_INTERVAL) {
+            let is_due = self.saved_at.is_none_or(|saved_at| saved_at.elapsed() > SAVE_INTERVAL);
+            if is_due && self.saving == Saving::AsDue {
                 self.save()?;
             }
         }
@@ -178,10 +186,11 @@ impl Copier {
         commit_lsn: Lsn,
     ) -> Result<Option<ObjectToUpload>, BackupError> {
         let Some(batches) = read_object(source, end, commit_lsn)? else { return Ok(None) };
+        let owner_tag = self.manifest().owner_tag();
         let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
         let object = &batches.new.object;
-        let replaced_count =
-            count_objects_to_merge(&span.objects, object.end.segment, object.bytes);
+        let own_objects = span.newest_objects_of(owner_tag);
+        let replaced_count = count_objects_to_merge(own_objects, object.end.segment, object.bytes);
         if replaced_count > 0 {
             let start = span.objects[span.objects.len() - replaced_count].start;
             // The log may have deleted, compacted or lost some of these records since. In that
@@ -247,6 +256,7 @@ fn read_object(
         last_ms: committed.last_ms,
         bytes: content.len() as u64,
         digest: String::new(),
+        owner_tag: 0,
     };
     let new = ObjectMetadata {
         object,
@@ -254,6 +264,7 @@ fn read_object(
         replaced_count: 0,
         has_lost: committed.has_lost,
         may_be_compacted: committed.may_be_compacted,
+        has_level_10: committed.has_level_10,
         horizon_lsn: committed.horizon_lsn,
     };
     Ok(Some(ObjectToUpload { new, content }))
@@ -305,7 +316,14 @@ mod tests {
             let bytes = step + old.iter().map(|object| object.bytes).sum::<u64>();
             written += bytes;
             let start = old.first().map_or(span.end_place(), |old| old.start);
-            span.objects.push(Object { start, end, last_ms: 0, bytes, digest: String::new() });
+            span.objects.push(Object {
+                start,
+                end,
+                last_ms: 0,
+                bytes,
+                digest: String::new(),
+                owner_tag: 0,
+            });
             assert!(span.objects.len() <= 16, "{round}: {}", span.objects.len());
         }
         assert!(

@@ -85,12 +85,13 @@ impl Copier {
         first_lsn: Lsn,
     ) -> Result<(), BackupError> {
         let horizon_lsn = self.head().last_horizon_lsn();
+        let owner_tag = self.manifest().owner_tag();
         let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
-        // Compare the times too, because a checkpoint can be rewritten at the same LSN.
-        let is_newer = span
-            .checkpoints
-            .last()
-            .is_none_or(|last| (source.lsn.get(), source.time_ms) > (last.lsn, last.time_ms));
+        let is_newer = span.checkpoints.last().is_none_or(|last| {
+            // A checkpoint can be rewritten at the same LSN, but only by its owner (BACKUPFORK-2).
+            let is_rewritten = source.time_ms > last.time_ms && last.owner_tag == owner_tag;
+            source.lsn.get() > last.lsn || (source.lsn.get() == last.lsn && is_rewritten)
+        });
         if !is_newer || !(horizon_lsn..=span.end_place().lsn).contains(&source.lsn) {
             return Ok(());
         }
@@ -106,6 +107,7 @@ impl Copier {
             time_ms: source.time_ms,
             first_lsn: first_lsn.min(source.lsn).get(),
             parts: Vec::new(),
+            owner_tag,
         };
         loop {
             let mut content = Vec::new();

@@ -66,8 +66,18 @@ impl Copier {
             Some(cached) => cached,
             None => self.fetch_manifest(state)?,
         };
-        let CachedManifest { head, version, .. } = self.cached.insert(cached);
-        let manifest = &mut head.recent;
+        let is_begun = cached.is_begun();
+        let manifest = &mut self.cached.insert(cached).head.recent;
+        if manifest.replaced_lineages().contains(&state.lineage_id) {
+            return Err(BackupError::Replaced);
+        }
+        if manifest.is_dropped() {
+            // Only a log that was added since can take the number of a dropped one.
+            if self.has_backup {
+                return Err(BackupError::AnotherLineage);
+            }
+            manifest.continue_with(state.log_id, state.lineage_id);
+        }
         if manifest.log_id != state.log_id {
             return Err(BackupError::AnotherLog(manifest.log_id));
         }
@@ -75,7 +85,7 @@ impl Copier {
             return Err(BackupError::AnotherLineage);
         }
         manifest.cell.clone_from(&state.cell);
-        self.has_backup |= version.is_some();
+        self.has_backup |= is_begun;
         if manifest.complete_ms > 0 {
             self.found_complete_ms.get_or_insert(manifest.complete_ms);
         }
@@ -137,9 +147,9 @@ impl Copier {
         let new_version = self.store.replace(MANIFEST, bytes, version.as_ref())?;
         self.save_times.record(start.elapsed());
         self.saved_at = Some(Instant::now());
-        self.has_backup = true;
 
         let Some(new_version) = new_version else { return Err(BackupError::Busy) };
+        self.has_backup = true;
         if version.is_none() {
             // An error is ignored. The scrub then treats a bucket like one from an older version,
             // and by default only lists its objects. The status shows that.
@@ -154,6 +164,20 @@ impl Copier {
         self.page_cache = PageCache::default();
         self.note_paging(paging_error);
         Ok(())
+    }
+
+    /// Gives both manifests the format of level 10 (COPY-4). No upload may be running.
+    pub(super) fn raise_format(&mut self) -> Result<(), BackupError> {
+        if !self.has_stored_manifest() {
+            self.manifest().has_level_10 = true;
+            return Ok(());
+        }
+        // The spare copy must not list more than the manifest. It is raised first, because only the
+        // format of the manifest makes the next copy repeat an interrupted attempt.
+        self.save()?;
+        self.manifest().has_level_10 = true;
+        self.save_manifest_copy()?;
+        self.save()
     }
 
     /// Tells the operator when the writes of pages begin to fail.

@@ -4,6 +4,8 @@
 //! The `Stored*` types mirror the JSON. The frequent ones are tuple structs, which serde stores as
 //! arrays without field names, to keep the manifest small.
 
+mod owners;
+
 use std::collections::BTreeMap;
 
 use cairnlog_datadir::dates_ahead::NotedDates;
@@ -14,9 +16,12 @@ use cairnlog_format::batch::EpochStart;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::owners::{StoredFork, StoredOwner};
+use super::owners::TAG_SEPARATOR;
 use super::{
-    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_MIN, FORMAT_PAGED, Head, Lease, Manifest,
-    ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon, hex, parse_hex,
+    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_MIN, FORMAT_OF_LEVEL_9, FORMAT_PAGED, Head, Lease,
+    Manifest, ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon, hex,
+    parse_hex,
 };
 
 pub(crate) const CONTRADICTION: ManifestError =
@@ -38,20 +43,24 @@ impl Manifest {
     /// # Errors
     /// [`ManifestError`].
     pub fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
-        let head = Head::decode(bytes)?;
-        if head.page_ids().next().is_some() {
-            return Err(ManifestError::Damaged("its pages are missing: use `read_manifest`"));
-        }
-        Ok(head.recent)
+        Head::decode(bytes)?.into_unpaged()
     }
 }
 
 impl Head {
+    /// The manifest, if the head has all its entries.
+    pub(super) fn into_unpaged(self) -> Result<Manifest, ManifestError> {
+        if self.page_ids().next().is_some() {
+            return Err(ManifestError::Damaged("its pages are missing: use `read_manifest`"));
+        }
+        Ok(self.recent)
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let manifest = &self.recent;
         let spans = manifest.spans.iter().enumerate();
         let stored = StoredManifest {
-            format: FORMAT,
+            format: if manifest.has_level_10 { FORMAT } else { FORMAT_OF_LEVEL_9 },
             generation: Some(self.generation),
             log_id: hex(manifest.log_id),
             lineage_id: hex(manifest.lineage_id),
@@ -61,6 +70,8 @@ impl Head {
             removed: manifest.removed.clone(),
             lease: self.lease.clone(),
             dates_ahead: self.dates_ahead.clone(),
+            owners: manifest.owners.iter().map(StoredOwner::of).collect(),
+            forks: manifest.forks.iter().map(StoredFork::of).collect(),
         };
         let mut bytes = serde_json::to_vec(&stored).expect("numbers and strings always serialize");
         let digest = digest(&bytes);
@@ -216,7 +227,8 @@ pub(crate) fn is_object_name(name: &str) -> bool {
         return true;
     }
     let rest = name.strip_prefix("segments/").or_else(|| name.strip_prefix("checkpoints/"));
-    rest.is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))
+    let is_allowed = |char: char| char.is_ascii_hexdigit() || ['-', TAG_SEPARATOR].contains(&char);
+    rest.is_some_and(|rest| rest.chars().all(is_allowed))
 }
 
 /// The only field that all format versions share. It is parsed first, to detect a newer format.
@@ -240,6 +252,10 @@ struct StoredManifest {
     lease: Option<Lease>,
     #[serde(default, skip_serializing_if = "NotedDates::is_empty")]
     dates_ahead: NotedDates,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    owners: Vec<StoredOwner>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    forks: Vec<StoredFork>,
 }
 
 impl StoredManifest {
@@ -259,7 +275,13 @@ impl StoredManifest {
             complete_ms: self.complete_ms,
             spans: self.spans.into_iter().map(StoredSpan::decode).collect::<Option<_>>()?,
             removed: self.removed,
+            owners: self.owners.into_iter().map(StoredOwner::decode).collect::<Option<_>>()?,
+            forks: self.forks.into_iter().map(StoredFork::decode).collect::<Option<_>>()?,
+            has_level_10: self.format > FORMAT_OF_LEVEL_9,
         };
+        if !recent.has_consistent_owners() {
+            return None;
+        }
         let generation = self.generation.unwrap_or(0);
         Some(Head { generation, recent, pages, lease: self.lease, dates_ahead: self.dates_ahead })
     }
@@ -321,8 +343,8 @@ impl StoredSpan {
     }
 }
 
-/// Fields: end position, timestamp of the last batch, size in bytes, digest, and the horizon if
-/// it is compacted. The start is not stored, because it is the end of the previous object.
+/// Fields: end position, timestamp of the last batch, size in bytes, digest, the horizon if it is
+/// compacted or tagged, and the tag of its owner. The start is the end of the previous object.
 #[derive(Serialize, Deserialize)]
 struct StoredObject(
     StoredPosition,
@@ -330,27 +352,31 @@ struct StoredObject(
     u64,
     String,
     #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u32>,
 );
 
 impl StoredObject {
     fn of(object: &Object) -> StoredObject {
+        let is_tagged = object.owner_tag != 0;
         StoredObject(
             StoredPosition::of(&object.end),
             object.last_ms,
             object.bytes,
             object.content_digest().to_owned(),
-            object.is_compacted().then(|| object.horizon_lsn().get()),
+            (object.is_compacted() || is_tagged).then(|| object.horizon_lsn().get()),
+            is_tagged.then_some(object.owner_tag),
         )
     }
 
     /// `None` if the digest is invalid.
     fn decode(self, start: LogPosition) -> Option<Object> {
-        let StoredObject(end, last_ms, bytes, digest, horizon_lsn) = self;
+        let StoredObject(end, last_ms, bytes, digest, horizon_lsn, owner_tag) = self;
         if !is_digest(&digest) {
             return None;
         }
         let digest = digest_with_horizon(digest, horizon_lsn.unwrap_or(0));
-        Some(Object { start, end: end.decode(), last_ms, bytes, digest })
+        let owner_tag = owner_tag.unwrap_or(0);
+        Some(Object { start, end: end.decode(), last_ms, bytes, digest, owner_tag })
     }
 }
 

@@ -14,10 +14,8 @@ use cairnlog_datadir::dates_ahead::NotedDates;
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
-use super::{Manifest, PAGES, digest};
+use super::{COPY_SUFFIX, Manifest, PAGES, digest};
 
-/// The end of the name of a page's spare copy.
-const COPY_SUFFIX: &str = "-copy";
 /// The end of the name of a removal list: an object with names that are due for deletion.
 const REMOVAL_LIST_SUFFIX: &str = "-removed";
 /// Length of a digest in the name of a page, in hexadecimal digits.
@@ -25,7 +23,7 @@ const PAGE_DIGEST_DIGITS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// How often a prune or an erasure has changed the manifest. A copier does not change it.
+    /// How often a prune, an erasure or a swap has changed the manifest. A copier does not count.
     pub(crate) generation: u64,
     /// The manifest without the entries that are in pages.
     pub(crate) recent: Manifest,
@@ -40,13 +38,13 @@ pub(crate) struct Head {
 
 /// Names the server that writes a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lease {
+pub struct Lease {
     /// An id that a clone of the server does not share.
-    pub(crate) writer: String,
+    pub writer: String,
     /// When the writer last saved the manifest, in milliseconds since 1970.
-    pub(crate) renewed_ms: u64,
+    pub renewed_ms: u64,
     /// The writer saves the manifest again within this time. 0 if it has stopped.
-    pub(crate) duration_ms: u64,
+    pub duration_ms: u64,
 }
 
 /// The pages of one span, oldest first, and what a copier has to know of their content.
@@ -62,7 +60,7 @@ pub(crate) struct SpanPages {
     pub(crate) bytes_after_checkpoint: u64,
 }
 
-/// Identifies a page or a removal list, and describes its content.
+/// Identifies a page, a removal list or the list of a fork, and describes its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct PageId {

@@ -19,7 +19,9 @@ use super::{PageCache, read_head};
 use crate::BackupError;
 use crate::elements::ElementCursor;
 use crate::listing::list_segments;
-use crate::manifest::{ManifestError, Object, PageId, SEGMENTS, Span, object_end_in, object_lines};
+use crate::manifest::{
+    ManifestError, Object, PageId, SEGMENTS, Span, object_end_in, object_lines, tag_in,
+};
 use crate::outline::Outline;
 use crate::store::{OBJECT_BYTES_MAX, Store};
 
@@ -108,8 +110,9 @@ fn find_chain(
     file_names.sort();
     file_names.sort_by_key(|name| Place::start_in(name));
 
-    // The objects to which a chain leads from `start`, by their ends.
-    let mut reached: BTreeMap<Place, Object> = BTreeMap::new();
+    // The objects to which a chain leads from `start`, by their ends. The checksum there tells the
+    // objects of forks apart.
+    let mut reached: BTreeMap<(Place, u32), Object> = BTreeMap::new();
     for file_name in file_names {
         let name = format!("{SEGMENTS}/{file_name}");
         let Some((stored, _)) = store.get(&name)? else { continue };
@@ -120,14 +123,14 @@ fn find_chain(
         let starts = reached.values().rev().map(|object| object.end);
         let found = starts.chain([start]).find_map(|at| describe_object(&name, &content, at));
         if let Some(object) = found {
-            reached.entry(Place::of(object.end)).or_insert(object);
+            reached.entry((Place::of(object.end), object.end.link)).or_insert(object);
         }
     }
 
     let mut chain = Vec::new();
     let mut at = end;
     while at != start {
-        let object = reached.remove(&Place::of(at)).filter(|object| object.end == at);
+        let object = reached.remove(&(Place::of(at), at.link)).filter(|object| object.end == at);
         let object = object.ok_or(NO_CHAIN)?;
         at = object.start;
         chain.push(object);
@@ -138,7 +141,14 @@ fn find_chain(
 
 /// The entry of an object. `None` unless its content continues `start`, and matches its name.
 pub(crate) fn describe_object(name: &str, content: &[u8], start: LogPosition) -> Option<Object> {
-    let mut object = Object { start, end: start, last_ms: 0, bytes: 0, digest: String::new() };
+    let mut object = Object {
+        start,
+        end: start,
+        last_ms: 0,
+        bytes: 0,
+        digest: String::new(),
+        owner_tag: tag_in(name),
+    };
     let mut cursor = ElementCursor::new(content, start);
     while let Some(element) = cursor.next().ok()? {
         object.end = element.end;

@@ -94,9 +94,15 @@ fn extend(span: &mut Span) {
     if end.segment % 25 == 1 {
         let parts = vec![(bytes, digest.clone())];
         let lsn = end.lsn.get();
-        span.checkpoints.push(Checkpoint { lsn, time_ms: START_MS, first_lsn: 1, parts });
+        span.checkpoints.push(Checkpoint {
+            lsn,
+            time_ms: START_MS,
+            first_lsn: 1,
+            parts,
+            owner_tag: 0,
+        });
     }
-    span.objects.push(Object { start, end, last_ms: START_MS, bytes, digest });
+    span.objects.push(Object { start, end, last_ms: START_MS, bytes, digest, owner_tag: 0 });
 }
 
 fn manifest_of(objects: usize) -> Manifest {

@@ -81,6 +81,7 @@ impl Job<'_> {
             time_ms: 0,
             first_lsn: first.start.lsn.get(),
             parts: Vec::new(),
+            owner_tag: 0,
         };
         for span in self.manifest.spans.iter_mut().filter(|span| span.objects.contains(&first)) {
             span.checkpoints = vec![checkpoint.clone()];

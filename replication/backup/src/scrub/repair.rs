@@ -46,9 +46,17 @@ impl Round<'_> {
             let known = self.state.damaged.insert(name.clone(), damage.clone());
             self.save()?;
             let outcome = self.rewrite(entry, content);
-            if !self.look_up_in_manifest(entry)? {
-                self.state.damaged.remove(name);
-                return delete_late_uploads(self.store, vec![name.clone()]);
+            match self.look_up_in_manifest(entry) {
+                Ok(true) => {}
+                Ok(false) => {
+                    self.state.damaged.remove(name);
+                    return delete_late_uploads(self.store, vec![name.clone()]);
+                }
+                Err(BackupError::Replaced) => {
+                    delete_late_uploads(self.store, vec![name.clone()])?;
+                    return Err(BackupError::Replaced);
+                }
+                Err(error) => return Err(error),
             }
             if matches!(outcome, Ok(true)) {
                 self.state.damaged.remove(name);

@@ -125,6 +125,20 @@ impl ScrubState {
         store.put(STATE, ScrubState { reads_by_default: true, ..ScrubState::default() }.encode())
     }
 
+    /// Makes the scrub read these new objects of a recovered log, although it may have passed their
+    /// places in the replaced history.
+    pub(crate) fn rewind(store: &dyn Store, names: &[String]) -> Result<(), StoreError> {
+        let (mut state, version) = ScrubState::load(store)?;
+        let cursor = &mut state.read_back;
+        for (folder, number) in names.iter().filter_map(|name| folder_and_number_in(name)) {
+            let passed =
+                if folder == SEGMENTS { &mut cursor.segment } else { &mut cursor.checkpoint_lsn };
+            *passed = number.saturating_sub(1).min(*passed);
+        }
+        state.listed_ms = None;
+        store.replace(STATE, state.encode(), version.as_ref()).map(drop)
+    }
+
     /// The stored state and its version. Without a readable one, the scrub starts over.
     pub fn load(store: &dyn Store) -> Result<(ScrubState, Option<Version>), StoreError> {
         Ok(match store.get(STATE)? {

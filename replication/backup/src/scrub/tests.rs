@@ -77,7 +77,7 @@ impl Backup {
         let inner = LocalStore::new(folder.path());
         let mut first = manifest(&[]);
         let parts = vec![(3, digest(b"one")), (3, digest(b"two"))];
-        let checkpoint = Checkpoint { lsn: 1, time_ms: 1, first_lsn: 1, parts };
+        let checkpoint = Checkpoint { lsn: 1, time_ms: 1, first_lsn: 1, parts, owner_tag: 0 };
         for (name, content) in checkpoint.names().zip(["one", "two"]) {
             inner.put(&name, content.into()).unwrap();
         }
@@ -105,7 +105,14 @@ impl Backup {
         for _ in 0..segments {
             let start = span.end_place();
             let end = position(start.segment + 1, 8192, start.lsn.get() + 10);
-            let object = Object { start, end, last_ms: DAY_MS, bytes: 6, digest: digest(BATCHES) };
+            let object = Object {
+                start,
+                end,
+                last_ms: DAY_MS,
+                bytes: 6,
+                digest: digest(BATCHES),
+                owner_tag: 0,
+            };
             std::fs::write(self.folder.path().join(object.name()), BATCHES).unwrap();
             span.objects.push(object);
         }

@@ -22,7 +22,7 @@ fn change_head(backup: &Backup, change: impl FnOnce(&mut Manifest)) {
 /// Adds a checkpoint, before which the log has deleted the records below `first_lsn`.
 fn add_checkpoint(backup: &Backup, lsn: u64, first_lsn: u64) {
     let parts = vec![(3, digest(b"one"))];
-    let checkpoint = Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts };
+    let checkpoint = Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts, owner_tag: 0 };
     backup.inner.put(&checkpoint.names().next().unwrap(), b"one".to_vec()).unwrap();
     change_head(backup, |manifest| manifest.spans.last_mut().unwrap().checkpoints.push(checkpoint));
 }
@@ -191,7 +191,14 @@ fn the_period_begins_at_a_checkpoint_after_a_gap_or_a_horizon() {
             let span = &mut manifest.spans[1];
             let start = span.end_place();
             let end = position(start.segment + 1, 8192, start.lsn.get() + 100);
-            let object = Object { start, end, last_ms: DAY_MS, bytes: 0, digest: String::new() };
+            let object = Object {
+                start,
+                end,
+                last_ms: DAY_MS,
+                bytes: 0,
+                digest: String::new(),
+                owner_tag: 0,
+            };
             span.objects.push(object.with_content(BATCHES, Lsn::new(horizon_lsn)));
         });
     };
