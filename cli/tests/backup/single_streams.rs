@@ -372,7 +372,7 @@ fn damage_counts_only_if_it_may_hide_records() {
 }
 
 #[test]
-fn pruned_records_only_cause_a_warning() {
+fn pruned_live_records_are_no_success() {
     let place = Place::new();
     for offsets in [0..30, 30..60] {
         place.change(&[], |log| {
@@ -387,10 +387,10 @@ fn pruned_records_only_cause_a_warning() {
     newest.first_lsn = newest.lsn;
     fs::write(&path, manifest.encode()).unwrap();
     stdout_of(backup("prune", place.path("backup")).args(["--keep", "1", "--confirm"]));
-    let said = place.restore("--stream s --keep-offsets --confirm", 0);
+    let said = place.restore("--stream s --keep-offsets --confirm", 1);
     let offsets = place.offsets("s");
     assert_eq!(offsets, Vec::from_iter(offsets[0]..60));
-    let warning = format!("warning: the backup lacks {} records of \"s\"", offsets[0]);
+    let warning = format!("the backup lacks {} records of \"s\"", offsets[0]);
     assert!(said.contains(&warning), "{said}");
 }
 

@@ -67,6 +67,26 @@ fn format_of(store: &dyn Store, name: &str) -> char {
     char::from(store.get(name).unwrap().unwrap().0[r#"{"format":"#.len()])
 }
 
+/// COPY-4.
+#[test]
+fn level_10_raises_the_format_of_both_manifests_first() {
+    let Diverged { store, old, .. } = diverged();
+    let before = stored_names(&store);
+    let mut raised = old.at_level_10();
+    raised.fill("kept", 1);
+    for request in 0.. {
+        let store = copy_of(&store);
+        let killed = Connection::killed_at(&store, request);
+        if raised.copy(killed.clone()).is_err() && stored_names(&store) == before {
+            raised.copy(store.clone()).unwrap();
+        }
+        assert_eq!([MANIFEST, MANIFEST_COPY].map(|name| format_of(&*store, name)), ['8'; 2]);
+        if !killed.has_met_event() {
+            break;
+        }
+    }
+}
+
 #[test]
 fn a_recovery_that_undoes_nothing_uploads_nothing() {
     let Diverged { store, old, .. } = diverged();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::replica::{LogPosition, Replica};
 use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamReader, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
@@ -63,6 +63,16 @@ impl Source for Promoted {
     }
 }
 
+/// Short segments let a prune cut a short log. The disk keeps its dead records until an erasure, so
+/// that the backup has something to compact.
+fn config() -> Config {
+    let mut config = Config::with_segment_bytes(64 << 10);
+    config.fork_reserve_bytes = 0;
+    config.parity = false;
+    config.compact = Some(false);
+    config
+}
+
 impl Node {
     /// A new log, in which compaction is on.
     pub(super) fn new(number: u32, lineage_id: u128) -> Node {
@@ -72,14 +82,8 @@ impl Node {
     }
 
     fn on(disk: SimDisk, number: u32, lineage_id: u128, now_ms: u64, steps: Vec<Step>) -> Node {
-        // Short segments let a prune cut a short log. The disk keeps its dead records until an
-        // erasure, so that the backup has something to compact.
-        let mut config = Config::with_segment_bytes(64 << 10);
-        config.fork_reserve_bytes = 0;
-        config.parity = false;
-        config.compact = Some(false);
         disk.set_now_ms(now_ms);
-        let log = StreamLog::open_on(Arc::new(disk.clone()), config).unwrap();
+        let log = StreamLog::open_on(Arc::new(disk.clone()), config()).unwrap();
         Node { number, lineage_id, now_ms, disk, log, steps }
     }
 
@@ -87,6 +91,14 @@ impl Node {
     pub(super) fn replica(&self) -> Node {
         let disk = self.disk.after(PowerCut::KeepingAll);
         Node::on(disk, self.number, self.lineage_id, self.now_ms, self.steps.clone())
+    }
+
+    pub(super) fn at_level_10(self) -> Node {
+        let disk = self.disk.after(PowerCut::KeepingAll);
+        let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config()).unwrap();
+        replica.raise_to_level_10().unwrap();
+        drop(replica);
+        Node::on(disk, self.number, self.lineage_id, self.now_ms, self.steps)
     }
 
     /// This node's records below `end_lsn`, restored from a backup.
