@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args as ClapArgs;
 
+use super::backup::parse_lineage;
 use super::examples;
 use super::moment::{Moment, parse_moment};
 use super::values::Format;
@@ -16,7 +17,7 @@ use super::values::Format;
 /// that the backup replaces is kept as DIR.replaced-N.
 ///
 /// Then start this node, and start the others with empty directories. No setting changes: the new
-/// cluster backs up to a folder below the same `backup_to`.
+/// cluster continues the backup at `backup_to`, and the old nodes stop when they see that.
 ///
 /// If the command is interrupted, run it again. The exit code is 1 if it refuses, for example
 /// because a node still leads, or if the backup has lost records.
@@ -31,15 +32,19 @@ pub(crate) struct RecoverArgs {
     /// time. Examples are 14:03, "yesterday 14:03" and 2026-12-22T14:03:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) to_time: Option<Moment>,
+    /// Take an earlier history from the backup, which a recovery has undone. `cairnlog backup list`
+    /// shows their ids.
+    #[arg(long, value_name = "ID", value_parser = parse_lineage)]
+    pub(crate) lineage: Option<u128>,
     /// Continue with each log that the directory has, even if the backup has more records, has
     /// another history, or cannot be read.
-    #[arg(long, conflicts_with = "to_time")]
+    #[arg(long, conflicts_with_all = ["to_time", "lineage"])]
     pub(crate) from_directory: bool,
     /// Declare that this member is permanently lost, although `peer` does not list it, so that it
     /// cannot be asked. Can be repeated.
     #[arg(long, value_name = "NODE")]
     pub(crate) lost: Vec<u64>,
-    /// Carry out the plan. The old cluster can then never continue.
+    /// Carry out the plan. The old cluster can then continue only after another recovery.
     #[arg(long)]
     pub(crate) confirm: bool,
     /// Output format.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_backup::points::Choice;
-use cairnlog_backup::recovery::Folders;
 use cairnlog_backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogBackup,
     LogPrune, LogStore, Manifest, Outline, RestoreError, Source, SourceError, Store, log_source,
@@ -393,36 +392,6 @@ fn prune_report(logs: &[LogPrune], args: &BackupPruneArgs) -> Value {
 fn first_restorable_lsn(manifest: &Manifest) -> Option<u64> {
     let restorable = manifest.restorable(manifest.spans.first()?)?;
     Some(restorable.start.get())
-}
-
-pub(super) fn read_folders(url: &BackupUrl) -> Result<Folders, Failure> {
-    switch_to_owner_of_backup(url);
-    Folders::read(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
-}
-
-/// Opens the newest folder that has all records with which its lineage began, and warns of newer
-/// ones. With `time_ms`, skips the recoveries that have undone that time. Also returns the URL of
-/// the folder.
-pub(super) fn open_filled(
-    folders: &Folders,
-    time_ms: Option<u64>,
-) -> Result<(BackupUrl, Arc<dyn Store>), Failure> {
-    let number = folders.newest_filled(time_ms).map_err(|error| error.to_string())?;
-    for later in number + 1..=folders.count() {
-        let why = if folders.has_undone(later, time_ms) {
-            "went back to an earlier time"
-        } else {
-            "has no whole backup there"
-        };
-        print_message(format_args!(
-            "warning: the cluster that was recovered to {} {why}, so this is a backup from before \
-             that recovery",
-            folders.url_of(later)
-        ));
-    }
-    let url = folders.url_of(number);
-    let store = open_folder(&url)?;
-    Ok((url, store))
 }
 
 /// Opens exactly this URL, and ignores the folders `recovered/N` below it.

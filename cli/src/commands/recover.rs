@@ -2,21 +2,18 @@
 //! the backup.
 //!
 //! The recovered logs start a new lineage: a history with a new id, whose nodes exchange no records
-//! with those of the old one. The old lineage is marked as given up. The new one backs up to its
-//! own folder, `recovered/N` below `backup_to`.
+//! with those of the old one. It becomes the owner of the backup, and the old one is given up.
 //!
-//! `survey` collects the `facts`, with `examine`, `peers` and `writers`. `plan` decides without
-//! I/O, and `report` prints. `replace` restores logs. This file promotes them (makes this node
-//! their only voter), and gives the new lineage its backup folder and the key in `etcd`.
+//! `survey` collects the `facts`, with `examine`, `stored`, `peers` and `writers`. `plan` decides
+//! without I/O, and `report` prints. `steps` carries the plan out, with `replace` and `etcd`.
 //!
 //! Invariants
 //!  RECOVER-1. No run relies on what an earlier one has decided. Each asks the peers, and derives
-//!             the remaining steps from the directory and the backup.
-//!             Test: `an_interrupted_recovery_is_finished` in tests/cluster/recover.rs.
-//!  RECOVER-2. A directory is moved only after the restore that replaces it has succeeded.
-//!             Test: the same.
-//!  RECOVER-3. A recovery gives up the lineages of all earlier ones, so only the newest folder of
-//!             the backup can go on. Test: `the_later_of_two_recoveries_wins` in that file.
+//!             its plan from the directory and the backup.
+//!             Test: `a_recovery_survives_a_kill_at_each_step` in tests/cluster/recover/kills.rs.
+//!  RECOVER-2. No log is moved or promoted before the new lineage owns the backup. Test: the same.
+//!  RECOVER-3. A recovery gives up the lineages of all earlier ones.
+//!             Test: `the_later_of_two_recoveries_wins` in tests/cluster/recover.rs.
 
 mod advice;
 mod etcd;
@@ -26,23 +23,21 @@ mod peers;
 mod plan;
 mod replace;
 mod report;
+mod steps;
+mod stored;
 mod survey;
 mod writers;
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
-use std::ops::Range;
 use std::path::Path;
 
-use cairnlog_backup::recovery::{FolderStart, Folders, Survivor, give_up_lineages, move_logs_back};
-use cairnlog_backup::{BackupPlace, directories};
-use cairnlog_datadir::lineage::{go_on_alone, recovering};
-use cairnlog_datadir::wall_clock::now_ms;
-use cairnlog_replication::NodeId;
+use cairnlog_backup::directories;
+use cairnlog_datadir::lineage::recovering;
 
 use self::plan::{Plan, Source};
 use self::report::Report;
-use self::survey::{Stored, Survey};
+use self::steps::Steps;
 use super::new_history::advise_client_restart;
 use super::ownership::switch_to_owner_of;
 use crate::args::{RecoverArgs, ServeArgs, serve_args_in};
@@ -69,7 +64,11 @@ pub(crate) fn run(args: &RecoverArgs, completeness: &Completeness) -> Result<(),
         Ok(plan) => plan,
         Err(reason) => {
             report.print_result(false)?;
-            return Err(Failure::no(format!("nothing was changed: {reason}")));
+            let refusal = Failure::no(format!("nothing was changed: {reason}"));
+            if args.confirm {
+                return Err(steps::withdraw(refusal, &directory, &survey.stored));
+            }
+            return Err(refusal);
         }
     };
     for node_id in &plan.new_voters {
@@ -81,7 +80,9 @@ pub(crate) fn run(args: &RecoverArgs, completeness: &Completeness) -> Result<(),
     if plan.is_finished {
         print_message("nothing is left to do");
     } else if args.confirm {
-        carry_out(&plan, survey, &serve, &directory, &mut report, completeness)?;
+        let steps = Steps { serve: &serve, directory: &directory, plan: &plan, survey: &survey };
+        report.replaced = steps.run(completeness)?;
+        report.backup_folder = survey.stored.owned.as_ref().map(|owned| owned.url.to_string());
     } else {
         report.print_result(false)?;
         print_message("nothing was changed: to carry out this plan, add --confirm");
@@ -91,45 +92,6 @@ pub(crate) fn run(args: &RecoverArgs, completeness: &Completeness) -> Result<(),
     report.print_result(true)?;
     print_message("next, start this node, and then any others with empty directories");
     advise_client_restart();
-    Ok(())
-}
-
-/// Restores the logs that the plan takes from the backup, promotes all logs, and gives the new
-/// lineage a backup folder and the key in etcd.
-fn carry_out(
-    plan: &Plan,
-    survey: Survey,
-    serve: &ServeArgs,
-    directory: &Path,
-    report: &mut Report,
-    completeness: &Completeness,
-) -> Result<(), Failure> {
-    let Survey { facts, stored, etcd_key } = survey;
-    let node = serve.node_id;
-    move_logs_back(directory).context(directory.display())?;
-    // A survey and a restore can take hours, in which the old cluster may return.
-    let check_cluster =
-        || match plan::refusal_by_cluster(&peers::ask(serve)?, &stored.writers(), &facts) {
-            Some(reason) => Err(Failure::no(format!("the recovery has stopped: {reason}"))),
-            None => Ok(()),
-        };
-    let restores = plan.logs.values().any(|log| log.source == Source::Backup);
-    if let Some(backup) = stored.backup.as_ref().filter(|_| restores) {
-        let job = replace::Job { directory, node, plan, backup };
-        report.replaced = job.run(&check_cluster, completeness)?;
-    } else {
-        check_cluster()?;
-    }
-    replace::remove_scratch(directory)?;
-    let beginnings = promote_all(directory, node, plan, &stored)?;
-    if let Some(folders) = stored.folders {
-        let undone_ms = facts.to_time_ms.map(|time_ms| time_ms..now_ms());
-        report.backup_folder = Some(add_backup_folder(folders, directory, beginnings, undone_ms)?);
-    }
-    if let Some(etcd_key) = etcd_key {
-        let note = "the logs are recovered: correct that, and run the command again";
-        etcd_key.take(directory).map_err(|failure| failure.with_note(note))?;
-    }
     Ok(())
 }
 
@@ -144,28 +106,6 @@ fn lock(config: &Path) -> Result<File, Failure> {
     }
 }
 
-/// Starts a new lineage in every log, and returns where each begins. A second promotion of a log
-/// loses nothing.
-fn promote_all(
-    directory: &Path,
-    node: NodeId,
-    plan: &Plan,
-    stored: &Stored,
-) -> Result<BTreeMap<u32, FolderStart>, Failure> {
-    let mut beginnings = BTreeMap::new();
-    for (log, path) in directories(directory) {
-        let left = go_on_alone(&path, Some(node), false).context(path.display())?;
-        plan.check_end(log, left.end_lsn.get()).map_err(Failure::no)?;
-        // RECOVER-3. Also give up the lineages in the backup, which the directory may not know.
-        let mut older = Vec::from_iter(stored.extent_of(log).map(|extent| extent.lineage_id));
-        older.extend(stored.folders.iter().flat_map(|folders| folders.lineages_of(log)));
-        give_up_lineages(&path, &older).context(path.display())?;
-        let identity = Survivor::open(&path).context(path.display())?.reader().identity();
-        beginnings.insert(log, FolderStart::new(identity.lineage_id, left.end_lsn));
-    }
-    Ok(beginnings)
-}
-
 fn report_lost_logs(plan: &Plan, directory: &Path, completeness: &Completeness) {
     let recovered: BTreeMap<_, _> = directories(directory).into_iter().collect();
     for (log, planned) in &plan.logs {
@@ -176,22 +116,4 @@ fn report_lost_logs(plan: &Plan, directory: &Path, completeness: &Completeness) 
             ));
         }
     }
-}
-
-/// Adds a backup folder for the new lineage, and returns its URL. `undone_ms` is the period whose
-/// records `--to-time` has discarded.
-fn add_backup_folder(
-    mut folders: Folders,
-    directory: &Path,
-    beginnings: BTreeMap<u32, FolderStart>,
-    undone_ms: Option<Range<u64>>,
-) -> Result<String, Failure> {
-    // An erasure must know that the older folders still have the records.
-    for number in 0..=folders.count() {
-        let older = BackupPlace::before_recovery(&folders.name_of(number));
-        older.note_in(directory).context(directory.display())?;
-    }
-    let added = folders.add(beginnings, undone_ms);
-    added.context("the logs are recovered, but have no backup until you run the command again")?;
-    Ok(folders.url_of(folders.count()).to_string())
 }

@@ -1,14 +1,18 @@
 //! `recover` continues with the source that has the most, and the nodes start with their old
 //! settings. A single server stands in for a cluster where no peer matters.
 
+mod kills;
 mod survivors;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::thread;
+use std::time::Duration;
 
 use cairnlog_backup::recovery::Survivor;
+use cairnlog_backup::{BackupUrl, Heads, open_store};
+use cairnlog_datadir::lineage::recovering::Recovering;
 use cairnlog_datadir::wall_clock::{now_ms, utc};
 use serde_json::{Value, json};
 
@@ -53,6 +57,10 @@ fn fingerprint(directory: &Path) -> Vec<u8> {
 
 fn copy(from: &Path, to: &Path) {
     stdout_of(Command::new("cp").arg("-r").arg(from).arg(to));
+}
+
+fn lineage_of(directory: &Path) -> u128 {
+    Survivor::open(directory).unwrap().reader().identity().lineage_id
 }
 
 /// Writes the settings of a node of the cluster, with further lines.
@@ -123,11 +131,18 @@ impl Single {
         text(cairnlog("read", &self.scratch.log()).args(["--stream", stream]).output().unwrap())
     }
 
-    /// The stream `s`, as `restore` finds it at this path.
-    fn restored(&self, backup: &str) -> String {
+    /// The stream `s`, as `restore` finds it with these flags.
+    fn restored(&self, flags: &[&str]) -> String {
         let target = Scratch::new();
-        stdout_of(cairnlog("restore", &target.log()).arg("--from").arg(self.path(backup)));
+        let mut restore = cairnlog("restore", &target.log());
+        stdout_of(restore.arg("--from").arg(self.path("backup")).args(flags));
         text(cairnlog("read", &target.log()).args(["--stream", "s"]).output().unwrap())
+    }
+
+    /// The lineage that owns the backup.
+    fn owner_id(&self) -> u128 {
+        let store = open_store(&BackupUrl::Directory(self.path("backup")), Duration::ZERO).unwrap();
+        Heads::read(&*store).unwrap().owners().last().unwrap().id
     }
 
     #[track_caller]
@@ -138,7 +153,6 @@ impl Single {
     }
 }
 
-/// FOLDERS-1, FOLDERS-2
 #[test]
 #[ignore = "slow"]
 fn a_lost_cluster_is_recovered_twice() {
@@ -150,36 +164,84 @@ fn a_lost_cluster_is_recovered_twice() {
     assert_eq!((sources(&plan), &plan["done"]), (vec!["backup"], &json!(false)));
     assert!(!single.scratch.log().exists());
     let done = json_of(single.recover(&["--confirm"]));
-    assert_eq!(done["backup_folder"], json!(single.path("backup/recovered/1")));
+    assert_eq!(done["backup_folder"], json!(single.path("backup")));
     single.assert_finished(&["--confirm"]);
-    assert_eq!(single.restored("backup"), "one\n", "the new folder is still empty");
+    assert_eq!(single.restored(&[]), "one\n");
+    let second = format!("{:032x}", single.owner_id());
 
     single.append(&["s"], "two\n");
     let time = utc(now_ms());
     single.append(&["s"], "three\n");
     let later = utc(now_ms());
     single.append(&["other"], "the backup reaches beyond that time\n");
-    assert_eq!(single.restored("backup"), "one\ntwo\nthree\n");
-    assert_eq!(single.restored("backup/recovered/0"), "one\n");
+    assert_eq!(single.restored(&[]), "one\ntwo\nthree\n");
+    assert!(!single.path("backup/recovered").exists());
 
     let flags = ["--confirm", "--to-time", &time];
-    assert_eq!(json_of(single.recover(&flags))["replaced"], json!([single.path("log.replaced-1")]));
+    let done = json_of(single.recover(&flags));
+    assert_eq!(done["replaced"], json!([single.path("log.replaced-1")]));
+    assert_eq!(done["logs"][0]["fork_lsn"], done["logs"][0]["end_lsn"]);
     single.assert_finished(&flags);
     single.append(&["s"], "four\n");
-    assert_eq!(single.restored("backup"), "one\ntwo\nfour\n");
-    assert_eq!(single.restored("backup/recovered/1"), "one\ntwo\nthree\n");
+    assert_eq!(single.restored(&[]), "one\ntwo\nfour\n");
+    assert_eq!(single.restored(&["--lineage", &second]), "one\ntwo\nthree\n");
 
     // The recovery went back too far.
     json_of(single.recover(&["--confirm", "--to-time", &later]));
     assert_eq!(single.read("s"), "one\ntwo\nthree\n");
+    json_of(single.recover(&["--confirm", "--lineage", &second]));
+    assert_eq!(single.read("other"), "the backup reaches beyond that time\n");
 
-    // The longer directory of an older lineage gives way to the backup.
+    // The directory of an older lineage gives way to a backup that has all its records.
     fs::remove_dir_all(single.scratch.log()).unwrap();
     fs::rename(single.path("log.replaced-1"), single.scratch.log()).unwrap();
     assert_eq!(sources(&json_of(single.recover(&[]))), ["backup"]);
 }
 
-/// RECOVER-1, RECOVER-2. Each round leaves what a kill would leave.
+/// The old server returns with more records than the recovered one began with.
+#[test]
+#[ignore = "slow"]
+fn an_abandoned_recovery_is_undone() {
+    let single = Single::new();
+    single.append(&["s"], "one\n");
+    copy(&single.path("backup"), &single.path("early"));
+    single.append(&["s"], "two\n");
+    fs::rename(single.scratch.log(), single.path("old")).unwrap();
+    fs::remove_dir_all(single.path("backup")).unwrap();
+    fs::rename(single.path("early"), single.path("backup")).unwrap();
+    json_of(single.recover(&["--confirm"]));
+    single.append(&["s"], "abandoned\n");
+    let abandoned = format!("{:032x}", single.owner_id());
+
+    fs::remove_dir_all(single.scratch.log()).unwrap();
+    fs::rename(single.path("old"), single.scratch.log()).unwrap();
+    assert_fails(&single.recover(&["--confirm"]), 1, "the two histories differ");
+    let done = json_of(single.recover(&["--confirm", "--from-directory"]));
+    assert!(done["logs"][0]["fork_lsn"].is_u64(), "{done}");
+    single.append(&["s"], "three\n");
+    assert_eq!(single.restored(&[]), "one\ntwo\nthree\n");
+    assert_eq!(single.restored(&["--lineage", &abandoned]), "one\nabandoned\n");
+}
+
+/// A refusal deletes what a killed run has left, unless that run has changed the directory.
+#[test]
+#[ignore = "slow"]
+fn a_refusal_lets_the_node_start_again() {
+    let single = Single::new();
+    single.append(&["s"], "one\n");
+    let directory = single.scratch.log();
+    let refused = || single.recover(&["--confirm", "--to-time", "2020-01-01T00:00:00Z"]);
+    fs::create_dir(single.path("log.recovering")).unwrap();
+    Recovering { lineage_ids: vec![7], has_changed_logs: true }.save(&directory).unwrap();
+    assert_fails(&refused(), 1, "has an unfinished recovery, and cannot start");
+
+    Recovering { lineage_ids: vec![7], has_changed_logs: false }.save(&directory).unwrap();
+    assert_fails(&refused(), 1, "nothing was changed");
+    single.append(&["s"], "two\n");
+    assert_eq!(single.restored(&[]), "one\ntwo\n");
+}
+
+/// Log 1 comes from the backup, and log 2 from the directory.
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_recovery_is_finished() {
@@ -210,15 +272,12 @@ fn an_interrupted_recovery_is_finished() {
     assert_eq!(sources(&json_of(single.recover(&["--confirm"]))), ["backup", "directory"]);
     assert!(!single.path("log.recovering").exists());
 
-    fs::remove_dir_all(single.path("backup/recovered")).unwrap();
-    assert_eq!(sources(&json_of(single.recover(&["--confirm"]))), ["directory", "directory"]);
-
     fs::rename(directory.join("logs/2"), directory.join("logs/2.replaced-1")).unwrap();
     assert_eq!(sources(&json_of(single.recover(&["--confirm"]))), ["directory", "backup"]);
     single.assert_finished(&["--confirm"]);
     single.append(&["s", "b/s"], "three\n");
     assert_eq!(single.read("b/s"), "one\nthree\n");
-    assert_eq!(single.restored("backup"), "one\ntwo\nthree\n");
+    assert_eq!(single.restored(&[]), "one\ntwo\nthree\n");
 }
 
 #[test]
@@ -261,13 +320,11 @@ fn a_lost_quorum_takes_what_the_backup_has() {
     cluster.start(3);
     cluster.start(2);
     wait_for_three_voters(&cluster, 3);
-    // The next leader has started empty, and finds the new folder and the older backup too.
+    // The next leader has started empty, and continues the backup too.
     cluster.promote(1);
     append(&cluster, "quorum", "three\n");
     stdout_of(cairnlog("restore", &scratch.log()).args(["--from", &backup]));
     assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), b"one\ntwo\nthree\n");
-    let known = fs::read_to_string(cluster.directory(1).join("backups.json")).unwrap();
-    assert!(known.contains("recovered/0"), "{known}");
 }
 
 #[test]
@@ -328,7 +385,7 @@ fn the_later_of_two_recoveries_wins() {
         fs::rename(single.scratch.log(), single.path(name)).unwrap();
         assert_eq!(json_of(single.recover(&["--confirm"]))["done"], true);
     }
-    let first = Survivor::open(&single.path("first")).unwrap().reader().identity().lineage_id;
+    let first = lineage_of(&single.path("first"));
     assert!(Survivor::open(&single.scratch.log()).unwrap().is_given_up(first));
 }
 
@@ -342,16 +399,14 @@ fn a_directory_goes_on_without_its_corrupt_backup() {
     }
     assert_fails(&single.recover(&["--confirm"]), 1, "add --from-directory");
     let flags = ["--confirm", "--from-directory"];
+    assert_fails(&single.recover(&flags), 0, "the new cluster will have no backup");
+
+    fs::rename(single.path("backup"), single.path("corrupt")).unwrap();
+    assert_fails(&single.recover(&["--confirm"]), 2, "add --from-directory");
     assert_eq!(sources(&json_of(single.recover(&flags))), ["directory"]);
     single.assert_finished(&flags);
     single.append(&["s"], "two\n");
-    assert_eq!(single.restored("backup"), "one\ntwo\n");
-
-    let node = single.serve();
-    let erased = node.client("stream erase").args(["s", "--confirm"]).output().unwrap();
-    assert_code(&erased, 1);
-    let said = String::from_utf8([erased.stdout, erased.stderr].concat()).unwrap();
-    assert!(said.contains("except `recovered`"), "{said}");
+    assert_eq!(single.restored(&[]), "one\ntwo\n");
 }
 
 #[test]
@@ -376,5 +431,5 @@ fn a_salvaged_backup_is_recovered_as_advised() {
     assert_code(&salvage.arg("--from").arg(single.path("backup")).output().unwrap(), 1);
     json_of(single.recover(&["--confirm", "--from-directory"]));
     single.append(&["s"], "three\n");
-    assert_eq!(single.restored("backup"), format!("{long}three\n"));
+    assert_eq!(single.restored(&[]), format!("{long}three\n"));
 }

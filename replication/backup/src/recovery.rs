@@ -1,16 +1,15 @@
 //! What `cairnlog recover` and `promote --force` need besides promotion and restore: the comparison
-//! of a directory with a backup, and the folders of recovered lineages.
+//! of a directory with a backup, the `silence` of the old cluster, and the history to continue.
 
 mod silence;
 
-use std::io;
 use std::path::Path;
 
 use cairnlog_engine::replica::{DirectoryReader, Identity};
 use cairnlog_engine::{Lsn, Verdict};
 
-pub use super::folders::{FolderStart, Folders};
 pub use super::restore::{BackupExtent, backup_extents};
+use super::{Heads, Owner};
 pub use cairnlog_datadir::lineage::directories::{move_logs_back, parked_logs_path};
 use cairnlog_datadir::lineage::{LineageError, only_member_of};
 use cairnlog_datadir::{cluster_state, lineage_file};
@@ -36,17 +35,21 @@ pub enum Relation {
     AnotherLog,
 }
 
-/// Records in a directory that was just promoted that these lineages (earlier histories of the log)
-/// are abandoned too. A node that is still in one of them stops when it meets this node.
-///
-/// # Errors
-/// The lineage file cannot be read or written.
-pub fn give_up_lineages(directory: &Path, lineage_ids: &[u128]) -> io::Result<()> {
-    let mut lineages = lineage_file::try_load(directory)?;
-    for lineage_id in lineage_ids {
-        lineages.give_up(*lineage_id);
+/// The owner of the backup from whose history a recovery plans, if the present owner is unfinished.
+/// That is an owner without records, whose swap has not reached all logs, or which the file
+/// `recovering` lists in `listed_ids`. With `time_ms`, it is the finished owner of that time.
+#[must_use]
+pub fn finished_owner(heads: &Heads, listed_ids: &[u128], time_ms: Option<u64>) -> Option<u128> {
+    let is_finished = |owner: &&Owner| {
+        heads.has_history(owner.id)
+            && (heads.has_records_of(owner.id) || !listed_ids.contains(&owner.id))
+    };
+    if is_finished(&heads.owners().last()?) {
+        return None;
     }
-    lineage_file::save(directory, &lineages)
+    let finished = || heads.owners().iter().filter(is_finished);
+    let of_time = finished().rfind(|owner| time_ms.is_none_or(|ms| owner.since_ms < ms));
+    of_time.or_else(|| finished().next()).map(|owner| owner.id)
 }
 
 /// A log in the directory of a surviving node, opened read-only to compare it with a backup.
@@ -131,7 +134,7 @@ impl Survivor {
         }
         Ok(if self.lineages.is_given_up(backup.lineage_id) {
             Relation::OlderLineage
-        } else if backup.lineages.contains(&lineage_id) {
+        } else if backup.lineage_ends.contains_key(&lineage_id) {
             Relation::NewerLineage
         } else if has_end()? {
             Relation::Contained

@@ -159,20 +159,58 @@ pub fn go_on_alone(
     dry_run: bool,
 ) -> Result<Left, LineageError> {
     let replica = open_replica(directory, OtherReplicas::Gone)?;
-    let end_lsn = replica.way_back()?.unwrap_or(replica.log().end_lsn());
-    let survivor = describe_survivor(&replica, node, end_lsn)?;
+    let survivor = describe_survivor(&replica, node, end_without_others(&replica)?)?;
     if !dry_run {
-        if let Some(bytes) = rewound_producer_table(&replica, survivor.end_lsn)? {
-            // Write this checkpoint before starting the new lineage. Otherwise the state of
-            // idempotent producers whose records were trimmed would be lost.
-            replica.log().checkpoint(survivor.end_lsn, |out| out.write_all(&bytes))?;
-        }
-        start_lineage(&replica, directory, survivor.node, None, |new, cell| {
-            replica.begin_lineage(new, cell)
-        })?;
+        promote(&replica, directory, survivor, next_lineage(&replica)?)?;
     }
     replica.close()?;
     Ok(survivor)
+}
+
+/// Like [`go_on_alone`], in the lineage that a recovery has already written into the backup. Also
+/// raises the log to level 10, as that has raised the backup, and gives up `replaced_ids`: lineages
+/// in the backup, which the directory may not know.
+///
+/// # Errors
+/// [`LineageError`].
+pub fn go_on_as_owner(
+    directory: &Path,
+    node: NodeId,
+    lineage_id: u128,
+    replaced_ids: &[u128],
+) -> Result<Left, LineageError> {
+    let replica = open_replica(directory, OtherReplicas::Gone)?;
+    let survivor = describe_survivor(&replica, Some(node), end_without_others(&replica)?)?;
+    replica.raise_to_level_10()?;
+    promote(&replica, directory, survivor, NewLineage { lineage_id, incarnation: random()? })?;
+    replica.close()?;
+
+    let mut lineages = lineage_file::try_load(directory)?;
+    for replaced_id in replaced_ids {
+        lineages.give_up(*replaced_id);
+    }
+    lineage_file::save(directory, &lineages)?;
+    Ok(survivor)
+}
+
+fn end_without_others(replica: &Replica) -> Result<Lsn, ChangeError> {
+    Ok(replica.way_back()?.unwrap_or(replica.log().end_lsn()))
+}
+
+fn promote(
+    replica: &Replica,
+    directory: &Path,
+    survivor: Left,
+    new: NewLineage,
+) -> Result<(), LineageError> {
+    if let Some(bytes) = rewound_producer_table(replica, survivor.end_lsn)? {
+        // Write this checkpoint before starting the new lineage. Otherwise the state of idempotent
+        // producers whose records were trimmed would be lost.
+        replica.log().checkpoint(survivor.end_lsn, |out| out.write_all(&bytes))?;
+    }
+    start_lineage(replica, directory, survivor.node, new, None, |new, cell| {
+        replica.begin_lineage(new, cell)
+    })
 }
 
 /// Resolves a split brain, after operators have continued one log in two clusters. This directory's
@@ -211,10 +249,10 @@ fn start_lineage<T>(
     replica: &Replica,
     directory: &Path,
     node: NodeId,
+    new: NewLineage,
     given_up: Option<u128>,
     change: impl FnOnce(NewLineage, &[u8]) -> Result<T, ChangeError>,
 ) -> Result<T, LineageError> {
-    let new = next_lineage(replica)?;
     let members: Members = [(node, new.incarnation)].into();
     let identity = replica.identity();
     let epochs = replica.epochs(usize::MAX);

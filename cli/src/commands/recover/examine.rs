@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use cairnlog_backup::recovery::{BackupExtent, Survivor};
+use cairnlog_backup::recovery::Survivor;
 use cairnlog_datadir::lineage::{LineageError, go_on_alone};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::ChangeError;
@@ -15,12 +15,11 @@ use crate::args::ServeArgs;
 use crate::exit::{Context, Failure};
 use crate::progress::Progress;
 
-/// Describes the log at `path`. `extent` is what the backup has of it.
+/// Describes the log at `path`, as if there were no backup.
 pub(super) fn run(
     path: &Path,
     survivor: &Survivor,
     serve: &ServeArgs,
-    extent: Option<&BackupExtent>,
 ) -> Result<InDirectory, Failure> {
     let reader = survivor.reader();
     let range = reader.records().range();
@@ -45,9 +44,6 @@ pub(super) fn run(
         }
     }
 
-    // An unusable log is compared by its lineage alone, because its records may be unreadable.
-    let compared_lsn = if fault.is_some() { Lsn::NONE } else { end_lsn };
-    let relation = extent.map(|extent| survivor.relation(extent, compared_lsn)).transpose();
     // Compaction or corruption may have removed the last record.
     let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(range.start);
     let last = reader.records().iter(last_lsn..).ok().and_then(|mut records| records.next());
@@ -60,10 +56,11 @@ pub(super) fn run(
         fault,
         lost_lsn: report.lost.first().map(|lsns| lsns.start.get()),
         last_ms: last.and_then(Result::ok).map(|record| record.time_ms),
-        relation: relation.context(path.display())?,
+        relation: None,
+        shared_lsn: Lsn::FIRST.get(),
         is_given_up: survivor.is_given_up(reader.identity().lineage_id),
         is_alone,
-        has_backup_folder: false,
+        is_owner: true,
     })
 }
 

@@ -21,14 +21,32 @@ pub(super) struct Facts {
     pub(super) lost: BTreeSet<u64>,
     pub(super) logs: BTreeMap<u32, LogFacts>,
     pub(super) to_time_ms: Option<u64>,
+    /// `--lineage`.
+    pub(super) is_lineage_chosen: bool,
     /// `--from-directory`.
     pub(super) is_directory_chosen: bool,
     pub(super) writers: Writers,
+    /// Whether an earlier run is unfinished, on this node or in the backup.
+    pub(super) is_interrupted: bool,
+    /// Whether a log or `level_max` is below the format level that a recovery writes.
+    pub(super) is_level_held: bool,
     /// Whether the key in etcd belongs to another lineage than that of the directory.
     pub(super) is_etcd_key_taken: bool,
 }
 
 impl Facts {
+    /// Whether the operator has named a point in the backup.
+    pub(super) fn is_backup_chosen(&self) -> bool {
+        self.to_time_ms.is_some() || self.is_lineage_chosen
+    }
+
+    /// Whether the operator has chosen a directory that the backup's history has left behind.
+    pub(super) fn leaves_history_of_backup(&self) -> bool {
+        let relation = self.logs.get(&1).and_then(|log| log.directory.as_ref()?.relation);
+        self.is_directory_chosen
+            && matches!(relation, Some(Relation::NewerLineage | Relation::Unrelated))
+    }
+
     /// The logs that the directory has.
     pub(super) fn directories(&self) -> impl Iterator<Item = &InDirectory> {
         self.logs.values().filter_map(|log| log.directory.as_ref())
@@ -62,6 +80,11 @@ pub(super) enum PeerState {
         log: u32,
         leader: u64,
     },
+    /// It runs with these logs open, and knows that a recovery has replaced its cluster. So it
+    /// will never lead or vote again.
+    Replaced {
+        end_lsns: BTreeMap<u32, u64>,
+    },
     /// It runs with these logs open. A witness has none.
     Leaderless {
         end_lsns: BTreeMap<u32, u64>,
@@ -72,6 +95,17 @@ pub(super) enum PeerState {
 pub(super) struct LogFacts {
     pub(super) directory: Option<InDirectory>,
     pub(super) backup: Option<InBackup>,
+    pub(super) present: Option<Present>,
+    /// Whether the directory has the log, or lists it.
+    pub(super) is_listed: bool,
+}
+
+/// The history that the owner of the backup has now. A restore may read an earlier one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Present {
+    pub(super) end_lsn: u64,
+    /// The history that a restore reads has the same records below this LSN.
+    pub(super) shared_lsn: u64,
 }
 
 impl LogFacts {
@@ -97,13 +131,15 @@ pub(super) struct InDirectory {
     pub(super) last_ms: Option<u64>,
     /// How the backup relates to this log. `None` if the backup lacks it.
     pub(super) relation: Option<Relation>,
+    /// Below this LSN, the backup is known to have the same records.
+    pub(super) shared_lsn: u64,
     /// Whether this node knows that an operator has continued the log without its lineage.
     pub(super) is_given_up: bool,
     /// Whether this node is the only voter, as after a recovery.
     pub(super) is_alone: bool,
-    /// Whether no new folder is needed in the backup: a server can back this lineage up as it is,
-    /// or there is no backup to continue.
-    pub(super) has_backup_folder: bool,
+    /// Whether a server can continue the backup with this log as it is, or there is no backup to
+    /// continue.
+    pub(super) is_owner: bool,
 }
 
 /// Why a directory is unusable.

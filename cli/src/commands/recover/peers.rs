@@ -12,8 +12,9 @@ use crate::args::{Cluster, ServeArgs};
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::exit::Failure;
 
-/// Part of the reason that a node with an empty directory gives for not being ready.
-const WAITS_FOR_A_LOG: &str = "to form or join the cluster";
+/// Parts of the reasons that a node with an empty directory gives for not being ready.
+const WAITS_FOR_A_LOG: [&str; 3] =
+    ["to form or join the cluster", "founds no new log", "a response from the backup's store"];
 
 pub(super) fn ask(serve: &ServeArgs) -> Result<Vec<Peer>, Failure> {
     let members = serve.members()?;
@@ -56,18 +57,20 @@ async fn ask_one(serve: &ServeArgs, address: &str) -> PeerState {
 
 fn state_of(status: &Status) -> PeerState {
     let replicas = replicas_of(status);
-    let mut end_lsns = BTreeMap::new();
+    let open = replicas.iter().filter(|replica| replica.is_open());
+    let end_lsns: BTreeMap<u32, u64> =
+        open.map(|replica| (replica.log, replica.status.end_lsn)).collect();
+    if status.replaced_because.is_some() {
+        return PeerState::Replaced { end_lsns };
+    }
     for replica in &replicas {
         let own = replica.status.is_leader().then_some(status.node_id);
         if let Some(leader) = own.or(replica.status.leader) {
             return PeerState::KnowsLeader { log: replica.log, leader };
         }
-        if replica.is_open() {
-            end_lsns.insert(replica.log, replica.status.end_lsn);
-        }
     }
     let reason = status.not_ready_because.as_deref().unwrap_or_default();
-    if end_lsns.is_empty() && reason.contains(WAITS_FOR_A_LOG) {
+    if end_lsns.is_empty() && WAITS_FOR_A_LOG.iter().any(|part| reason.contains(part)) {
         PeerState::Empty
     } else {
         PeerState::Leaderless { end_lsns }
@@ -90,6 +93,7 @@ mod tests {
         assert_eq!(state(follower), PeerState::KnowsLeader { log: 2, leader: 1 });
         let waiting = |reason: &str| state(json!({"log_id": null, "not_ready_because": reason}));
         assert_eq!(waiting("the other nodes, to form or join the cluster"), PeerState::Empty);
+        assert_eq!(waiting("this node founds no new log: it has a backup"), PeerState::Empty);
         assert_eq!(waiting("a disk fails"), PeerState::Leaderless { end_lsns: BTreeMap::new() });
     }
 }

@@ -2,9 +2,11 @@
 //! directory, or the backup. No I/O.
 //!
 //! Invariants
-//!  RECOVERPLAN-1. No plan exists while a responding node has, or may have, a log or a vote.
-//!  RECOVERPLAN-2. Unless the operator names a time or the directory, a source is chosen only if it
-//!                 has all committed records of the other, or if the other's lineage was given up.
+//!  RECOVERPLAN-1. No plan exists while a responding node has, or may have, a log or a vote,
+//!                 unless it knows that its cluster was replaced.
+//!  RECOVERPLAN-2. Unless the operator names a source, one is chosen only if it has all committed
+//!                 records of the other, or if it is a directory that has given up the backup's
+//!                 lineage.
 //!  RECOVERPLAN-3. A fact that becomes an error never turns a refusal into a plan.
 //!                 Tests of all three: plan/property_tests.rs.
 
@@ -33,6 +35,8 @@ pub(super) enum Source {
     Backup,
     /// An additional log of which neither has records.
     Nothing,
+    /// An additional log that only another history has than the chosen directory.
+    Dropped,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +44,9 @@ pub(super) struct LogPlan {
     pub(super) source: Source,
     /// The LSN of the next record. The run fails if the log reaches another end.
     pub(super) end_lsn: u64,
+    /// Where the log leaves the present history of the backup, if it does. The records from there
+    /// on become a fork.
+    pub(super) fork_lsn: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,9 +63,22 @@ impl Plan {
         self.logs.get(&log).map_or(Source::Nothing, |log| log.source)
     }
 
+    pub(super) fn end_lsn_of(&self, log: u32) -> u64 {
+        self.logs.get(&log).map_or(EMPTY_LSN, |log| log.end_lsn)
+    }
+
+    pub(super) fn restores(&self) -> bool {
+        self.logs.values().any(|log| log.source == Source::Backup)
+    }
+
+    /// Whether the new cluster gets this log as a restore builds it.
+    pub(super) fn keeps_restored(&self, log: u32) -> bool {
+        matches!(self.source_of(log), Source::Backup | Source::Nothing)
+    }
+
     /// Fails unless a log ends where the plan has promised.
     pub(super) fn check_end(&self, log: u32, end_lsn: u64) -> Result<(), String> {
-        let planned_lsn = self.logs.get(&log).map_or(EMPTY_LSN, |log| log.end_lsn);
+        let planned_lsn = self.end_lsn_of(log);
         if end_lsn == planned_lsn {
             return Ok(());
         }
@@ -111,45 +131,60 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
     let mut plan = Plan {
         logs: BTreeMap::new(),
         new_voters: nodes::new_voters(facts),
-        is_finished: !facts.is_etcd_key_taken,
+        is_finished: !facts.is_etcd_key_taken && !facts.is_interrupted,
     };
     for (number, log) in &facts.logs {
-        let planned = plan_log(log, facts).map_err(|reason| format!("log {number}: {reason}"))?;
+        let source = source_of(log, facts).map_err(|reason| format!("log {number}: {reason}"))?;
+        let planned = plan_log(log, source);
         let own = log.directory.as_ref();
-        let is_ready = own.is_none_or(|own| own.is_alone && own.has_backup_folder);
+        let is_ready = own.is_none_or(|own| own.is_alone && own.is_owner);
         plan.is_finished &= planned.source != Source::Backup && is_ready;
         plan.logs.insert(*number, planned);
+    }
+    if plan.is_finished {
+        plan.logs.values_mut().for_each(|log| log.fork_lsn = None);
     }
     Ok(plan)
 }
 
-fn plan_log(log: &LogFacts, facts: &Facts) -> Result<LogPlan, String> {
+/// Where a log ends with this source, and where it leaves the present history of the backup.
+fn plan_log(log: &LogFacts, source: Source) -> LogPlan {
+    let own = log.directory.as_ref().filter(|_| source == Source::Directory);
+    let backup = log.backup.filter(|_| source == Source::Backup);
+    let backup_end_lsn = backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
+    let end_lsn = own.map_or(backup_end_lsn, |own| own.end_lsn);
+    let fork_lsn = log.present.and_then(|present| {
+        let kept_lsn = own.map_or(end_lsn, |own| own.shared_lsn.min(end_lsn));
+        Some(kept_lsn.min(present.shared_lsn).max(EMPTY_LSN)).filter(|lsn| *lsn < present.end_lsn)
+    });
+    LogPlan { source, end_lsn, fork_lsn }
+}
+
+/// Chooses the source of one log, or explains why the operator must choose (RECOVERPLAN-2).
+fn source_of(log: &LogFacts, facts: &Facts) -> Result<Source, String> {
     let backup_end_lsn = log.backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
-    let from_backup = LogPlan { source: Source::Backup, end_lsn: backup_end_lsn };
     let Some(own) = &log.directory else {
-        let nothing = LogPlan { source: Source::Nothing, end_lsn: EMPTY_LSN };
-        return Ok(if log.backup.is_some() { from_backup } else { nothing });
+        if !log.is_listed && facts.leaves_history_of_backup() {
+            return Ok(Source::Dropped);
+        }
+        return Ok(if log.backup.is_some() { Source::Backup } else { Source::Nothing });
     };
     let source = choose_source(own, log.backup, facts)?;
-    if facts.to_time_ms.is_some() && (source == Source::Backup || own.fault.is_some()) {
-        return Ok(from_backup);
-    }
     if let Some(fault) = &own.fault {
-        if facts.is_directory_chosen || !can_replace(own, log.backup) {
-            return Err(explain_fault(fault, own, log.backup));
+        let may_replace = !facts.is_directory_chosen && can_replace(own, log.backup);
+        if facts.is_backup_chosen() || may_replace {
+            return Ok(Source::Backup);
         }
-        return Ok(from_backup);
-    }
-    if source == Source::Backup {
-        return Ok(from_backup);
+        return Err(explain_fault(fault, own, log.backup));
     }
     if let Some(lost_lsn) = own.lost_lsn
+        && source == Source::Directory
         && !facts.is_directory_chosen
         && own.relation == Some(Relation::Contained)
         && lost_lsn < backup_end_lsn
     {
         if can_replace(own, log.backup) {
-            return Ok(from_backup);
+            return Ok(Source::Backup);
         }
         return Err(format!(
             "a repair has given up records of the directory from LSN {lost_lsn} on, which the \
@@ -158,16 +193,20 @@ fn plan_log(log: &LogFacts, facts: &Facts) -> Result<LogPlan, String> {
             own.end_lsn
         ));
     }
-    Ok(LogPlan { source: Source::Directory, end_lsn: own.end_lsn })
+    Ok(source)
 }
 
 /// Whether the backup has every record that a damaged directory has.
 fn can_replace(own: &InDirectory, backup: Option<InBackup>) -> bool {
     let Some(backup) = backup else { return false };
-    let is_same_lineage = matches!(own.relation, Some(Relation::Contained | Relation::Ahead));
+    let has_history = match own.relation {
+        Some(Relation::Contained | Relation::Ahead) => true,
+        Some(Relation::NewerLineage) => own.shared_lsn >= own.end_lsn,
+        _ => false,
+    };
     let has_start = !backup.is_cut || backup.first_lsn <= own.first_lsn;
     let has_end = backup.end_lsn >= own.end_lsn && !matches!(own.fault, Some(Fault::CorruptEnd(_)));
-    own.relation == Some(Relation::NewerLineage) || (is_same_lineage && has_start && has_end)
+    has_history && has_start && has_end
 }
 
 /// The choices that an unusable directory leaves, and what each loses.
@@ -185,20 +224,25 @@ fn explain_fault(fault: &Fault, own: &InDirectory, backup: Option<InBackup>) -> 
     )
 }
 
-/// Chooses the source of one log by the histories, as if the directory were intact. Or explains why
-/// the operator must choose (RECOVERPLAN-2).
+/// Chooses the source of one log by the histories, as if the directory were intact.
 fn choose_source(
     own: &InDirectory,
     backup: Option<InBackup>,
     facts: &Facts,
 ) -> Result<Source, String> {
-    if let Some(time_ms) = facts.to_time_ms {
+    if facts.is_backup_chosen() {
         let end_lsn = backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
-        // An earlier run may already have restored the directory to that time.
+        // An earlier run may already have restored the directory to that point.
         let is_restored = own.is_alone
             && own.end_lsn == end_lsn
-            && own.last_ms.is_none_or(|last_ms| last_ms < time_ms)
-            && matches!(own.relation, None | Some(Relation::Contained | Relation::OlderLineage));
+            && own.last_ms.zip(facts.to_time_ms).is_none_or(|(last_ms, to_ms)| last_ms < to_ms)
+            && match own.relation {
+                None | Some(Relation::Contained) => true,
+                Some(Relation::OlderLineage) => {
+                    !facts.is_lineage_chosen || own.shared_lsn >= end_lsn
+                }
+                Some(_) => false,
+            };
         if is_restored {
             return Ok(Source::Directory);
         }
@@ -208,16 +252,28 @@ fn choose_source(
              check `dir` and `backup_to`. To continue with the backup, move the directory away"
             .to_owned()),
         _ if facts.is_directory_chosen => Ok(Source::Directory),
+        _ if facts.is_lineage_chosen => Ok(Source::Backup),
         (Some(Relation::Unrelated), _) => {
             Err(format!("the backup has another history than the directory. {CHOOSE}"))
         }
         _ if facts.to_time_ms.is_some() => Ok(Source::Backup),
-        (Some(Relation::NewerLineage), _) => Ok(Source::Backup),
-        _ if own.is_given_up => Err(format!(
-            "another node has continued the log without this one, and the backup lacks those \
+        (Some(Relation::NewerLineage), Some(backup)) if own.shared_lsn < own.end_lsn => {
+            Err(format!(
+                "a recovery has replaced the cluster of this directory, and the two histories \
+                 differ from about LSN {}: the directory goes on to LSN {}, and the recovered \
+                 cluster in the backup to LSN {}. {CHOOSE}",
+                own.shared_lsn, own.end_lsn, backup.end_lsn
+            ))
+        }
+        (Some(Relation::Ahead | Relation::Contained | Relation::OlderLineage) | None, _)
+            if own.is_given_up =>
+        {
+            Err(format!(
+                "another node has continued the log without this one, and the backup lacks those \
              records: recover on that node. If it is lost too, choose a source. {CHOOSE}"
-        )),
-        (Some(Relation::Ahead), Some(backup))
+            ))
+        }
+        (Some(Relation::Ahead | Relation::NewerLineage), Some(backup))
             if backup.is_cut && backup.first_lsn > own.first_lsn =>
         {
             Err(format!(
@@ -228,10 +284,10 @@ fn choose_source(
                 backup.end_lsn
             ))
         }
-        (Some(Relation::Ahead), _) => Ok(Source::Backup),
+        (Some(Relation::Ahead | Relation::NewerLineage), _) => Ok(Source::Backup),
         // The old cluster may have gone on after an unfinished recovery had begun this lineage.
         (Some(Relation::OlderLineage), Some(backup))
-            if !own.has_backup_folder && backup.end_lsn > own.end_lsn =>
+            if !own.is_owner && backup.end_lsn > own.end_lsn =>
         {
             Err(format!(
                 "the directory was restored, rolled back or promoted, and ends at LSN {}, but the \

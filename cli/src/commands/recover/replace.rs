@@ -15,13 +15,14 @@ use cairnlog_backup::recovery::{move_logs_back, parked_logs_path};
 use cairnlog_backup::{
     RestoreOptions, directories, directory_of, has_unfinished_restore, logs_in, restore,
 };
-use cairnlog_datadir::lineage::recovering::scratch_path;
-use cairnlog_engine::disk::{LOGS_DIRECTORY, sync_directory};
+use cairnlog_datadir::lineage::recovering::{Recovering, scratch_path};
+use cairnlog_engine::disk::{LOGS_DIRECTORY, OsDisk, sync_directory};
 use cairnlog_replication::NodeId;
 
 use super::advice::recovery_failure;
 use super::plan::{Plan, Source};
-use super::survey::{Backup, RESTORED};
+use super::stored::Backup;
+use super::survey::RESTORED;
 use crate::commands::lacking::warn_of_lacking_records;
 use crate::commands::restore::{all_logs, print_notes, report_completeness, report_early_end};
 use crate::completeness::Completeness;
@@ -42,33 +43,45 @@ pub(super) fn remove_scratch(directory: &Path) -> Result<(), Failure> {
     fs::remove_dir_all(&scratch).context(scratch.display())
 }
 
-/// The restore of the logs that the plan takes from the backup.
-pub(super) struct Job<'a> {
-    pub(super) directory: &'a Path,
-    pub(super) node: NodeId,
-    pub(super) plan: &'a Plan,
-    pub(super) backup: &'a Backup,
+/// Creates the directory if it is missing. If an interrupted run has moved it away, it gets its
+/// permissions back.
+pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
+    if directory.try_exists()? {
+        return Ok(());
+    }
+    OsDisk::open_portable(directory, true)?;
+    let scratch = scratch_path(directory);
+    if scratch.try_exists()? {
+        fs::set_permissions(directory, scratch.metadata()?.permissions())?;
+    }
+    Ok(())
 }
 
-impl Job<'_> {
-    /// Restores the logs, and puts them in place. Returns the paths to which the old directories
-    /// were moved. `check_peers` runs after the restore.
-    pub(super) fn run(
+/// The replacement of the logs that the plan takes from the backup.
+pub(super) struct Replacement<'a> {
+    pub(super) directory: &'a Path,
+    pub(super) plan: &'a Plan,
+}
+
+impl Replacement<'_> {
+    /// Restores the logs, and returns where they are: in the directory or in its scratch.
+    pub(super) fn restore(
         &self,
-        check_peers: &dyn Fn() -> Result<(), Failure>,
+        backup: &Backup,
+        node: NodeId,
+        recovering: &mut Recovering,
         completeness: &Completeness,
-    ) -> Result<Vec<PathBuf>, Failure> {
+    ) -> Result<PathBuf, Failure> {
         let directory = self.directory;
         let has = |name: &str| is_taken(&directory.join(name)).context(directory.display());
         let has_logs = has("superblock")? || has(LOGS_DIRECTORY)?;
         // With `RESTORED`, an interrupted run has already restored into the directory itself.
         if !has_logs || has(RESTORED)? {
-            self.reclaim_scratch().context(directory.display())?;
+            recovering.has_changed_logs = true;
+            recovering.save(directory).context(directory.display())?;
             remove_scratch(directory)?;
-            self.restore_to(directory, completeness)?;
-            let note = "empty the directory of this node before you let it rejoin";
-            check_peers().map_err(|failure| failure.with_note(note))?;
-            return Ok(Vec::new());
+            self.restore_to(directory, backup, node, completeness)?;
+            return Ok(directory.to_owned());
         }
 
         self.check_movable()?;
@@ -80,23 +93,12 @@ impl Job<'_> {
         fs::create_dir_all(&scratch).context(scratch.display())?;
         let permissions = directory.metadata().context(directory.display())?.permissions();
         fs::set_permissions(&scratch, permissions).context(scratch.display())?;
-        self.restore_to(&scratch, completeness).map_err(|failure| {
+        self.restore_to(&scratch, backup, node, completeness).map_err(|failure| {
             failure.with_note(
                 "the directory is unchanged. To continue with it alone, use --from-directory",
             )
         })?;
-        check_peers()?;
-        self.move_into_place(&scratch).context(directory.display())
-    }
-
-    /// Creates the directory again, with its permissions, if an interrupted run has moved it away.
-    fn reclaim_scratch(&self) -> io::Result<()> {
-        let scratch = scratch_path(self.directory);
-        if !scratch.try_exists()? || self.directory.try_exists()? {
-            return Ok(());
-        }
-        fs::create_dir(self.directory)?;
-        fs::set_permissions(self.directory, scratch.metadata()?.permissions())
+        Ok(scratch)
     }
 
     fn restored_logs(&self) -> impl Iterator<Item = u32> {
@@ -122,20 +124,24 @@ impl Job<'_> {
     }
 
     /// Restores all logs into `path`, and reports what they lack.
-    fn restore_to(&self, path: &Path, completeness: &Completeness) -> Result<(), Failure> {
-        let Backup { url, store, target, .. } = self.backup;
+    fn restore_to(
+        &self,
+        path: &Path,
+        backup: &Backup,
+        node: NodeId,
+        completeness: &Completeness,
+    ) -> Result<(), Failure> {
+        let Backup { url, store, target, .. } = backup;
         let store = &**store;
         let backed_up = logs_in(store).context(url)?;
-        let options = RestoreOptions::default().with_target(*target).with_node(self.node);
+        let options = RestoreOptions::default().with_target(*target).with_node(node);
         let mut progress = Progress::of_restore("restored");
         let result =
             restore(store, path, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
         progress.clear();
         let restored = result.map_err(|error| recovery_failure(url, error))?;
 
-        for one in
-            all_logs(&restored).filter(|one| self.plan.source_of(one.log) != Source::Directory)
-        {
+        for one in all_logs(&restored).filter(|one| self.plan.keeps_restored(one.log)) {
             self.plan.check_end(one.log, one.end_lsn.get()).map_err(Failure::no)?;
             let has_backup = backed_up.iter().any(|(log, _)| *log == one.log);
             report_completeness(one, completeness);
@@ -149,10 +155,14 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Exchanges the logs in the directory for those in `scratch`. Returns the new paths of the old
-    /// ones.
-    fn move_into_place(&self, scratch: &Path) -> io::Result<Vec<PathBuf>> {
+    /// Exchanges the logs in the directory for those in its scratch, if there is one. Returns the
+    /// new paths of the old logs.
+    pub(super) fn move_into_place(&self, recovering: &Recovering) -> io::Result<Vec<PathBuf>> {
+        let scratch = &scratch_path(self.directory);
         let mut replaced = Vec::new();
+        if !scratch.try_exists()? {
+            return Ok(replaced);
+        }
         let mut logs: Vec<u32> = directories(scratch).into_iter().map(|(log, _)| log).collect();
         // `scratch` lacks a log that was added after the requested time. It must still move away.
         logs.extend(self.restored_logs());
@@ -160,7 +170,7 @@ impl Job<'_> {
         logs.dedup();
         let own_logs = self.directory.join(LOGS_DIRECTORY);
         for log in logs.into_iter().filter(|log| *log > 1) {
-            if self.plan.source_of(log) != Source::Directory {
+            if self.plan.keeps_restored(log) {
                 fs::create_dir_all(&own_logs)?;
                 let place = directory_of(self.directory, log);
                 replaced.extend(exchange(&place, &directory_of(scratch, log))?);
@@ -170,6 +180,7 @@ impl Job<'_> {
             return Ok(replaced);
         }
 
+        recovering.save(scratch)?;
         // The directory of log 1 contains the other logs, which wait outside while it is exchanged.
         if is_taken(&scratch.join(LOGS_DIRECTORY))? {
             fs::remove_dir_all(scratch.join(LOGS_DIRECTORY))?;
@@ -180,7 +191,10 @@ impl Job<'_> {
         let exchanged = exchange(self.directory, scratch);
         move_logs_back(self.directory)?;
         sync_directory(self.directory)?;
-        replaced.extend(exchanged?);
+        if let Some(kept) = exchanged? {
+            Recovering::remove(&kept)?;
+            replaced.push(kept);
+        }
         Ok(replaced)
     }
 }

@@ -1,6 +1,7 @@
 //! Prints the plan of a recovery and its result. Text has the plan before the work begins, and JSON
 //! is one object at the end.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cairnlog_backup::recovery::Relation;
@@ -14,8 +15,9 @@ use crate::exit::Failure;
 use crate::output::{self, escape_controls};
 
 /// The value of the line `expires`: what the recovered cluster deletes by itself.
-const EXPIRY: &str = "nothing by age until `cairnlog stream resume-expiry`. Limits by size apply \
-                      at once, and so does `retain_seconds` in a log without streams";
+const EXPIRY: &str = "nothing by age until `cairnlog stream resume-expiry`, which first counts \
+                      what it deletes. Limits by size apply at once";
+const LEVEL: &str = "rises to 10, whatever `level_max` is: version 0.1.5 cannot open the result";
 
 /// The plan in both formats, and what the run adds to it.
 pub(super) struct Report {
@@ -24,7 +26,7 @@ pub(super) struct Report {
     json: Value,
     /// Where the replaced directories are now.
     pub(super) replaced: Vec<PathBuf>,
-    /// Where the new lineage backs up, if this run has added a folder.
+    /// Where the new lineage backs up, if this run has made it the owner of a backup.
     pub(super) backup_folder: Option<String>,
 }
 
@@ -54,6 +56,9 @@ impl Report {
         }
         if decision.is_ok() {
             text += &line("expires", EXPIRY);
+            if facts.is_level_held && decision.as_ref().is_ok_and(|plan| !plan.is_finished) {
+                text += &line("format level", LEVEL);
+            }
             if facts.peers.len() > 1 {
                 text += &line("new voters", "all nodes in `peer`, so take out any standby first");
             }
@@ -91,6 +96,10 @@ impl Report {
     }
 }
 
+fn time(time_ms: u64) -> String {
+    local_time(time_ms).unwrap_or_else(|| "-".to_owned())
+}
+
 /// The state as a name for JSON, and in words.
 fn describe_peer(state: &PeerState) -> (&'static str, String) {
     match state {
@@ -100,11 +109,17 @@ fn describe_peer(state: &PeerState) -> (&'static str, String) {
         PeerState::KnowsLeader { log, leader } => {
             ("has_leader", format!("reports that node {leader} leads log {log}"))
         }
+        PeerState::Replaced { end_lsns } => {
+            ("replaced", format!("runs, fenced by a recovery{}", describe_ends(end_lsns)))
+        }
         PeerState::Leaderless { end_lsns } => {
-            let ends = end_lsns.iter().map(|(log, lsn)| format!(", log {log} ends at LSN {lsn}"));
-            ("leaderless", format!("runs without a leader{}", ends.collect::<String>()))
+            ("leaderless", format!("runs without a leader{}", describe_ends(end_lsns)))
         }
     }
+}
+
+fn describe_ends(end_lsns: &BTreeMap<u32, u64>) -> String {
+    end_lsns.iter().map(|(log, lsn)| format!(", log {log} ends at LSN {lsn}")).collect()
 }
 
 /// Adds the lines of a log to `text`, and returns its JSON.
@@ -115,7 +130,6 @@ fn describe_log(
     facts: &Facts,
     text: &mut String,
 ) -> Value {
-    let time = |time_ms| local_time(time_ms).unwrap_or_else(|| "-".to_owned());
     let mut json = json!({"log": number, "directory": null, "backup": null, "source": null});
     let mut words = "no log".to_owned();
     if let Some(own) = &log.directory {
@@ -148,14 +162,28 @@ fn describe_log(
     }
     *text += &line("  backup", &words);
 
-    let Some(LogPlan { source, end_lsn }) = planned else { return json };
+    if let Some(planned) = planned {
+        describe_plan(log, planned, facts, text, &mut json);
+    }
+    json
+}
+
+/// Adds what a log continues with, and what that loses, to `text` and `json`.
+fn describe_plan(
+    log: &LogFacts,
+    planned: LogPlan,
+    facts: &Facts,
+    text: &mut String,
+    json: &mut Value,
+) {
+    let LogPlan { source, end_lsn, fork_lsn } = planned;
     let own = log.directory.as_ref();
     let (name, lost_from_lsn) = match source {
         Source::Directory => ("directory", own.map_or(end_lsn, |own| own.commit_lsn)),
         Source::Backup => ("backup", end_lsn),
-        Source::Nothing => ("none", end_lsn),
+        Source::Nothing | Source::Dropped => ("none", end_lsn),
     };
-    words = match facts.to_time_ms {
+    let words = match facts.to_time_ms {
         Some(time_ms) => {
             format!("from LSN {lost_from_lsn} on: all records since {}{BY_ARRIVAL}", time(time_ms))
         }
@@ -171,8 +199,12 @@ fn describe_log(
     *text += &line("  source", name);
     *text += &line("  continues at", &format!("LSN {end_lsn}"));
     *text += &line("  may be lost", &words);
+    if let Some((lsn, present)) = fork_lsn.zip(log.present) {
+        let lsns = format!("LSNs {lsn}..{}", present.end_lsn);
+        *text += &line("  fork", &format!("the backup keeps its {lsns} as an earlier history"));
+    }
+    json["fork_lsn"] = fork_lsn.into();
     json["source"] = name.into();
     json["end_lsn"] = end_lsn.into();
     json["lost_from_lsn"] = lost_from_lsn.into();
-    json
 }

@@ -117,10 +117,16 @@ fn half_a_snapshot_is_refused_and_the_backup_replaces_it() {
         single.with_short_segments(|node| append_to(node, "doomed", "first\n"));
         copy(&single.scratch.log(), &single.path("survivor"));
         single.with_short_segments(|node| {
-            // The erasure deletes the oldest segments, and compacts the others.
             append_to(node, "doomed", &long_lines(40));
             append_rounds(node, 0..2 * ROUNDS);
             erase_doomed(node);
+            // The oldest segments are deleted only after a further checkpoint.
+            eventually("a log without its oldest segments", || {
+                append_to(node, "other", "more\n");
+                stdout_of(node.client("compact").arg("--confirm"));
+                let status: Value = serde_json::from_str(&node.status()).unwrap();
+                if status["first_lsn"] == 1 { Err(status.to_string()) } else { Ok(()) }
+            });
         });
         single.begin_catch_up(|replica, sender, lsn| {
             let start = sender.beginning().unwrap();

@@ -4,6 +4,7 @@
 use std::io;
 use std::path::Path;
 
+use cairnlog_datadir::lineage::recovering;
 use cairnlog_engine::disk::{disk_space, sync_directory};
 use cairnlog_engine::offline::leaves_directory_empty;
 
@@ -23,7 +24,7 @@ pub fn has_unfinished_restore(directory: &Path) -> bool {
     directory.join(UNFINISHED).is_dir()
 }
 
-/// Fails if the directory contains anything other than an unfinished restore.
+/// Fails if the directory contains anything other than an unfinished restore or recovery.
 pub(super) fn check_empty(directory: &Path) -> Result<(), RestoreError> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -33,6 +34,7 @@ pub(super) fn check_empty(directory: &Path) -> Result<(), RestoreError> {
         let name = entry?.file_name();
         if name != UNFINISHED
             && name != DISCARDED
+            && !recovering::is_own_name(&name.to_string_lossy())
             && !leaves_directory_empty(&name.to_string_lossy())
         {
             return Err(RestoreError::NotEmpty(directory.to_owned()));

@@ -1,9 +1,10 @@
 //! Computes which records a restore would give each log, without building the logs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_format::epoch::EpochEntry;
 
 use super::select::{SelectedLog, select_logs};
 use super::{RestoreError, RestoreOptions, Target, unavailable_error};
@@ -29,8 +30,8 @@ pub struct BackupExtent {
     pub refused_listing: Option<String>,
     /// The end of the last whole object.
     pub(crate) end: LogPosition,
-    /// The lineages of its epochs.
-    pub(crate) lineages: BTreeSet<u128>,
+    /// The lineages of its epochs, each with the LSN after its last record.
+    pub lineage_ends: BTreeMap<u128, Lsn>,
 }
 
 /// The extent of each log that a restore to `target` would build. Omits empty logs besides log 1.
@@ -70,9 +71,23 @@ pub fn backup_extents(
             complete_ms: manifest.complete_ms,
             refused_listing: refusal.as_ref().map(ToString::to_string),
             end: ends.take_while(|end| end.lsn <= end_lsn).last().unwrap_or(start_place),
-            lineages: epochs.map(|entry| entry.start.lineage_id).collect(),
+            lineage_ends: lineage_ends(epochs, end_lsn),
         };
         extents.insert(log, extent);
     }
     Ok(extents)
+}
+
+/// Where the records of each lineage end in a log with these epochs, which are in their order.
+fn lineage_ends<'a>(
+    epochs: impl Iterator<Item = &'a EpochEntry>,
+    end_lsn: Lsn,
+) -> BTreeMap<u128, Lsn> {
+    let mut ends = BTreeMap::new();
+    let mut epochs = epochs.peekable();
+    while let Some(epoch) = epochs.next() {
+        let next_lsn = epochs.peek().map_or(end_lsn, |next| next.lsn.min(end_lsn));
+        ends.insert(epoch.start.lineage_id, next_lsn);
+    }
+    ends
 }

@@ -7,8 +7,75 @@
 use std::io;
 use std::path::{Path, PathBuf, absolute};
 
+use cairnlog_engine::disk::sync_directory;
+use cairnlog_protocol::layout::{UpTo, layout};
+use cairnlog_protocol::lineages::LINEAGES_MAX;
+
+use crate::checked_file::CheckedFile;
+
 /// The name of the file in the directory of log 1.
 pub const FILE_NAME: &str = "recovering";
+const FILE: CheckedFile = CheckedFile { name: FILE_NAME, magic: *b"CLrc" };
+
+layout! {
+    /// The content of the file: what the unfinished runs may have changed.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Recovering {
+        /// The lineages of log 1 that they have tried to make the owner of the backup.
+        pub lineage_ids: Vec<u128> as UpTo<LINEAGES_MAX>,
+        /// Whether they have begun to replace or promote logs in the directory.
+        pub has_changed_logs: bool,
+    }
+}
+
+impl Recovering {
+    /// Reads the file of `directory`. While that is being exchanged, the file is in its scratch.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn load(directory: &Path) -> io::Result<Option<Recovering>> {
+        for folder in [directory.to_owned(), scratch_path(directory)] {
+            if folder.join(FILE_NAME).try_exists()? {
+                let corrupt = Recovering { lineage_ids: Vec::new(), has_changed_logs: true };
+                return Ok(Some(FILE.try_load(&folder)?.unwrap_or(corrupt)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds a lineage, and forgets the oldest if there are too many.
+    pub fn add_lineage(&mut self, lineage_id: u128) {
+        if self.lineage_ids.len() >= LINEAGES_MAX {
+            self.lineage_ids.remove(0);
+        }
+        self.lineage_ids.push(lineage_id);
+    }
+
+    /// Replaces the file in a directory, and makes it durable.
+    ///
+    /// # Errors
+    /// The file system has failed.
+    pub fn save(&self, directory: &Path) -> io::Result<()> {
+        FILE.save(directory, self)
+    }
+
+    /// Deletes the file in a directory durably, if there is one.
+    ///
+    /// # Errors
+    /// The file system has failed.
+    pub fn remove(directory: &Path) -> io::Result<()> {
+        match std::fs::remove_file(directory.join(FILE_NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| sync_directory(directory)),
+        }
+    }
+}
+
+/// Whether this is the name of the file, or of an unfinished version of it.
+#[must_use]
+pub fn is_own_name(name: &str) -> bool {
+    name.strip_suffix(".tmp").unwrap_or(name) == FILE_NAME
+}
 
 /// `DIR.recovering`, into which the logs are restored before they move into place. `directory` is
 /// the result of [`real_path`].
@@ -66,7 +133,11 @@ mod tests {
         std::os::unix::fs::symlink(&directory, &link).unwrap();
         assert_eq!(unfinished(&link).unwrap(), None);
 
-        std::fs::write(directory.join(FILE_NAME), "").unwrap();
+        let recovering = Recovering { lineage_ids: vec![7], has_changed_logs: false };
+        recovering.save(&directory).unwrap();
+        assert_eq!(Recovering::load(&directory).unwrap(), Some(recovering));
+        std::fs::write(directory.join(FILE_NAME), "corrupt").unwrap();
+        assert!(Recovering::load(&directory).unwrap().unwrap().has_changed_logs);
         assert_eq!(unfinished(&link).unwrap(), Some(directory.join(FILE_NAME)));
 
         std::fs::create_dir(scratch_path(&directory)).unwrap();

@@ -24,7 +24,7 @@ use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
 use cairnlog_format::fork::{ForkHeader, file_name};
 use cairnlog_protocol::node_id::NodeId;
 
-use super::{LineageError, RollbackTarget, StoppedLog, start_lineage};
+use super::{LineageError, RollbackTarget, StoppedLog, next_lineage, start_lineage};
 use crate::producers::{encode, table_at};
 use crate::{cluster_state, lineage_file};
 
@@ -138,16 +138,26 @@ fn roll_back_replica(
         unsaved: Vec::new(),
     };
     if lsn != replica.log().durable_lsn() {
-        let truncated = start_lineage(&replica, directory, node, None, |new, cell| {
-            truncate(&replica, lsn, new, cell)
-        })?;
+        let truncated = start_lineage(
+            &replica,
+            directory,
+            node,
+            next_lineage(&replica)?,
+            None,
+            |new, cell| truncate(&replica, lsn, new, cell),
+        )?;
         rolled_back.removed = truncated.given_up;
         rolled_back.fork = truncated.fork;
         rolled_back.unsaved = truncated.unsaved;
     } else if let Some(fork) = fork_of_interrupted_rollback(log, &replica, lsn)? {
-        start_lineage(&replica, directory, node, Some(fork.lineage_id), |new, cell| {
-            replica.begin_lineage(new, cell)
-        })?;
+        start_lineage(
+            &replica,
+            directory,
+            node,
+            next_lineage(&replica)?,
+            Some(fork.lineage_id),
+            |new, cell| replica.begin_lineage(new, cell),
+        )?;
         rolled_back.others = None;
         rolled_back.removed = lsn..fork.end_lsn;
         rolled_back.fork = Some(file_name(lsn, fork.epoch));

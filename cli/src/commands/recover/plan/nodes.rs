@@ -1,6 +1,8 @@
 //! Decides whether the other nodes forbid a recovery (RECOVERPLAN-1). No I/O.
 
-use crate::commands::recover::facts::{Facts, LogFacts, Peer, PeerState};
+use std::collections::BTreeMap;
+
+use crate::commands::recover::facts::{Facts, Peer, PeerState};
 
 /// The reason to refuse the recovery, if a member cannot be asked because `peer` lacks it.
 pub(super) fn refusal_by_members(facts: &Facts) -> Option<String> {
@@ -34,6 +36,7 @@ pub(super) fn new_voters(facts: &Facts) -> Vec<u64> {
 /// (RECOVERPLAN-1). `peers` may be newer than those of `facts`.
 pub(super) fn refusal_by_peers(peers: &[Peer], facts: &Facts) -> Option<String> {
     let mut running = Vec::new();
+    let mut replaced = Vec::new();
     let mut unreadable = None;
     for Peer { node_id, state } in peers {
         match state {
@@ -46,6 +49,7 @@ pub(super) fn refusal_by_peers(peers: &[Peer], facts: &Facts) -> Option<String> 
                 return Some(explain_leader(*node_id, *log, *leader, facts));
             }
             PeerState::Unreadable(reason) => unreadable = Some((node_id, reason)),
+            PeerState::Replaced { end_lsns } => replaced.push((*node_id, end_lsns)),
             PeerState::Leaderless { end_lsns } => running.push((*node_id, end_lsns)),
         }
     }
@@ -56,7 +60,7 @@ pub(super) fn refusal_by_peers(peers: &[Peer], facts: &Facts) -> Option<String> 
         ));
     }
 
-    let (first_id, _) = running.first()?;
+    let Some((first_id, _)) = running.first() else { return refusal_by_ends(&replaced, facts) };
     let has_log = facts.directories().any(|own| !own.is_alone);
     if 2 * (running.len() + usize::from(has_log)) > peers.len() {
         return Some(format!(
@@ -65,9 +69,21 @@ pub(super) fn refusal_by_peers(peers: &[Peer], facts: &Facts) -> Option<String> 
              stop all nodes, and compare their plans"
         ));
     }
-    for (node_id, end_lsns) in &running {
+    if let Some(reason) = refusal_by_ends(&running, facts) {
+        return Some(reason);
+    }
+    Some(format!("node {first_id} runs, and may join nodes that do not answer here: stop it first"))
+}
+
+/// The reason to refuse, if one of these nodes has more records than this node would continue with.
+fn refusal_by_ends(nodes: &[(u64, &BTreeMap<u32, u64>)], facts: &Facts) -> Option<String> {
+    for (node_id, end_lsns) in nodes {
         for (log, end_lsn) in *end_lsns {
-            if facts.logs.get(log).and_then(LogFacts::usable_end_lsn) < Some(*end_lsn) {
+            let known_lsn = facts.logs.get(log).and_then(|log| match &log.directory {
+                Some(own) if facts.is_directory_chosen => Some(own.end_lsn),
+                _ => log.usable_end_lsn(),
+            });
+            if known_lsn < Some(*end_lsn) {
                 return Some(format!(
                     "node {node_id} has more of log {log}, up to LSN {end_lsn}: stop it, and run \
                      the command there"
@@ -75,7 +91,7 @@ pub(super) fn refusal_by_peers(peers: &[Peer], facts: &Facts) -> Option<String> 
             }
         }
     }
-    Some(format!("node {first_id} runs, and may join nodes that do not answer here: stop it first"))
+    None
 }
 
 fn explain_leader(node_id: u64, log: u32, leader: u64, facts: &Facts) -> String {

@@ -71,12 +71,13 @@ impl Log {
             lost_lsn: random.per_mille(100).then(|| first_lsn + random.below(end_lsn - first_lsn)),
             last_ms: Some(500),
             relation: backup.map(|_| relation),
+            shared_lsn,
             is_given_up: random.per_mille(100),
             is_alone: random.per_mille(200),
-            has_backup_folder: random.per_mille(700),
+            is_owner: random.per_mille(700),
         };
         let directory = random.per_mille(900).then_some(directory);
-        Log { facts: LogFacts { directory, backup }, shared_lsn }
+        Log { facts: LogFacts { directory, backup, present: None, is_listed: true }, shared_lsn }
     }
 
     fn records(&self, side: Side, lsns: impl Iterator<Item = u64>) -> BTreeSet<Record> {
@@ -92,12 +93,11 @@ impl Log {
     /// The committed records that the source which was not chosen has, and the chosen one lacks.
     /// Records that retention has deleted do not count, nor do those of a given-up lineage.
     fn dropped_by(&self, planned: LogPlan) -> BTreeSet<Record> {
-        let LogFacts { directory: Some(own), backup: Some(backup) } = &self.facts else {
+        let LogFacts { directory: Some(own), backup: Some(backup), .. } = &self.facts else {
             return BTreeSet::new();
         };
         let (kept, mut other) = match (planned.source, own.relation) {
-            (Source::Directory, Some(Relation::OlderLineage))
-            | (Source::Backup, Some(Relation::NewerLineage)) => return BTreeSet::new(),
+            (Source::Directory, Some(Relation::OlderLineage)) => return BTreeSet::new(),
             (Source::Directory, _) => (
                 self.in_directory(own, planned.end_lsn),
                 self.records(Side::Backup, backup.first_lsn.max(own.first_lsn)..backup.end_lsn),
@@ -143,7 +143,10 @@ fn random_situation(random: &mut Random) -> (Facts, Vec<Log>) {
         lost: BTreeSet::new(),
         logs: (1..).zip(&logs).map(|(number, log)| (number, log.facts.clone())).collect(),
         to_time_ms: None,
+        is_lineage_chosen: false,
         is_directory_chosen: false,
+        is_interrupted: false,
+        is_level_held: false,
         writers: if random.per_mille(50) { Writers::Active } else { Writers::Silent },
         is_etcd_key_taken: false,
     };
@@ -151,7 +154,8 @@ fn random_situation(random: &mut Random) -> (Facts, Vec<Log>) {
 }
 
 fn add_random_flag(facts: &mut Facts, random: &mut Random) {
-    match random.below(4) {
+    match random.below(5) {
+        2 => facts.is_lineage_chosen = true,
         0 => facts.is_directory_chosen = true,
         1 => facts.to_time_ms = Some(400 + 200 * random.below(2)),
         _ => {}

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::commands::recover::facts::PeerState;
+use crate::commands::recover::facts::{PeerState, Present};
 
 /// Node 1 of three has the records below LSN 100, and the backup those below `backup_end_lsn`.
 fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
@@ -15,21 +15,35 @@ fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
         lost_lsn: None,
         last_ms: Some(500),
         relation: Some(relation),
+        shared_lsn: backup_end_lsn.min(100),
         is_given_up: false,
         is_alone: false,
-        has_backup_folder: true,
+        is_owner: true,
     };
     let backup =
         InBackup { first_lsn: 1, end_lsn: backup_end_lsn, is_cut: false, complete_ms: 900 };
+    let present = Present { end_lsn: backup_end_lsn, shared_lsn: backup_end_lsn };
     Facts {
         node_id: 1,
         peers: (1..=3).map(|node_id| Peer { node_id, state: PeerState::Silent }).collect(),
         members: [2, 3].into(),
         witness: None,
         lost: BTreeSet::new(),
-        logs: [(1, LogFacts { directory: Some(directory), backup: Some(backup) })].into(),
+        logs: [(
+            1,
+            LogFacts {
+                directory: Some(directory),
+                backup: Some(backup),
+                present: Some(present),
+                is_listed: true,
+            },
+        )]
+        .into(),
         to_time_ms: None,
+        is_lineage_chosen: false,
         is_directory_chosen: false,
+        is_interrupted: false,
+        is_level_held: false,
         writers: Writers::Silent,
         is_etcd_key_taken: false,
     }
@@ -59,12 +73,13 @@ fn the_history_decides_and_not_the_length() {
     assert_eq!(source(&facts(Relation::Contained, 80)), Source::Directory);
     assert_eq!(source(&facts(Relation::Ahead, 120)), Source::Backup);
     assert_eq!(source(&facts(Relation::Ahead, 95)), Source::Backup, "a newer epoch");
-    assert_eq!(source(&facts(Relation::NewerLineage, 50)), Source::Backup);
+    assert_eq!(source(&facts(Relation::NewerLineage, 100)), Source::Backup);
+    assert_refused(&facts(Relation::NewerLineage, 50), "the directory goes on to LSN 100");
     assert_eq!(source(&facts(Relation::OlderLineage, 120)), Source::Directory);
     assert_refused(&facts(Relation::Unrelated, 120), "another history");
 
     let mut unfinished = facts(Relation::OlderLineage, 120);
-    own(&mut unfinished).has_backup_folder = false;
+    own(&mut unfinished).is_owner = false;
     assert_refused(&unfinished, "the backup goes on to LSN 120");
 
     let mut given_up = facts(Relation::Contained, 80);
@@ -124,16 +139,17 @@ fn any_sign_of_the_old_cluster_stops_the_recovery() {
 }
 
 #[test]
-fn a_recovery_is_finished_when_each_log_is_alone_and_has_its_folder() {
+fn a_recovery_is_finished_when_each_log_is_alone_and_owns_the_backup() {
     let mut facts = facts(Relation::OlderLineage, 100);
     for to_time_ms in [None, Some(600)] {
         facts.to_time_ms = to_time_ms;
-        for (is_alone, has_folder) in [(false, true), (true, false), (true, true)] {
+        for (is_alone, is_owner) in [(false, true), (true, false), (true, true)] {
             own(&mut facts).is_alone = is_alone;
-            own(&mut facts).has_backup_folder = has_folder;
-            assert_eq!(decide(&facts).unwrap().is_finished, is_alone && has_folder);
+            own(&mut facts).is_owner = is_owner;
+            assert_eq!(decide(&facts).unwrap().is_finished, is_alone && is_owner);
         }
     }
+    assert!(!decide(&Facts { is_interrupted: true, ..facts.clone() }).unwrap().is_finished);
     facts.is_etcd_key_taken = true;
     assert!(!decide(&facts).unwrap().is_finished);
     facts.to_time_ms = Some(400);
@@ -163,7 +179,7 @@ fn an_unusable_directory_gives_way_only_to_as_many_records() {
     };
     for fault in [Fault::Corrupt("a checksum".to_owned()), Fault::CatchingUp] {
         let planned = decide(&unusable(&fault, 100)).unwrap().logs[&1];
-        assert_eq!(planned, LogPlan { source: Source::Backup, end_lsn: 100 });
+        assert_eq!(planned, LogPlan { source: Source::Backup, end_lsn: 100, fork_lsn: None });
         assert_refused(&unusable(&fault, 99), "its LSNs 1..99; the directory has LSNs 1..100");
         assert_refused(&Facts { is_directory_chosen: true, ..unusable(&fault, 100) }, "unusable");
     }
@@ -180,11 +196,30 @@ fn a_repaired_directory_does_not_hide_what_the_backup_has() {
 }
 
 #[test]
+fn an_abandoned_recovery_becomes_a_fork() {
+    let mut facts = facts(Relation::NewerLineage, 120);
+    own(&mut facts).shared_lsn = 60;
+    own(&mut facts).is_given_up = true;
+    facts.peers[1].state = PeerState::Replaced { end_lsns: [(1, 100)].into() };
+    assert_refused(&facts, "differ from about LSN 60");
+    facts.is_directory_chosen = true;
+    let planned = LogPlan { source: Source::Directory, end_lsn: 100, fork_lsn: Some(60) };
+    assert_eq!(decide(&facts).unwrap().logs[&1], planned);
+    let added = LogFacts { directory: None, is_listed: false, ..facts.logs[&1].clone() };
+    facts.logs.insert(2, added);
+    let dropped = LogPlan { source: Source::Dropped, end_lsn: 1, fork_lsn: Some(1) };
+    assert_eq!(decide(&facts).unwrap().logs[&2], dropped);
+    facts.peers[1].state = PeerState::Replaced { end_lsns: [(1, 101)].into() };
+    assert_refused(&facts, "node 2 has more of log 1");
+}
+
+#[test]
 fn nothing_is_recovered_from_nothing() {
     let mut facts = facts(Relation::Contained, 1);
     facts.to_time_ms = Some(5);
     assert_refused(&facts, "before --to-time");
     facts.to_time_ms = None;
-    *first_log(&mut facts) = LogFacts { directory: None, backup: None };
+    *first_log(&mut facts) =
+        LogFacts { directory: None, backup: None, present: None, is_listed: true };
     assert_refused(&facts, "no log, and there is no backup");
 }
