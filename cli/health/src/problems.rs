@@ -189,6 +189,10 @@ impl Checker<'_> {
 
     fn check_backup(&mut self) {
         let Some(backup) = &self.replica.status.backup else { return };
+        if self.replica.status.replaced_because.is_some() {
+            // The backup belongs to the new cluster, whose nodes report on it.
+            return;
+        }
         let reason = backup.state_because.as_deref();
         if backup.state == Some(Restorability::Broken) {
             let reason = reason.unwrap_or("no reason given");

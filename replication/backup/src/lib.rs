@@ -45,6 +45,7 @@ mod presence;
 mod prune;
 pub mod recovery;
 mod remote;
+mod replacement;
 mod restore;
 mod scrub;
 mod source;
@@ -74,6 +75,7 @@ pub use plan::Restorable;
 pub use presence::has_backup;
 pub use prune::{Kept, LogPrune, Pruned, Unfinished, prune, prune_before, prune_logs};
 pub use remote::{SentCheckpoints, ServedLog, log_source, serve_copy_request};
+pub use replacement::read_replacement;
 pub use restore::has_unfinished_restore;
 #[cfg(feature = "sim")]
 pub use restore::restore_first_log_on;

@@ -3,9 +3,9 @@
 use std::io::ErrorKind::NotADirectory;
 use std::time::Duration;
 
-use super::folders::Folders;
 use super::manifest::{MANIFEST, MANIFEST_COPY};
-use super::store::{BackupUrl, StoreError, open_store};
+use super::points::RestorePoints;
+use super::store::{BackupUrl, StoreError};
 
 /// Whether there is a backup at this location, even a damaged one.
 ///
@@ -18,9 +18,10 @@ pub fn has_backup(url: &BackupUrl, retry_time: Duration) -> Result<bool, StoreEr
     {
         return Ok(false);
     }
-    let store = open_store(url, retry_time)?;
+    let points = RestorePoints::read(url, retry_time)?;
+    let store = points.store();
     // Unlike `head`, `get` has the store's reason in its error.
     Ok(store.get(MANIFEST)?.is_some()
         || store.head(MANIFEST_COPY)?.is_some()
-        || Folders::read(url, retry_time)?.count() > 0)
+        || !points.older_folders().is_empty())
 }

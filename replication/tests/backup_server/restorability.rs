@@ -21,6 +21,7 @@ clocked_tests!(
     a_restart_during_an_outage_changes_no_figure,
     corruption_outlasts_a_restart,
     a_lost_list_of_folders_is_reported,
+    a_server_in_an_older_folder_reports_that_and_continues,
     pruned_records_that_the_log_still_has_count_as_lost,
     a_complete_backup_is_not_behind_without_a_quorum,
 );
@@ -216,6 +217,24 @@ async fn a_lost_list_of_folders_is_reported() {
     assert!(backup_of(&server).state_because.unwrap().contains("index.json"));
     fs::rename(&aside, &index).unwrap();
     until_state(&server, Restorability::Restorable).await;
+    server.shutdown().await.unwrap();
+}
+
+async fn a_server_in_an_older_folder_reports_that_and_continues() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start_again(&alone(folder.path())).await;
+    until_state(&server, Restorability::Restorable).await;
+    add_folder(&folder.path().join("backup"), 7);
+    until_state(&server, Restorability::Broken).await;
+    assert!(backup_of(&server).state_because.unwrap().contains("recovered/1"));
+
+    let client = client_of(std::slice::from_ref(&server), folder.path()).await;
+    append(&client, 20, 10).await;
+    until("the copy continues", || backup_of(&server).end_lsn == 21).await;
+    assert_eq!(backup_of(&server).state, Some(Restorability::Broken));
+    fs::remove_dir_all(folder.path().join("backup/recovered")).unwrap();
+    until_state(&server, Restorability::Restorable).await;
+    client.close().await;
     server.shutdown().await.unwrap();
 }
 

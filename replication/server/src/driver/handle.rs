@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_protocol::lineages::Conflict;
+use cairnlog_protocol::lineages::{Conflict, Lineages};
 use cairnlog_protocol::node_id::NodeId;
 use cairnlog_protocol::pacing::SUSPENSION_MS;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::ack_progress::AckProgress;
 use super::clock::Clock;
@@ -76,6 +76,12 @@ impl Handle {
     /// The current leader and its epoch, as far as this node knows. Closed when the loop has ended.
     pub(crate) fn leaders(&self) -> watch::Receiver<Option<(Epoch, NodeId)>> {
         self.leaders.clone()
+    }
+
+    /// Passes what the backup knows of the lineages to the loop, which stores and spreads it.
+    pub(crate) fn report_lineages(&self, lineages: Lineages) {
+        let (response, _) = oneshot::channel();
+        self.send(Event::Lineages(lineages, response));
     }
 
     /// Stops this loop's log whenever a conflict of lineages stops log 1, whose loop is `first`

@@ -14,6 +14,7 @@ use cairnlog_client::status::report::{Status, VERSION};
 use cairnlog_client::transport::{Endpoint, FailureHandler, Gate, TransportError};
 use cairnlog_datadir::lineage;
 use cairnlog_engine::errors::OpenError;
+use cairnlog_protocol::lineages::Lineages;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -28,7 +29,9 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::node::ServerError;
 use crate::node::config::ServerConfig;
-use crate::node::opening::{FailureReporter, NodeTask, Opening, founding, open_or_create_if_alone};
+use crate::node::opening::{
+    FailureReporter, NodeTask, Opening, founding, open_or_create_if_alone, replacement_of,
+};
 use crate::node::{Host, LocalNode};
 use crate::traffic::changes::ChangeLog;
 use crate::traffic::{ListenerKind, Traffic};
@@ -51,7 +54,8 @@ impl Server {
     /// Starts a node. Needs a Tokio runtime with I/O and time. A node of a new cluster returns at
     /// once and waits for the others in the background; [`Status::is_forming`] is true meanwhile.
     /// So does a single server without a log that cannot read its backup's store.
-    /// If the address or the directory is in use, waits up to 4 s for it.
+    /// If the address or the directory is in use, waits up to 4 s for it. Waits up to 2 s for the
+    /// backup's store, which shows whether a recovery has replaced this node's cluster.
     ///
     /// # Errors
     /// See [`ServerError`].
@@ -81,9 +85,13 @@ impl Server {
                 let open = || open_or_create_if_alone(&config, &event_sink, may_begin);
                 retry_while_in_use(open, is_in_use).await?
             };
+            let replacement = match &storage {
+                Some(storage) => replacement_of(&config, storage.identity()).await,
+                None => None,
+            };
             endpoint.store_secret().await;
             endpoint.let_in(true);
-            Server::run(config, endpoint, event_sink, storage)
+            Server::run(config, endpoint, event_sink, storage, replacement)
         })
     }
 
@@ -94,6 +102,7 @@ impl Server {
         endpoint: Endpoint,
         event_sink: Arc<EventSink>,
         storage: Option<Storage>,
+        replacement: Option<Lineages>,
     ) -> Result<Server, ServerError> {
         let local_addr = endpoint.local_addr();
         // These events are only counted here: the caller prints them.
@@ -145,7 +154,8 @@ impl Server {
         let node = Arc::clone(&process.node);
         let task = Arc::new(Mutex::new(None));
         let failing = FailureReporter { sender, event_sink: Some(event_sink) };
-        Opening { node, failing, task: Arc::clone(&task), may_begin: true }.begin(storage)?;
+        Opening { node, failing, task: Arc::clone(&task), may_begin: true, replacement }
+            .begin(storage)?;
 
         tokio::spawn(logs::manage_logs(Arc::downgrade(&process), process.logs.known.clone()));
         dropped_logs::spawn(&process);

@@ -189,7 +189,13 @@ impl Process {
             // The receiver is dropped: no task supervises a witness's register for this log.
             let failing = FailureReporter { sender: mpsc::channel(1).0, event_sink: None };
             let task = NodeTask::default();
-            let opening = Opening { node: Arc::clone(&node), failing, task, may_begin: true };
+            let opening = Opening {
+                node: Arc::clone(&node),
+                failing,
+                task,
+                may_begin: true,
+                replacement: None,
+            };
             // Like log 1's register, this register needs a directory.
             if let Err(error) = opening.begin(None) {
                 node.close(error.to_string());
@@ -388,7 +394,7 @@ async fn open(
     if !*ending {
         let node = Arc::clone(node);
         let task = Arc::clone(task);
-        Opening { node, failing, task, may_begin }.begin(storage)?;
+        Opening { node, failing, task, may_begin, replacement: None }.begin(storage)?;
     }
     Ok(failed)
 }

@@ -13,15 +13,13 @@ use std::time::Duration;
 
 use cairnlog_backup::{BackupUrl, has_backup, has_log};
 use cairnlog_datadir::lineage::recovering;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::store_reads::{STORE_WAIT_MAX, read_store};
 use crate::node::config::ServerConfig;
 use crate::node::peers::dial;
 use crate::node::{LocalNode, ServerError};
 
-/// A start waits this long for the store. A failed request is retried for half of that time.
-const STORE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause between two reads of a store that keeps a log from being founded.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -92,17 +90,4 @@ async fn check_backup(config: &ServerConfig) -> Result<(), Obstacle> {
         Ok(true) => Err(Obstacle::Backup(url)),
         Err(reason) => Err(Obstacle::Unreadable(url, reason)),
     }
-}
-
-/// Runs `read` on a thread of its own. Tokio's pool would not do: a runtime cannot end while one of
-/// those threads hangs in a network file system.
-async fn read_store<T: Send + 'static, E: ToString>(
-    read: impl FnOnce() -> Result<T, E> + Send + 'static,
-) -> Result<T, String> {
-    let (sender, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("cairnlog-backup".to_owned());
-    // The send fails only if the caller no longer waits.
-    let started = thread.spawn(move || sender.send(read().map_err(|error| error.to_string())));
-    started.map_err(|error| error.to_string())?;
-    result.await.map_err(|_| "an internal error has stopped the read".to_owned())?
 }

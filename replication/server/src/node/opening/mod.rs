@@ -5,6 +5,7 @@
 //! | `storage` | opens the log in a directory, or creates it there |
 //! | `joining` | agrees with the other nodes on the log that this node must have |
 //! | `founding` | decides when a new log 1 may be created |
+//! | `store_reads` | reads the backup's store before the node starts |
 //! | `starting` | starts the event loop and the tasks of an open log |
 //!
 //! Crash: a crash while the log is being created leaves an empty directory, or an empty log of a
@@ -14,10 +15,12 @@ pub(crate) mod founding;
 mod joining;
 mod starting;
 mod storage;
+mod store_reads;
 
 use std::sync::Arc;
 
 use cairnlog_datadir::storage_error::StorageError;
+use cairnlog_protocol::lineages::Lineages;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -29,6 +32,7 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 
 pub(crate) use storage::{free_bytes, open_or_create_if_alone};
+pub(crate) use store_reads::replacement_of;
 
 /// The task that runs the event loop of a node. The first caller that wants to await the task takes
 /// it out of the `Option`.
@@ -43,6 +47,8 @@ pub(crate) struct Opening {
     /// Whether the nodes may create the log together. If false, the log must already exist on one
     /// of the nodes.
     pub(crate) may_begin: bool,
+    /// For log 1: what the backup knows, if it lists the lineage of the directory as replaced.
+    pub(crate) replacement: Option<Lineages>,
 }
 
 /// Reports that the node has failed.

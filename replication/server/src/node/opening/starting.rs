@@ -66,11 +66,7 @@ impl Opening {
         *self.task.lock() = Some(task);
         self.monitor_event_loop(&handle);
         // This comes before any peer or client can reach the loop.
-        if let Some(first_node) = context.sibling(1)
-            && let Some(first_log) = first_node.log()
-        {
-            handle.follow_conflicts_of(&first_log.handle);
-        }
+        self.report_conflicts(&handle, identity.lineage_id);
         let handler = PeerHandler::Replica { handle: handle.clone(), quorum_store };
         let own_log = LogIdentity { log_id: identity.log_id, directory: identity.incarnation };
         context.peers.set_handler(handler, Some(own_log));
@@ -87,6 +83,22 @@ impl Opening {
         tokio::spawn(work::passing::hand_over_on_leader_change(Arc::downgrade(&self.node)));
         self.monitor_responder(responder_task);
         Ok(())
+    }
+
+    /// Tells a new event loop what stops it, apart from its own file of lineages: the backup, or a
+    /// conflict of log 1.
+    fn report_conflicts(&self, handle: &Handle, lineage_id: u128) {
+        // The node may have adopted another lineage since it read the backup.
+        if let Some(lineages) = &self.replacement
+            && lineages.is_given_up(lineage_id)
+        {
+            handle.report_lineages(lineages.clone());
+        }
+        if let Some(first_node) = self.node.context.sibling(1)
+            && let Some(first_log) = first_node.log()
+        {
+            handle.follow_conflicts_of(&first_log.handle);
+        }
     }
 
     /// Starts a witness.

@@ -11,7 +11,8 @@
 //! In each step, a node either copies the new records or reads the manifest. `stalls` notices a
 //! step that hangs, and `stopping` adds a last step to a shutdown. `watching` probes the backup
 //! between the steps, `restorability` concludes what it can restore, and `reporting` tells the
-//! operator. `divergence` keeps a deposed leader from blaming the backup.
+//! operator. `divergence` keeps a deposed leader from blaming the backup. `ownership` stops a node
+//! whose cluster a recovery has replaced.
 //!
 //! Invariants
 //!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at
@@ -29,6 +30,7 @@
 
 mod divergence;
 mod erasing;
+mod ownership;
 mod pruning;
 mod reporting;
 mod restorability;
@@ -49,14 +51,15 @@ use parking_lot::Mutex;
 
 use self::divergence::Divergence;
 use self::erasing::Erasure;
+use self::ownership::{EditStore, Location};
 use self::pruning::Pruner;
 use self::restorability::{Assessment, Observations};
 use self::source::ServerSource;
 use self::stalls::{Stalls, WatchedStore};
 pub(crate) use self::stopping::LastCopies;
 use cairnlog_backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, PeerWriters, ScrubState, Store,
-    UploadSlots, has_log, open_store, repair_known_backups, url_of_lineage,
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, PeerWriters, ScrubState,
+    UploadSlots, has_log, open_store, repair_known_backups,
 };
 use cairnlog_datadir::wall_clock::now_ms;
 
@@ -183,7 +186,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
             source,
             stalls,
             copier: None,
-            store: None,
+            edit_store: None,
             divergence: Divergence::default(),
             pruner,
             verifier,
@@ -197,7 +200,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
 /// The state of the thread that runs the steps, and starts prunes, erasures and verification.
 struct BackupThread {
     url: BackupUrl,
-    /// Where the backup is: at `url`, or in a folder below it if the cluster has been recovered.
+    /// Where the backup is: at `url`, or in a folder below it after a recovery by version 0.1.5.
     folder: BackupUrl,
     /// The backups from before a recovery that are not yet in this node's file of known backups.
     older_backups: Vec<BackupUrl>,
@@ -213,9 +216,8 @@ struct BackupThread {
     stalls: Stalls,
     /// `None` until the store has been opened.
     copier: Option<Copier>,
-    /// The store for prunes, erasures and verification, whose requests are not watched. It has its
-    /// own connections, so that no upload depends on a thread with a low priority.
-    store: Option<Arc<dyn Store>>,
+    /// Opened with the copier.
+    edit_store: Option<EditStore>,
     divergence: Divergence,
     /// `None` if the backup keeps everything.
     pruner: Option<Pruner>,
@@ -273,9 +275,9 @@ impl BackupThread {
 
             let Some(log) = self.source.open_log() else { return };
             if let Some(end_lsn) = erase_lsn {
-                let store = match (&result, &self.store) {
+                let store = match (&result, &self.edit_store) {
                     (Err(error), _) => Err(error.to_string()),
-                    (Ok(_), Some(store)) if leads => Ok(Arc::clone(store)),
+                    (Ok(_), Some(store)) if leads => Ok(store.clone()),
                     (Ok(_), _) => Err("this node is no longer the leader".to_owned()),
                 };
                 log.backup.start_erasure(Arc::downgrade(&log), store, end_lsn);
@@ -324,7 +326,7 @@ impl BackupThread {
         let is_full = matches!(result, Err(BackupError::Store(error)) if error.is_full())
             && self.copier.as_ref().is_some_and(Copier::may_edit);
         let may_start = leads && (result.is_ok() || is_full) && !self.verifier.is_running();
-        let store = self.store.clone().filter(|_| may_start);
+        let store = self.edit_store.clone().filter(|_| may_start);
         let mut error = None;
         if let Some(pruner) = &mut self.pruner {
             if is_full {
@@ -333,7 +335,7 @@ impl BackupThread {
             error = pruner.advance(log, store.clone());
         }
         let store = store.filter(|_| result.is_ok() && !self.is_pruning());
-        self.verifier.advance(log, store);
+        self.verifier.advance(log, store.map(|store| store.of_log));
         error
     }
 
@@ -362,10 +364,13 @@ impl BackupThread {
         let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
         self.source.required_log()?.backup.state.lock().is_expected = expects_backup;
         let result = self.copy_or_look(input, expects_backup);
+        if let Err(error) = &result {
+            self.stop_if_replaced(error);
+        }
         // If the backup now turns out to be in another folder, reopen the copier in the next step.
         // The store's list of folders may have been on a disk that was not mounted.
         if matches!(result, Err(BackupError::Gone | BackupError::AnotherLineage))
-            && self.find_folder(expects_backup).is_ok_and(|(folder, _)| folder != self.folder)
+            && self.locate().is_ok_and(|location| location.folder != self.folder)
         {
             self.copier = None;
         }
@@ -434,17 +439,10 @@ impl BackupThread {
         }
     }
 
-    /// The folder of this cluster's backup, and those of its backups from before a recovery.
-    fn find_folder(
-        &self,
-        expects_backup: bool,
-    ) -> Result<(BackupUrl, Vec<BackupUrl>), BackupError> {
-        let lineage_id = self.first_log()?.storage.identity().lineage_id;
-        url_of_lineage(&self.url, lineage_id, expects_backup, STORE_RETRY_MAX)
-    }
-
     fn open_copier(&mut self, expects_backup: bool) -> Result<(), BackupError> {
-        (self.folder, self.older_backups) = self.find_folder(expects_backup)?;
+        let Location { folder, older_folders, .. } = self.locate()?;
+        self.folder = folder;
+        self.older_backups = older_folders;
         let store = open_store(&self.folder, STORE_RETRY_MAX)?;
         let watched = Arc::new(WatchedStore::new(store, self.stalls.clone()));
         if self.log_number > 1 {
@@ -473,9 +471,8 @@ impl BackupThread {
             .with_upload_slots(self.first_log()?.backup.upload_slots())
             .with_unhurried_nice(NICE)
             .with_lease(self.writer.clone(), self.interval);
-        let store = open_store(&self.folder, STORE_RETRY_MAX)?;
+        self.edit_store = Some(self.open_edit_store()?);
         self.copier = Some(copier);
-        self.store = Some(Arc::new(LogStore::new(store, self.log_number)));
         Ok(())
     }
 }

@@ -8,13 +8,14 @@
 //! Threads: at most one erasing thread for each log, with a low priority. It ends with the server.
 //! Crash: nothing is stored. The operator's next request starts again, on any leader.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
-use cairnlog_backup::{BackupErasure, BackupError, Progress, Store, erase_copied};
+use cairnlog_backup::{BackupErasure, BackupError, Progress, erase_copied};
 use cairnlog_client::wire::erasure::{self as wire, ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::set_thread_nice;
 
+use super::ownership::EditStore;
 use super::{NICE, ServerBackup};
 use crate::node::Log;
 
@@ -89,13 +90,13 @@ impl ServerBackup {
     pub(super) fn start_erasure(
         &self,
         log: Weak<Log>,
-        store: Result<Arc<dyn Store>, String>,
+        store: Result<EditStore, String>,
         end_lsn: Lsn,
     ) {
         self.set_erasure(end_lsn, Stage::Working(Progress::default()));
         let started = store.and_then(|store| {
             let thread = std::thread::Builder::new().name("cairnlog-erase".to_owned());
-            thread.spawn(move || run(&log, &*store, end_lsn)).map_err(|error| error.to_string())
+            thread.spawn(move || run(&log, &store, end_lsn)).map_err(|error| error.to_string())
         });
         if let Err(reason) = started {
             self.set_erasure(end_lsn, Stage::Finished(Err(reason)));
@@ -108,7 +109,7 @@ impl ServerBackup {
 }
 
 /// The erasing thread. It does not keep the log open.
-fn run(log: &Weak<Log>, store: &dyn Store, end_lsn: Lsn) {
+fn run(log: &Weak<Log>, store: &EditStore, end_lsn: Lsn) {
     set_thread_nice(NICE);
     let report = |stage| match log.upgrade().filter(|log| !log.context.is_shutting_down()) {
         Some(log) => {
@@ -117,7 +118,10 @@ fn run(log: &Weak<Log>, store: &dyn Store, end_lsn: Lsn) {
         }
         None => Err(BackupError::Compaction("the server is shutting down".to_owned())),
     };
-    let result = erase_copied(store, end_lsn, &mut |progress| report(Stage::Working(progress)));
+    // A history that a recovery has undone may have had the records in any log.
+    let result = store.delete_forks(u64::MAX).and_then(|()| {
+        erase_copied(&*store.of_log, end_lsn, &mut |progress| report(Stage::Working(progress)))
+    });
     // After a shutdown, nobody asks for the result.
     let _ = report(Stage::Finished(result.map_err(|error| error.to_string())));
 }

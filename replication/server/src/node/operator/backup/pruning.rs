@@ -2,6 +2,8 @@
 //!
 //! The leader of each log prunes the backup of that log, on a second thread, while the backup
 //! thread goes on copying. The two share the manifest by compare-and-swap, as two processes would.
+//! The leader of log 1 also deletes the expired forks of all logs, because a dropped log has no
+//! leader.
 //!
 //! Invariants, with their tests in tests/backup_server/pruning.rs
 //!  AUTOPRUNE-1. The log can be restored to any time within the period, by a clock that does not
@@ -19,10 +21,11 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairnlog_backup::{BackupError, Store, Unfinished, prune_before};
+use cairnlog_backup::{BackupError, Unfinished, prune_before};
 use cairnlog_engine::disk::set_thread_nice;
 use cairnlog_engine::replica::Job;
 
+use super::ownership::EditStore;
 use super::{NICE, record_progress};
 use crate::events::{Event, EventKind};
 use crate::node::Log;
@@ -102,11 +105,7 @@ impl Pruner {
 
     /// Takes the result of a prune that has ended, and starts the next one if it is due. `store` is
     /// given if this node may change the backup (AUTOPRUNE-2). Returns the failure to report.
-    pub(super) fn advance(
-        &mut self,
-        log: &Arc<Log>,
-        store: Option<Arc<dyn Store>>,
-    ) -> Option<String> {
+    pub(super) fn advance(&mut self, log: &Arc<Log>, store: Option<EditStore>) -> Option<String> {
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
             self.ended_at = Some(Instant::now());
             match thread.join() {
@@ -134,14 +133,14 @@ impl Pruner {
         self.error.clone()
     }
 
-    fn start(&mut self, log: &Arc<Log>, store: Arc<dyn Store>) {
+    fn start(&mut self, log: &Arc<Log>, store: EditStore) {
         let period_ms = u64::try_from(self.period.as_millis()).unwrap_or(u64::MAX);
         let since_ms = log.engine().trusted_time_ms().saturating_sub(period_ms);
         log.jobs().set_pause(Job::BackupPruning, 0);
         self.began_at = Instant::now();
         let weak_log = Arc::downgrade(log);
         let thread = std::thread::Builder::new().name("cairnlog-prune".to_owned());
-        match thread.spawn(move || prune(&weak_log, &*store, since_ms)) {
+        match thread.spawn(move || prune(&weak_log, &store, since_ms)) {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => self.fail(log, &error.to_string(), RETRY_PAUSE_MAX),
         }
@@ -177,15 +176,19 @@ fn may_prune(log: &Log) -> bool {
 }
 
 /// The pruning thread. It does not keep the log open.
-fn prune(log: &Weak<Log>, store: &dyn Store, since_ms: u64) -> Outcome {
+fn prune(log: &Weak<Log>, store: &EditStore, since_ms: u64) -> Outcome {
     set_thread_nice(NICE);
+    // A failure here must not keep this log's own prune from freeing space.
+    let is_first_log = log.upgrade().is_some_and(|log| log.number() == 1);
+    let forks_result = if is_first_log { store.delete_forks(since_ms) } else { Ok(()) };
+
     let mut is_stopped = false;
-    let result = prune_before(store, since_ms, &mut |_| {
+    let result = prune_before(&*store.of_log, since_ms, &mut |_| {
         record_progress(log, Job::BackupPruning);
         is_stopped = !log.upgrade().is_some_and(|log| may_prune(&log));
         if is_stopped { Err(BackupError::Busy) } else { Ok(()) }
     });
-    match result {
+    match result.and_then(|rest| forks_result.map(|()| rest)) {
         Ok(None) => Outcome::Pruned,
         Ok(Some(rest)) => Outcome::Unfinished(rest),
         Err(_) if is_stopped => Outcome::Stopped,

@@ -20,6 +20,8 @@ pub(super) struct Observations {
     pub(super) findings: Option<Findings>,
     /// Why the manifest is of no use, until a probe succeeds.
     pub(super) broken_because: Option<String>,
+    /// Set while a restore would use another folder than the one that this cluster writes.
+    pub(super) hidden_because: Option<String>,
     /// Why the store cannot be read, until a probe succeeds.
     unreachable_because: Option<String>,
 }
@@ -40,13 +42,16 @@ pub(super) fn proves_broken(error: &BackupError) -> bool {
             | BackupError::Manifest(ManifestError::Damaged(_))
             | BackupError::AnotherLog(_)
             | BackupError::AnotherLineage
+            | BackupError::Replaced
             | BackupError::Diverged(_)
     )
 }
 
 impl Observations {
     pub(super) fn record_findings(&mut self, findings: Findings) {
-        *self = Observations { findings: Some(findings), ..Observations::default() };
+        self.findings = Some(findings);
+        self.broken_because = None;
+        self.unreachable_because = None;
     }
 
     /// Takes the error of a probe, or one of a step that no probe follows.
@@ -82,7 +87,8 @@ impl Observations {
     ) -> Assessment {
         let checked = self.findings.as_ref().zip(scrub);
         let damage = || checked.and_then(|(findings, scrub)| scrub.fatal_damage(findings));
-        if let Some(because) = self.broken_because.clone().or_else(damage) {
+        let known_because = self.hidden_because.as_ref().or(self.broken_because.as_ref());
+        if let Some(because) = known_because.cloned().or_else(damage) {
             let state = Some(Restorability::Broken);
             return Assessment { state, because: Some(because), period: None };
         }

@@ -144,6 +144,9 @@ impl BackupThread {
         drop(log);
         let result = self.probe(lineage_id, leads);
         self.watcher.probed_at = Some(Instant::now());
+        if let Err(error) = &result {
+            self.stop_if_replaced(error);
+        }
 
         let Some(log) = self.source.open_log() else { return };
         let has_backup = self.copier.as_ref().is_some_and(Copier::has_backup);
@@ -179,8 +182,8 @@ impl BackupThread {
 
     fn probe(&mut self, lineage_id: u128, leads: bool) -> Result<Findings, BackupError> {
         let store = self.copier.as_ref().ok_or(BackupError::Missing)?.store();
-        // A restore finds the folder of a recovered cluster only through the list of folders.
-        if self.folder != self.url && self.find_folder(true)?.0 != self.folder {
+        // A restore finds its folder through the list of folders, which may have changed.
+        if self.locate()?.folder != self.folder {
             return Err(BackupError::AnotherLineage);
         }
         let findings = self.watcher.probe.run(&*store, lineage_id)?;
