@@ -38,8 +38,8 @@ pub use client::reader::{Reader, Record};
 pub use client::slow_connect::SlowConnect;
 pub use client::streams::{AppendedToStreams, StreamReadOptions, StreamReader, StreamRecord};
 pub use status::report::{
-    BackupGap, BackupPeriod, BackupStatus, CertificateReport, FollowerStatus, ListedLog,
-    MismatchStatus, NotedPeriod, Restorability, Role, StandbyStatus, Status, Survival,
+    BackupFork, BackupGap, BackupPeriod, BackupStatus, CertificateReport, FollowerStatus,
+    ListedLog, MismatchStatus, NotedPeriod, Restorability, Role, StandbyStatus, Status, Survival,
     TokenFileStatus,
 };
 pub use status::streams::{CompactionProgress, SlowConsumer, StreamsStatus, TransactionStatus};

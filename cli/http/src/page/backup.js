@@ -62,6 +62,7 @@ function panelOf(log, backup) {
         { class: "panel" },
         element("h3", {}, `Log ${log} `, element("span", { class: `badge ${TONES[state] ?? ""}` }, state)),
         element("dl", { class: "facts" }, ...facts),
+        ...(backup.forks ?? []).map(describeFork),
         ...faultsOf(backup).map((fault) => element("p", { class: "bad" }, plainText(fault))),
     );
 }
@@ -77,6 +78,13 @@ const timeOf = (ms, fallback) => (ms ? timeElement(ms, dateTime(ms)) : fallback)
  * @param {number} lsn
  */
 const pointOf = (ms, lsn) => [timeOf(ms, "–"), element("small", {}, `LSN ${number(lsn)}`)];
+
+/** @param {NonNullable<Backup["forks"]>[number]} fork */
+function describeFork({ lineage_id, end_lsn, complete_until_ms }) {
+    const flag = element("span", { class: "name" }, `--lineage ${plainText(lineage_id)}`);
+    const end = timeOf(complete_until_ms, "–");
+    return element("p", { class: "fork" }, "A recovery has undone a history that ends at ", end, ` (LSN ${number(end_lsn)}). Restore it with `, flag, ".");
+}
 
 /**
  * Each reason once, and the gaps.

@@ -83,6 +83,7 @@ export interface Backup {
     state_because: string | null;
     restorable: { first_lsn: number; first_ms: number | null; end_lsn: number; last_ms: number | null } | null;
     gaps: { first_lsn: number; end_lsn: number }[];
+    forks?: { lineage_id: string; end_lsn: number; complete_until_ms: number }[];
     age_ms: number | null;
     error: string | null;
     damage: string | null;

@@ -26,7 +26,7 @@ use cairnlog_engine::Lsn;
 use super::first_needed_segment;
 use crate::listing::list_segments;
 use crate::manifest::{
-    Checkpoint, Head, MANIFEST, Object, PageId, PageTexts, SEGMENTS, Span, checkpoint_in,
+    Checkpoint, Fork, Head, MANIFEST, Object, PageId, PageTexts, SEGMENTS, Span, checkpoint_in,
     objects_in,
 };
 use crate::pages::{Cursor, PageCache, read_head, read_page};
@@ -54,6 +54,8 @@ pub struct Findings {
     pub copied: Copied,
     /// The records that the backup lacks between its spans.
     pub gaps: Vec<Range<u64>>,
+    /// The forks with records that the present history lacks, oldest first.
+    pub forks: Vec<Fork>,
     /// The oldest record of the last span.
     pub start_lsn: u64,
     /// The earliest point from which on every point can be restored. `None` while the last span
@@ -118,8 +120,10 @@ impl Probe {
         }
         let spans = &head.recent.spans;
         let copied = Copied::of(&head.recent);
+        let mut forks = head.recent.forks.clone();
+        forks.retain(Fork::has_own_records);
         let Some(span) = spans.last() else {
-            return Ok(Findings { copied, ..Findings::default() });
+            return Ok(Findings { copied, forks, ..Findings::default() });
         };
 
         let cached = std::mem::take(&mut self.pages);
@@ -153,7 +157,7 @@ impl Probe {
         let needed_segment = first_needed_segment(&objects, span.checkpoints.last());
         let start_lsn = span.start_place().lsn.get();
         let gaps = gaps_in(&head);
-        Ok(Findings { copied, gaps, start_lsn, first, checkpoint, needed_segment, missing })
+        Ok(Findings { copied, gaps, forks, start_lsn, first, checkpoint, needed_segment, missing })
     }
 
     /// Lists the objects after those of the last probe, and returns the newest one that the store

@@ -134,6 +134,17 @@ pub struct BackupGap {
     pub end_lsn: u64,
 }
 
+/// Records of a log that a recovery has undone, and that its backup can still restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupFork {
+    /// The value for `restore --lineage`.
+    pub lineage_id: String,
+    /// The LSN after its newest record.
+    pub end_lsn: u64,
+    /// It has every record from before this time, in milliseconds since 1970.
+    pub complete_until_ms: u64,
+}
+
 /// The backup of a log, as a node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStatus {
@@ -147,6 +158,9 @@ pub struct BackupStatus {
     pub restorable: Option<BackupPeriod>,
     /// The records that cannot be restored although older ones can, oldest first.
     pub gaps: Vec<BackupGap>,
+    /// The histories that recoveries have undone, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<BackupFork>,
     /// The pause between two copies, in milliseconds.
     pub interval_ms: u64,
     /// The backup has the records below this LSN.

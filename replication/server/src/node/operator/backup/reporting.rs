@@ -34,6 +34,7 @@ impl ServerBackup {
             state_because: assessment.because,
             restorable: assessment.period,
             gaps: state.observations.gaps(),
+            forks: state.observations.forks(),
             interval_ms: in_ms(self.context.config.backup_interval),
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),

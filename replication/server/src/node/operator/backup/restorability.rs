@@ -10,8 +10,8 @@
 //!  RESTORABLE-2. An outage does not end a report of a broken backup.
 //!      Test: `a_broken_backup_stays_broken_during_an_outage`.
 
-use cairnlog_backup::{BackupError, Copied, Findings, ManifestError, ScrubState};
-use cairnlog_client::status::report::{BackupGap, BackupPeriod, Restorability};
+use cairnlog_backup::{BackupError, Copied, Findings, Fork, ManifestError, ScrubState};
+use cairnlog_client::status::report::{BackupFork, BackupGap, BackupPeriod, Restorability};
 
 /// What this node has observed in the store.
 #[derive(Debug, Default)]
@@ -74,6 +74,16 @@ impl Observations {
     pub(super) fn gaps(&self) -> Vec<BackupGap> {
         let gaps = self.findings.iter().flat_map(|findings| &findings.gaps);
         gaps.map(|gap| BackupGap { first_lsn: gap.start, end_lsn: gap.end }).collect()
+    }
+
+    pub(super) fn forks(&self) -> Vec<BackupFork> {
+        let forks = self.findings.iter().flat_map(|findings| &findings.forks);
+        let describe = |fork: &Fork| BackupFork {
+            lineage_id: format!("{:032x}", fork.owner_id),
+            end_lsn: fork.end_lsn.get(),
+            complete_until_ms: fork.complete_ms,
+        };
+        forks.map(describe).collect()
     }
 
     /// Concludes whether the backup is broken, unreachable or restorable, and for which period. The
