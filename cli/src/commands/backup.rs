@@ -5,15 +5,16 @@
 //! After `cairnlog recover`, a backup has several histories: `points` selects one. A span is a part
 //! of a backup without gaps.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_backup::points::Choice;
+use cairnlog_backup::points::{Choice, HistoryKind, RestorePoints};
 use cairnlog_backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogBackup,
-    LogPrune, LogStore, Manifest, Outline, RestoreError, Source, SourceError, Store, log_source,
-    logs_in, open_store, prune_logs, read_outline, verify,
+    LogPrune, LogStore, Manifest, Outline, RestoreError, Source, SourceError, Store, Verified,
+    log_source, logs_in, open_store, prune_logs, read_outline, verify,
 };
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::LackingStream;
@@ -274,7 +275,8 @@ fn run_verify(args: &BackupVerifyArgs, completeness: &Completeness) -> Result<()
     let reads_all = !args.skip_verified;
     let verified = verify(&*store, reads_all, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
-    let verified = verified.map_err(|error| backup_failure(url, &error))?;
+    let mut verified = verified.map_err(|error| backup_failure(url, &error))?;
+    let forks = verify_forks(&points, &mut verified)?;
     note_refused_listing(verified.refused_listing.as_deref());
 
     let damaged: Vec<Value> = verified
@@ -297,6 +299,9 @@ fn run_verify(args: &BackupVerifyArgs, completeness: &Completeness) -> Result<()
         lacking.extend(warn_of_lacking_records(&*store, *log, None, &|_| true, completeness));
     }
     add_lacking(&mut report, &lacking, args.format);
+    if forks > 0 {
+        report["verified_forks"] = forks.into();
+    }
     if verified.logs.len() > 1 {
         report["verified_logs"] = verified.logs.into();
     }
@@ -306,10 +311,34 @@ fn run_verify(args: &BackupVerifyArgs, completeness: &Completeness) -> Result<()
     facts::print(&report, args.format)
 }
 
+/// Verifies the histories that recoveries have undone, and returns their number. Adds what it reads
+/// and finds to the result for the present history.
+fn verify_forks(points: &RestorePoints, present: &mut Verified) -> Result<usize, Failure> {
+    let mut forks = points::histories(points)?;
+    forks.retain(|history| history.kind == HistoryKind::Fork);
+    for fork in &forks {
+        let mut progress = Progress::of_job("verified");
+        // This skips the objects that the fork shares with the present history.
+        let found =
+            verify(&*fork.store, false, &mut |p| progress.show(p.done_bytes, p.total_bytes));
+        progress.clear();
+        let found = found.map_err(|error| backup_failure(points.url(), &error))?;
+        present.read_bytes += found.read_bytes;
+        let known: BTreeSet<String> = present.damaged.iter().map(|one| one.name.clone()).collect();
+        for mut damaged in found.damaged.into_iter().filter(|one| !known.contains(&one.name)) {
+            damaged.fault = format!("{}, in the fork of {}", damaged.fault, points::flag_for(fork));
+            present.damaged.push(damaged);
+        }
+    }
+    Ok(forks.len())
+}
+
 fn run_prune(args: &BackupPruneArgs, completeness: &Completeness) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let points = points::read(url)?;
-    let store = points::select(&points, Choice::Present)?.store;
+    // A prune must not delete anything while it is in doubt which history is the present one.
+    points::select(&points, Choice::Present)?;
+    let store = points.store();
     points::note_older_folders(&points, "pruned")?;
     // Without `--keep`, the newest checkpoint is still kept.
     let checkpoints = args.keep.map_or(1, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
@@ -416,6 +445,9 @@ pub(super) fn backup_failure(url: &BackupUrl, error: &BackupError) -> Failure {
         | BackupError::TableDiffers(_)
         | BackupError::AnotherLog(_)
         | BackupError::AnotherLineage
+        | BackupError::Replaced
+        | BackupError::UnfinishedRecovery
+        | BackupError::NoHistory(_)
         | BackupError::Diverged(_) => Exit::No,
         _ => Exit::Failed,
     };

@@ -186,6 +186,7 @@ fn explanation(args: &EraseArgs, deletion: Option<String>) -> String {
     ));
     effects.push("gives up the undo window: `rollback` cannot bring these records back".to_owned());
     effects.push("gives up all earlier restore points of the backup".to_owned());
+    effects.push("deletes the backup's forks: all records that a recovery has undone".to_owned());
     if args.delete_copies {
         effects.push("deletes forks, which may have the only copy of some records".to_owned());
     }

@@ -42,6 +42,12 @@ pub(super) fn select(points: &RestorePoints, choice: Choice) -> Result<History, 
             flag_for(&history)
         ));
     }
+    if history.is_substitute {
+        print_message(
+            "warning: the cluster was recovered after that time, and the backup no longer has its \
+             history from before. So the result lacks any records that the recovery has undone",
+        );
+    }
     Ok(history)
 }
 
@@ -83,6 +89,7 @@ pub(super) fn describe_all(histories: &[History], completeness: &Completeness) -
     for history in histories {
         let kind = match history.kind {
             HistoryKind::Present => "present",
+            HistoryKind::Fork => "fork",
             HistoryKind::OlderFolder => "older_folder",
         };
         let mut entry = json!({

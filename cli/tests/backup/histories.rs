@@ -8,7 +8,9 @@ use std::time::Duration;
 use cairnlog_datadir::wall_clock::{now_ms, utc};
 use serde_json::{Value, json};
 
-use super::{back_up, backup, object, read, refusal, restore, serve_command, text_of};
+use super::{
+    back_up, backup, backup_status, object, read, refusal, restore, serve_command, text_of,
+};
 use crate::common::releases::released;
 use crate::common::replicas::logs_of;
 use crate::common::serving::{Node, eventually, serve_directory, text};
@@ -168,6 +170,81 @@ fn a_lost_folder_does_not_lead_to_the_one_before_it() {
 
 /// POINTS-1
 #[test]
+#[ignore = "slow"]
+fn each_history_is_listed_and_restored() {
+    let site = Site::new(this_program());
+    let url = &site.path("backup");
+    let [one] = site.append(["one"]);
+    site.lose_directory();
+    site.recover(&[]);
+    assert_eq!(site.restored("backup", &[]), "one");
+    assert!(object(&mut backup("list", url), 0)["histories"].is_null(), "nothing was undone");
+
+    let [two, three] = site.append(["two", "three"]);
+    let node = site.serve();
+    site.append_to(&node, "undone", "secret\n");
+    stop_backed_up(node);
+    site.recover(&["--to-time", &two]);
+    let [four] = site.append(["four"]);
+    assert_eq!(site.histories(), ["present: one two four", "fork: one two three"]);
+    let points = [(one, "one"), (two, "one two"), (three, "one two three"), (four, "one two four")];
+    for (time, expected) in &points {
+        assert_eq!(site.restored("backup", &["--to-time", time]), *expected);
+    }
+    let verified = object(&mut backup("verify", url), 0);
+    assert_eq!(verified["verified_forks"], 1, "{verified}");
+
+    // The error for an absent stream leads to the fork, and so does the status.
+    let listed = object(&mut backup("list", url), 0);
+    let lineage = listed["histories"][1]["lineage_id"].as_str().unwrap();
+    let node = site.serve();
+    let mut copy = restore(&site.path("scratch"), url);
+    copy.args(["--server", &node.quic, "--stream", "undone", "--as", "back"]);
+    assert!(messages(&mut copy, 1).contains(&format!("--lineage {lineage}")));
+    messages(copy.args(["--lineage", lineage]), 0);
+    assert_eq!(stdout_of(node.client("read").args(["--stream", "back"])), b"secret\n");
+    eventually("the fork in the status", || match backup_status(&node) {
+        status if status["forks"][0]["lineage_id"] == lineage => Ok(()),
+        status => Err(status.to_string()),
+    });
+
+    let mut erase = node.client("stream erase back");
+    assert!(text_of(&erase.output().unwrap().stdout).contains("deletes the backup's forks"));
+    stdout_of(erase.arg("--confirm"));
+    stop_backed_up(node);
+    assert!(object(&mut backup("list", url), 0)["histories"].is_null());
+    let mut forked = restore(&site.path("forked"), url);
+    assert!(refusal(forked.args(["--lineage", lineage]), 1).contains("no history"));
+}
+
+/// POINTS-3
+#[test]
+#[ignore = "slow"]
+fn half_a_swap_is_no_history() {
+    let site = Site::new(this_program());
+    let url = &site.path("backup");
+    let node = site.serve();
+    stdout_of(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
+    site.append_to(&node, "b/s", "in log 2\n");
+    stop_backed_up(node);
+    let [one, _] = site.append(["one", "two"]);
+    let manifests =
+        ["manifest.json", "manifest-copy.json"].map(|name| url.join("logs/2").join(name));
+    let before = fs::read(&manifests[0]).unwrap();
+    site.recover(&["--to-time", &one]);
+    // This is what a kill between the two swaps leaves.
+    for path in &manifests {
+        fs::write(path, &before).unwrap();
+    }
+
+    assert_in_doubt(url, "it has not reached log 2", &[]);
+    let said = refusal(&mut backup("list", url), 1);
+    let lineage = said.split_whitespace().next_back().unwrap();
+    assert_eq!(site.restored("backup", &["--lineage", lineage]), "one two");
+}
+
+/// POINTS-1
+#[test]
 #[ignore = "needs the last release"]
 fn the_folders_of_the_last_release_open_whole() {
     let site = Site::new(released());
@@ -214,6 +291,29 @@ fn the_folders_of_the_last_release_open_whole() {
     assert!(said.contains("is not pruned") && said.contains("recovered/2"), "{said}");
     assert_eq!(site.histories(), ["present: one two four five", listed[1], listed[2]]);
     assert_eq!(object(&mut backup("verify", site.path("backup")), 0)["whole"], true);
+
+    // Its recovery goes back into an older folder, and adds none.
+    site.recover(&["--to-time", &three]);
+    site.append(["six"]);
+    let recovered = ["present: one two three six", "fork: one two four five", listed[1], listed[2]];
+    assert_eq!(site.histories(), recovered);
+    assert_eq!(site.restored("backup", &["--to-time", &four]), "one two four");
+    assert!(!site.path("backup/recovered/4").exists());
+    assert_erasure_waits_for(&site, &["backup/recovered/0", "backup/recovered/2"]);
+}
+
+/// Asserts that an erasure names each of these folders, and is no success.
+fn assert_erasure_waits_for(site: &Site, folders: &[&str]) {
+    let node = site.serve();
+    let output = node.client("stream erase end --confirm").output().unwrap();
+    assert_code(&output, 1);
+    let report = text_of(&output.stdout);
+    for folder in folders {
+        assert!(
+            report.contains(&format!("--skip-backup {}", site.path(folder).display())),
+            "{report}"
+        );
+    }
 }
 
 /// POINTS-2
@@ -238,6 +338,13 @@ fn an_empty_or_abandoned_folder_is_no_success() {
         assert_eq!(restored_by(&released(), &url.join(folder), &[]), expected);
         assert_eq!(restored_by(&this_program(), &url.join(folder), &[]), expected);
     }
+
+    let site = Site { program: this_program(), ..site };
+    site.recover(&["--from-directory"]);
+    assert_eq!(site.restored("backup", &[]), "one two");
+    site.append(["three"]);
+    let listed = ["present: one two three", "fork: one abandoned", "older_folder: one two"];
+    assert_eq!(site.histories(), listed);
 }
 
 #[test]

@@ -242,8 +242,9 @@ impl Folders {
     }
 
     /// The folder whose lineage the cluster had at a time. If that folder no longer reaches the
-    /// time, a later one that has inherited its records.
-    pub(super) fn number_at(&self, time_ms: u64) -> Result<usize, BackupError> {
+    /// time, a later one that has inherited its records. `newest` has the history with which the
+    /// newest folder began.
+    pub(super) fn number_at(&self, time_ms: u64, newest: &dyn Store) -> Result<usize, BackupError> {
         let mut chosen = self.count();
         if chosen == 0 {
             return Ok(0);
@@ -253,7 +254,12 @@ impl Folders {
                 chosen = number - 1;
                 continue;
             }
-            match self.reach(number, time_ms)? {
+            let reach = if number == self.count() {
+                self.reach(newest, number, time_ms)?
+            } else {
+                self.reach(&*self.open(number)?, number, time_ms)?
+            };
+            match reach {
                 Reach::Own => return Ok(number),
                 Reach::Inherited => chosen = number,
                 Reach::Nothing => {}
@@ -262,8 +268,8 @@ impl Folders {
         Ok(chosen)
     }
 
-    fn reach(&self, number: usize, time_ms: u64) -> Result<Reach, BackupError> {
-        let extents = match backup_extents(&*self.open(number)?, Target::Time(time_ms)) {
+    fn reach(&self, store: &dyn Store, number: usize, time_ms: u64) -> Result<Reach, BackupError> {
+        let extents = match backup_extents(store, Target::Time(time_ms)) {
             Ok(extents) => extents,
             Err(RestoreError::Backup(error)) => {
                 return if_usable::<()>(Err(error)).map(|_| Reach::Nothing);
@@ -401,11 +407,12 @@ pub(super) fn lineage_in(store: &dyn Store) -> Result<Option<u128>, BackupError>
     Ok(None)
 }
 
-/// When a server or a command last copied to log 1 of a folder, by its own clock.
+/// When a server, a copy or a recovery last wrote log 1 of a folder, by its own clock.
 fn last_written_ms(store: &dyn Store) -> Result<Option<u64>, BackupError> {
     let Some(head) = if_usable(read_head(store, MANIFEST))? else { return Ok(None) };
     let renewed_ms = head.lease.map_or(0, |lease| lease.renewed_ms);
-    Ok(Some(renewed_ms.max(head.recent.complete_ms)))
+    let recovered_ms = head.recent.owners.last().map_or(0, |owner| owner.since_ms);
+    Ok(Some(renewed_ms.max(recovered_ms).max(head.recent.complete_ms)))
 }
 
 /// A log whose backup in `store` lacks records with which the lineage of `folder` began.

@@ -5,17 +5,19 @@
 //!
 //! Invariants, with their tests in cli/tests/backup/histories.rs
 //!  POINTS-1. A time selects the history that the cluster had then.
-//!      Test: `the_folders_of_the_last_release_open_whole`.
+//!      Tests: `each_history_is_listed_and_restored`, `the_folders_of_the_last_release_open_whole`.
 //!  POINTS-2. No reader gets an older history in place of the present one. If the present one is in
 //!      doubt, the reader gets an error with each choice.
 //!      Test: `an_empty_or_abandoned_folder_is_no_success`.
+//!  POINTS-3. No reader gets the logs of two histories. Test: `half_a_swap_is_no_history`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::BackupError;
+use super::fetch::if_usable;
 use super::folders::{Folders, lineage_in};
 use super::store::{BackupUrl, Store, StoreError};
+use super::{BackupError, Heads, open_history};
 
 pub use super::folders::Doubt;
 
@@ -43,6 +45,8 @@ impl Choice {
 pub enum HistoryKind {
     /// In the manifests. Only this history is copied to, pruned and erased.
     Present,
+    /// In the forks of the manifests: a recovery has undone its newest records.
+    Fork,
     /// In a folder that a recovery by version 0.1.5 has left.
     OlderFolder,
 }
@@ -58,6 +62,8 @@ pub struct History {
     pub kind: HistoryKind,
     /// Its lineage in log 1. `None` if that log has no readable manifest.
     pub lineage_id: Option<u128>,
+    /// Whether it stands in for the history of the chosen time, whose fork was deleted.
+    pub is_substitute: bool,
 }
 
 /// Why no history was selected.
@@ -69,6 +75,18 @@ pub enum SelectError {
     /// It is unknown which folder has the present history.
     #[error("{0}")]
     Folders(Doubt),
+    /// A recovery has changed the owner of log 1, but not that of this log.
+    #[error(
+        "a recovery is unfinished: it has not reached log {log} of the backup. Run `cairnlog \
+         recover` again. To read the history from before that recovery, add --lineage \
+         {previous_id:032x}"
+    )]
+    UnfinishedRecovery {
+        /// The first such log.
+        log: u32,
+        /// The last owner that has had all logs.
+        previous_id: u128,
+    },
     /// No history has this lineage.
     #[error(
         "the backup has no history with the lineage {0:032x}: `cairnlog backup list` shows those \
@@ -145,29 +163,54 @@ impl RestorePoints {
     /// # Errors
     /// [`SelectError`]
     pub fn select(&self, choice: Choice) -> Result<History, SelectError> {
-        if let Choice::Lineage(lineage_id) = choice {
-            let mut histories = self.histories()?.into_iter();
-            let found = histories.find(|history| history.lineage_id == Some(lineage_id));
-            return found.ok_or(SelectError::UnknownLineage(lineage_id));
-        }
+        let heads = self.heads()?;
+        let time_ms = match choice {
+            Choice::Lineage(lineage_id) => return self.of_lineage(&heads, lineage_id),
+            Choice::Time(time_ms) => Some(time_ms),
+            Choice::Present => None,
+        };
+        check_agreement(&heads)?;
         if let Some(doubt) = self.folders.doubt()? {
             return Err(SelectError::Folders(doubt));
         }
-        if let Choice::Time(time_ms) = choice {
-            let number = self.folders.number_at(time_ms)?;
+        let Some(time_ms) = time_ms else { return Ok(self.present(&heads)?) };
+
+        // The restore has the records before the time, so the moment of a swap still belongs to the
+        // replaced owner.
+        let owners = heads.owners();
+        let position = owners.iter().rposition(|owner| owner.since_ms < time_ms).unwrap_or(0);
+        let history = match owners.get(position) {
+            Some(owner) if is_fork(&heads, owner.id) => self.of_owner(&heads, owner.id)?,
+            Some(owner) => {
+                let is_replaced = position + 1 < owners.len();
+                let is_substitute = is_replaced && !heads.has_history(owner.id);
+                History { is_substitute, ..self.present(&heads)? }
+            }
+            None => self.present(&heads)?,
+        };
+        if position == 0 {
+            let number = self.folders.number_at(time_ms, &*history.store)?;
             if number < self.folders.count() {
                 return Ok(self.older_folder(number)?);
             }
         }
-        Ok(self.present()?)
+        Ok(history)
     }
 
-    /// The present history, and then the earlier ones, the newest first.
+    /// The present history, and then the earlier ones, the newest first. It omits those that the
+    /// present one contains, and one whose recovery has not reached all logs.
     ///
     /// # Errors
     /// The store fails.
     pub fn histories(&self) -> Result<Vec<History>, BackupError> {
-        let mut histories = vec![self.present()?];
+        let heads = self.heads()?;
+        let mut histories = Vec::new();
+        if check_agreement(&heads).is_ok() {
+            histories.push(self.present(&heads)?);
+        }
+        for owner in heads.owners().iter().rev().filter(|owner| is_fork(&heads, owner.id)) {
+            histories.push(self.of_owner(&heads, owner.id)?);
+        }
         histories.extend(self.remaining_folders()?);
         Ok(histories)
     }
@@ -186,16 +229,74 @@ impl RestorePoints {
         Ok(histories)
     }
 
-    fn present(&self) -> Result<History, BackupError> {
-        let lineage_id = lineage_in(&*self.store)?;
-        let kind = HistoryKind::Present;
-        Ok(History { url: self.url.clone(), store: self.store(), kind, lineage_id })
+    /// Empty also if a manifest is corrupt or lost. The reader reports that, or salvages it.
+    fn heads(&self) -> Result<Heads, BackupError> {
+        Ok(if_usable(Heads::read(&*self.store))?.unwrap_or_default())
+    }
+
+    fn present(&self, heads: &Heads) -> Result<History, BackupError> {
+        let owner_id = heads.owners().last().map(|owner| owner.id);
+        if let Some(owner_id) = owner_id.filter(|owner_id| heads.has_history(*owner_id)) {
+            return self.of_owner(heads, owner_id);
+        }
+        // A manifest is corrupt or missing.
+        Ok(History {
+            url: self.url.clone(),
+            store: self.store(),
+            kind: HistoryKind::Present,
+            lineage_id: lineage_in(&*self.store)?,
+            is_substitute: false,
+        })
+    }
+
+    fn of_owner(&self, heads: &Heads, owner_id: u128) -> Result<History, BackupError> {
+        let is_present = heads.owners().last().is_some_and(|owner| owner.id == owner_id);
+        Ok(History {
+            url: self.url.clone(),
+            store: open_history(self.store(), heads, owner_id)?,
+            kind: if is_present { HistoryKind::Present } else { HistoryKind::Fork },
+            lineage_id: Some(owner_id),
+            is_substitute: false,
+        })
+    }
+
+    fn of_lineage(&self, heads: &Heads, lineage_id: u128) -> Result<History, SelectError> {
+        if heads.has_history(lineage_id) {
+            return Ok(self.of_owner(heads, lineage_id)?);
+        }
+        let mut histories = self.histories()?.into_iter();
+        if let Some(found) = histories.find(|history| history.lineage_id == Some(lineage_id)) {
+            return Ok(found);
+        }
+        check_agreement(heads)?;
+        Err(SelectError::UnknownLineage(lineage_id))
     }
 
     fn older_folder(&self, number: usize) -> Result<History, BackupError> {
         let store = self.folders.open(number)?;
-        let lineage_id = lineage_in(&*store)?;
-        let kind = HistoryKind::OlderFolder;
-        Ok(History { url: self.folders.name_of(number), store, kind, lineage_id })
+        Ok(History {
+            url: self.folders.name_of(number),
+            lineage_id: lineage_in(&*store)?,
+            store,
+            kind: HistoryKind::OlderFolder,
+            is_substitute: false,
+        })
     }
+}
+
+/// Whether the backup has the history of this owner, with records that the present one lacks.
+fn is_fork(heads: &Heads, owner_id: u128) -> bool {
+    let mut forks = heads.logs.values().flat_map(|head| &head.forks);
+    heads.has_history(owner_id)
+        && forks.any(|fork| fork.owner_id == owner_id && fork.has_own_records())
+}
+
+/// POINTS-3. A log without a manifest has no history at all, and each reader reports it as absent.
+fn check_agreement(heads: &Heads) -> Result<(), SelectError> {
+    for log in heads.disagreeing_logs() {
+        if let Some(head) = heads.logs.get(&log) {
+            return Err(SelectError::UnfinishedRecovery { log, previous_id: head.owner().id });
+        }
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use std::fs::canonicalize;
 use std::sync::Arc;
 
 use cairnlog_backup as backup;
-use cairnlog_backup::{BackupErasure, BackupError, BackupUrl, LogStore, Source, Store};
+use cairnlog_backup::{BackupErasure, BackupError, BackupUrl, Heads, LogStore, Source, Store};
 use cairnlog_client::{ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
 
@@ -153,13 +153,27 @@ fn erase_log(
     let result =
         backup::erase(store, source, end_lsn, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
-    match result {
-        Ok(erasure) => Ok(Some(erasure)),
-        Err(BackupError::Missing) if lacks_log(&*whole, log) => Ok(None),
+    let erasure = match result {
+        Ok(erasure) => Some(erasure),
+        Err(BackupError::Missing) if lacks_log(&*whole, log) => None,
         Err(BackupError::AnotherLineage) => {
-            Err(Failure::no(explain_older_backup(&url.to_string())))
+            return Err(Failure::no(explain_older_backup(&url.to_string())));
         }
-        Err(error) => Err(backup_failure(url, &error)),
+        Err(error) => return Err(backup_failure(url, &error)),
+    };
+    delete_all_forks(&*whole, source).map_err(|error| backup_failure(url, &error))?;
+    Ok(erasure)
+}
+
+/// Deletes the forks of all logs, because an undone history may have had a stream in another log.
+fn delete_all_forks(whole: &dyn Store, source: &mut dyn Source) -> Result<(), BackupError> {
+    let lineage_id = source.state()?.lineage_id;
+    let heads = Heads::read(whole)?;
+    // Only the owner deletes forks. A log that was never copied does not show who asks.
+    match heads.logs.values().find(|head| head.lineage_id == lineage_id) {
+        Some(head) => backup::delete_forks(whole, head.owner().id, u64::MAX),
+        None if heads.logs.values().all(|head| head.forks.is_empty()) => Ok(()),
+        None => Err(BackupError::AnotherLineage),
     }
 }
 
