@@ -100,7 +100,7 @@ async fn empty_nodes_join_a_node_outside_their_peers() {
     reach.tls_folder = Some(folder.path().join("tls/client"));
     let client = Client::connect(reach).await.unwrap();
     let leader = servers[settled_leader(&servers).await].local_addr().to_string();
-    client.change_member(&leader, MembershipChange::Add(node(4))).await.unwrap();
+    client.change_member(&leader, MembershipChange { node: node(4), counts: true }).await.unwrap();
     client.close().await;
     until("`peer` is stale", || servers[0].status().missing_from_peer == [4]).await;
     assert!(outsider.status().missing_from_peer.is_empty());
