@@ -1,17 +1,11 @@
-//! Finds the right backup at a URL that has one for each recovery of its cluster.
+//! Reads the folders that recoveries by version 0.1.5 have added to a backup.
 //!
-//! `cairnlog recover` starts a new lineage, whose records may differ from those in the old backup.
-//! The server keeps its `backup_to`, but then backs up to the folder `recovered/N` below it.
-//! `recovered/index.json` lists these folders. The first backup stays at the URL itself, and
-//! `URL/recovered/0` is another name for it.
+//! That version gave each recovered lineage a backup of its own, in `recovered/N` below the URL,
+//! and listed these folders in `recovered/index.json`. The first backup stayed at the URL itself,
+//! and `URL/recovered/0` is another name for it. This version adds no folder, and continues the
+//! newest one.
 //!
-//! Invariants
-//!  FOLDERS-1. A server finds its folder by the lineage of log 1, so all nodes agree on it.
-//!  FOLDERS-2. Readers get the newest folder that has all records with which its lineage began.
-//!             For a time that a recovery has gone back behind, they get the folder before it.
-//!             Test of both: `a_lost_cluster_is_recovered_twice` in cli/tests/cluster/recover.rs.
-//!  FOLDERS-3. No server begins a backup at a URL that has folders, because readers would not find
-//!             it. Test: `a_lineage_finds_its_folder_and_readers_wait_until_it_is_filled`.
+//! Tests: cli/tests/backup/histories.rs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,10 +13,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_datadir::lineage::is_founding_id;
 use cairnlog_datadir::wall_clock::utc;
 use cairnlog_engine::Lsn;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::BackupError;
 use super::fetch::if_usable;
@@ -30,33 +23,26 @@ use super::logs::{LogStore, NONEXISTENT_OBJECT, logs_in};
 use super::manifest::{CHECKPOINTS, MANIFEST, MANIFEST_COPY, SEGMENTS, hex, parse_hex};
 use super::pages::read_head;
 use super::restore::{RestoreError, Target, backup_extents};
-use super::store::{BackupUrl, Store, StoreError, Version, list_if_allowed, open_store};
+use super::store::{BackupUrl, Store, StoreError, list_if_allowed, open_store};
 
 const RECOVERED: &str = "recovered";
 const INDEX: &str = "recovered/index.json";
 
 /// How a recovered log begins.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FolderStart {
+#[derive(Debug, Deserialize)]
+struct FolderStart {
     lineage_id: String,
+    /// The log had the records below this LSN.
     end_lsn: u64,
 }
 
-impl FolderStart {
-    /// The log has the records below `end_lsn` when this lineage begins.
-    #[must_use]
-    pub fn new(lineage_id: u128, end_lsn: Lsn) -> FolderStart {
-        FolderStart { lineage_id: hex(lineage_id), end_lsn: end_lsn.get() }
-    }
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 struct Index {
     /// `recovered/1`, `recovered/2` and so on.
     folders: Vec<Folder>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 struct Folder {
     /// By their numbers.
     logs: BTreeMap<u32, FolderStart>,
@@ -67,6 +53,13 @@ struct Folder {
 impl Folder {
     fn has_lineage(&self, log: u32, lineage_id: u128) -> bool {
         self.logs.get(&log).is_some_and(|start| start.lineage_id == hex(lineage_id))
+    }
+
+    /// Whether its recovery went back to before `time_ms`, and ran at or after it. The records up
+    /// to that time are then only in an earlier folder.
+    fn has_undone(&self, time_ms: u64) -> bool {
+        let undone = self.undone_ms.as_ref();
+        undone.is_some_and(|undone| undone.start < time_ms && time_ms <= undone.end)
     }
 }
 
@@ -110,34 +103,32 @@ enum Reach {
 
 /// The backups at one URL.
 #[derive(Debug)]
-pub struct Folders {
+pub(super) struct Folders {
     url: BackupUrl,
     index: Index,
-    version: Option<Version>,
     retry_time: Duration,
 }
 
 impl Folders {
     /// A URL without folders.
     pub(super) fn none(url: BackupUrl, retry_time: Duration) -> Folders {
-        Folders { url, index: Index::default(), version: None, retry_time }
+        Folders { url, index: Index::default(), retry_time }
     }
 
     /// Reads the list of folders.
     ///
     /// # Errors
     /// The list cannot be read, is corrupt, or is missing although there is a folder.
-    pub fn read(url: &BackupUrl, retry_time: Duration) -> Result<Folders, StoreError> {
+    pub(super) fn read(url: &BackupUrl, retry_time: Duration) -> Result<Folders, StoreError> {
         if let Some(first) = without_first_folder(url) {
             return Ok(Folders::none(first, retry_time));
         }
         let mut folders = Folders::none(url.clone(), retry_time);
         let store = open_store(url, retry_time)?;
         match store.get(INDEX) {
-            Ok(Some((json, version))) => {
+            Ok(Some((json, _))) => {
                 folders.index = serde_json::from_slice(&json)
                     .map_err(|error| StoreError::new("read", INDEX, error))?;
-                folders.version = Some(version);
             }
             Ok(None) if store.head(&format!("{RECOVERED}/1/{MANIFEST}"))?.is_some() => {
                 let reason = "it is missing: put it back, or use the URL of a folder beside it";
@@ -151,14 +142,12 @@ impl Folders {
     }
 
     /// The number of recoveries, which is also that of the newest folder.
-    #[must_use]
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.index.folders.len()
     }
 
     /// A URL that leads to this folder whatever is recovered later.
-    #[must_use]
-    pub fn name_of(&self, number: usize) -> BackupUrl {
+    pub(super) fn name_of(&self, number: usize) -> BackupUrl {
         match &self.url {
             BackupUrl::Directory(path) => {
                 BackupUrl::Directory(path.join(RECOVERED).join(number.to_string()))
@@ -171,8 +160,7 @@ impl Folders {
     }
 
     /// Where the objects of a folder are.
-    #[must_use]
-    pub fn url_of(&self, number: usize) -> BackupUrl {
+    pub(super) fn url_of(&self, number: usize) -> BackupUrl {
         if number == 0 { self.url.clone() } else { self.name_of(number) }
     }
 
@@ -250,7 +238,7 @@ impl Folders {
             return Ok(0);
         }
         for number in (0..=self.count()).rev() {
-            if self.has_undone(number, Some(time_ms)) {
+            if self.entry(number).is_some_and(|folder| folder.has_undone(time_ms)) {
                 chosen = number - 1;
                 continue;
             }
@@ -276,8 +264,7 @@ impl Folders {
             }
             Err(_) => return Ok(Reach::Nothing),
         };
-        let Some(folder) = number.checked_sub(1).and_then(|index| self.index.folders.get(index))
-        else {
+        let Some(folder) = self.entry(number) else {
             return Ok(Reach::Own);
         };
         let is_inherited = extents.iter().all(|(log, extent)| {
@@ -286,115 +273,16 @@ impl Folders {
         Ok(if is_inherited { Reach::Inherited } else { Reach::Own })
     }
 
-    /// The folder to restore from, to its end or to a time (FOLDERS-2).
-    ///
-    /// # Errors
-    /// A manifest cannot be read, or is lost.
-    pub fn newest_filled(&self, time_ms: Option<u64>) -> Result<usize, StoreError> {
-        for (index, folder) in self.index.folders.iter().enumerate().rev() {
-            let number = index + 1;
-            if !self.has_undone(number, time_ms) && self.is_filled(number, folder)? {
-                return Ok(number);
-            }
-        }
-        Ok(0)
-    }
-
-    /// Whether the recovery of this folder went back to before `time_ms`, and ran at or after it.
-    /// The records up to that time are then only in an earlier folder.
-    #[must_use]
-    pub fn has_undone(&self, number: usize, time_ms: Option<u64>) -> bool {
-        let folder = number.checked_sub(1).and_then(|index| self.index.folders.get(index));
-        let undone = folder.and_then(|folder| folder.undone_ms.as_ref());
-        undone.zip(time_ms).is_some_and(|(undone, ms)| undone.start < ms && ms <= undone.end)
-    }
-
-    /// Whether the backup in a folder has caught up: it has all records with which each log began
-    /// its lineage (FOLDERS-2).
-    fn is_filled(&self, number: usize, folder: &Folder) -> Result<bool, StoreError> {
-        let store = open_store(&self.url_of(number), self.retry_time)?;
-        for (log, start) in &folder.logs {
-            if *log > 1 && start.end_lsn <= Lsn::FIRST.get() {
-                continue;
-            }
-            let log_store = LogStore::new(&*store, *log);
-            let is_behind = match read_head(&log_store, MANIFEST) {
-                Ok(head) => head.recent.end_place().is_none_or(|end| end.lsn.get() < start.end_lsn),
-                Err(BackupError::Missing) if log_store.head(MANIFEST_COPY)?.is_none() => {
-                    if log_store.list(SEGMENTS)?.is_empty() {
-                        return Ok(false);
-                    }
-                    let reason = format!(
-                        "log {log} has records there, but no manifest. Unless its first copy is \
-                         still running, put the manifest back, or move the folder away to use \
-                         the backup from before that recovery"
-                    );
-                    return Err(StoreError::new("read", &format!("{RECOVERED}/{number}"), reason));
-                }
-                Err(BackupError::Store(error)) => return Err(error),
-                // The reader reports the damage, which is no reason to take an older lineage.
-                Err(_) => false,
-            };
-            if is_behind {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Whether the newest folder is for this lineage of this log.
-    #[must_use]
-    pub fn is_newest(&self, log: u32, lineage_id: u128) -> bool {
-        self.index.folders.last().is_some_and(|folder| folder.has_lineage(log, lineage_id))
+    /// The entry of a folder in the list, which omits the first backup.
+    fn entry(&self, number: usize) -> Option<&Folder> {
+        self.index.folders.get(number.checked_sub(1)?)
     }
 
     /// The lineages in which earlier recoveries have continued this log, the newest first.
-    #[must_use]
-    pub fn lineages_of(&self, log: u32) -> Vec<u128> {
+    pub(super) fn lineages_of(&self, log: u32) -> Vec<u128> {
         let starts = self.index.folders.iter().rev().filter_map(|folder| folder.logs.get(&log));
         starts.filter_map(|start| parse_hex(&start.lineage_id)).collect()
     }
-
-    /// Adds a folder for these logs. `undone_ms` runs from their restored time to now.
-    ///
-    /// # Errors
-    /// The list cannot be written, or has changed since it was read.
-    pub fn add(
-        &mut self,
-        logs: BTreeMap<u32, FolderStart>,
-        undone_ms: Option<Range<u64>>,
-    ) -> Result<(), StoreError> {
-        self.index.folders.push(Folder { logs, undone_ms });
-        let json = serde_json::to_vec(&self.index)
-            .map_err(|error| StoreError::new("write", INDEX, error))?;
-        let store = open_store(&self.url, self.retry_time)?;
-        let changed = || StoreError::new("write", INDEX, "another recovery has changed it");
-        self.version =
-            Some(store.replace(INDEX, json, self.version.as_ref())?.ok_or_else(changed)?);
-        Ok(())
-    }
-}
-
-/// Where a server backs up whose log 1 has this lineage (FOLDERS-1), and the names of the backups
-/// before that one. `expects_backup` tells whether the lineage has had a backup at this URL.
-pub fn url_of_lineage(
-    url: &BackupUrl,
-    lineage_id: u128,
-    expects_backup: bool,
-    retry_time: Duration,
-) -> Result<(BackupUrl, Vec<BackupUrl>), BackupError> {
-    if is_founding_id(lineage_id) && expects_backup {
-        return Ok((url.clone(), Vec::new()));
-    }
-    let folders = Folders::read(url, retry_time)?;
-    let newest = folders.count();
-    let number = match folders.number_of(lineage_id)? {
-        Some(number) => number,
-        None if expects_backup || folders.open(newest)?.head(MANIFEST)?.is_some() => newest,
-        // FOLDERS-3
-        None => return Err(BackupError::AnotherLineage),
-    };
-    Ok((folders.url_of(number), (0..number).map(|older| folders.name_of(older)).collect()))
 }
 
 /// The lineage of the log at the top of a store. `None` if neither manifest can be read.
@@ -471,44 +359,19 @@ mod tests {
     fn the_first_backup_has_a_second_name() {
         for text in ["/srv/b", "s3://b/", "s3://b/logs"] {
             let url: BackupUrl = text.parse().unwrap();
-            let index = Index::default();
-            let folders = Folders { url, index, version: None, retry_time: Duration::ZERO };
+            let folders = Folders::none(url, Duration::ZERO);
             assert_eq!(without_first_folder(&folders.name_of(0)), Some(folders.url_of(0)));
             assert_eq!(without_first_folder(&folders.name_of(10)), None);
         }
     }
 
     #[test]
-    fn a_lineage_finds_its_folder_and_readers_wait_until_it_is_filled() {
+    fn a_folder_without_its_list_is_an_error() {
         let scratch = tempfile::tempdir().unwrap();
         let url = BackupUrl::Directory(scratch.path().to_owned());
-        let read = || Folders::read(&url, Duration::ZERO);
-        let logs = |lineage_id| BTreeMap::from([(1, FolderStart::new(lineage_id, Lsn::new(9)))]);
-        let mut outdated = read().unwrap();
-        read().unwrap().add(logs(7), Some(100..200)).unwrap();
-        assert!(outdated.add(logs(8), None).is_err());
-
-        let folder = scratch.path().join("recovered/1");
-        let url_of =
-            |lineage_id, expects| url_of_lineage(&url, lineage_id, expects, Duration::ZERO);
-        let older = vec![BackupUrl::Directory(scratch.path().join("recovered/0"))];
-        assert_eq!(url_of(7, false).unwrap(), (BackupUrl::Directory(folder.clone()), older));
-        let founding_id = cairnlog_datadir::lineage::founding_id().unwrap();
-        assert_eq!(url_of(founding_id, true).unwrap(), (url.clone(), Vec::new()));
-        assert_eq!(url_of(8, true).unwrap(), url_of(7, true).unwrap(), "a later recovery");
-        for other in [8, founding_id] {
-            assert!(matches!(url_of(other, false), Err(BackupError::AnotherLineage)));
-        }
-        assert_eq!(read().unwrap().lineages_of(1), [7]);
-        assert_eq!(read().unwrap().newest_filled(None).unwrap(), 0);
-        std::fs::create_dir_all(folder.join(SEGMENTS)).unwrap();
-        std::fs::write(folder.join(SEGMENTS).join("object"), "records").unwrap();
-        assert!(read().unwrap().newest_filled(None).is_err(), "the manifest is lost");
-        std::fs::write(folder.join(MANIFEST), "corrupt").unwrap();
-        let numbers = [None, Some(100), Some(101), Some(200), Some(201)]
-            .map(|time_ms| read().unwrap().newest_filled(time_ms).unwrap());
-        assert_eq!(numbers, [1, 1, 0, 0, 1]);
-        std::fs::remove_file(scratch.path().join(INDEX)).unwrap();
-        assert!(read().is_err());
+        assert_eq!(Folders::read(&url, Duration::ZERO).unwrap().count(), 0);
+        std::fs::create_dir_all(scratch.path().join("recovered/1")).unwrap();
+        std::fs::write(scratch.path().join("recovered/1").join(MANIFEST), "corrupt").unwrap();
+        assert!(Folders::read(&url, Duration::ZERO).is_err());
     }
 }

@@ -59,7 +59,6 @@ pub use addresses::{BackupPlace, KnownExtent, repair_known_backups};
 pub use copy::{Copied, Copier, PeerWriters, Progress, UploadSlots};
 pub use erase::{BackupErasure, count_key, erase, erase_copied};
 pub use fetch::{read_manifest, read_outline};
-pub use folders::url_of_lineage;
 pub use forks::{delete_forks, open_history};
 pub use history::{LogBackup, Replayed};
 pub use lacking::{is_cut_at_checkpoint, lacking_records};
