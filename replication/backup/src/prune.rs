@@ -295,6 +295,8 @@ fn cut_and_compact(
         match checked_round(&space_maker, &outline, &planned, &cut, observer) {
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
+                // After a recovery this fails, and the new owner may have deleted the object.
+                read_head(store, MANIFEST)?;
                 let cuts = cuts_without_check(&planned, &cut, &cause);
                 report.unfinished = Some(Unfinished { cause, objects: None });
                 if !cuts {

@@ -40,7 +40,7 @@ fn diverged() -> Diverged {
     old.grow(&store, "dead", 9);
     old.delete("dead");
     old.grow(&store, "kept", 4);
-    old.grow(&store, SECRET, 9);
+    old.grow(&store, SECRET, 10);
     old.fill("kept", 1);
     let replica = old.replica();
     old.grow(&store, "undone", 5);

@@ -76,7 +76,8 @@ fn config() -> Config {
 impl Node {
     /// A new log, in which compaction is on.
     pub(super) fn new(number: u32, lineage_id: u128) -> Node {
-        let node = Node::on(SimDisk::new(number.into()), number, lineage_id, START_MS, Vec::new());
+        let disk = SimDisk::new(lineage_id.try_into().unwrap());
+        let node = Node::on(disk, number, lineage_id, START_MS, Vec::new());
         node.log.append_all(&[StreamAppend::to_log().compacting()]).unwrap();
         node
     }
