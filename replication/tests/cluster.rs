@@ -18,20 +18,14 @@
 //! A failure prints its seed and its reason in one line. Each run uses one thread. Several runs
 //! work in parallel, which does not change the results.
 
-use std::any::Any;
-use std::collections::BTreeSet;
-use std::panic::catch_unwind;
-use std::sync::atomic::{AtomicU64, Ordering};
+#[path = "common/seeds.rs"]
+mod seeds;
 
 use cairnlog_server::sim::{
     AppendReport, Broken, CompactionReport, KeysReport, LossReport, Recovery, Report,
     RetentionReport, SpaceReport, TransactionsReport, World,
 };
-use parking_lot::Mutex;
-
-fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
+use seeds::{run_all, variable};
 
 fn nodes_of(seed: u64) -> u64 {
     [3, 3, 5, 2][usize::try_from(seed % 4).expect("below 4")]
@@ -71,57 +65,6 @@ fn run(seed: u64) -> Result<Statistics, Broken> {
 fn traced_if_requested(world: World) -> World {
     let is_traced = variable("CAIRNLOG_TRACE").is_some();
     if is_traced { world.with_listener(|line| println!("{line}")) } else { world }
-}
-
-/// A long run prints its progress after this many seeds.
-const PROGRESS_SEEDS: u64 = 100;
-
-/// Runs the seeds in parallel, one on each processor, and adds up the reports. Prints each seed
-/// that fails, and fails after the last one.
-fn run_all<T: Default + Send>(
-    seeds: u64,
-    run: fn(u64) -> Result<T, Broken>,
-    add: fn(&mut T, &T),
-) -> T {
-    let first = variable("CAIRNLOG_FIRST_SEED").unwrap_or(1);
-    let fails_fast = variable("CAIRNLOG_FAIL_FAST").is_some();
-    let next = AtomicU64::new(first);
-    let failed = Mutex::new(BTreeSet::new());
-    let all = Mutex::new(T::default());
-    let work = || {
-        // Seeds are taken in order, so all below a failed one are finished too.
-        while !fails_fast || failed.lock().is_empty() {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed - first >= seeds {
-                return;
-            }
-            match catch_unwind(|| run(seed)).unwrap_or_else(|panic| Err(broken_by(&*panic))) {
-                Ok(report) => add(&mut all.lock(), &report),
-                Err(Broken(reason)) => {
-                    println!("seed {seed} failed: {}", reason.replace('\n', " "));
-                    failed.lock().insert(seed);
-                }
-            }
-            if seed.is_multiple_of(PROGRESS_SEEDS) {
-                println!("reached seed {seed}; failures so far: {}", failed.lock().len());
-            }
-        }
-    };
-    std::thread::scope(|scope| {
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        for _ in 0..threads {
-            scope.spawn(work);
-        }
-    });
-    let failed = failed.into_inner();
-    assert!(failed.is_empty(), "the seeds {failed:?} failed; CAIRNLOG_SEED=N runs one again");
-    all.into_inner()
-}
-
-fn broken_by(panic: &(dyn Any + Send)) -> Broken {
-    let formatted = panic.downcast_ref::<String>().map(String::as_str);
-    let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
-    Broken(format!("panic: {}", message.unwrap_or("no message")))
 }
 
 /// P1, P6, P7, P10. The faults include C10, K9 and N4, and K8 in clusters of five.
