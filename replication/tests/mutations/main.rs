@@ -34,6 +34,7 @@ mod mutation;
 mod peer_repair;
 mod producers;
 mod quorums;
+mod recoveries;
 mod retention;
 mod rollback;
 mod sessions;
@@ -72,6 +73,7 @@ static REPLICATION: Subject = Subject {
         keys_wire::KEYS_WIRE,
         losses::LOSSES,
         producers::PRODUCERS,
+        recoveries::RECOVERIES,
         retention::RETENTION,
         space::SPACE,
         survival::SURVIVAL,

@@ -40,7 +40,7 @@ impl Random {
     }
 
     /// Picks one of the choices, each with a probability in proportion to its weight.
-    pub(super) fn pick_weighted<T: Copy>(&mut self, choices: &[(T, u64)]) -> T {
+    pub fn pick_weighted<T: Copy>(&mut self, choices: &[(T, u64)]) -> T {
         let mut draw = self.below(choices.iter().map(|(_, weight)| weight).sum());
         for (choice, weight) in choices {
             if draw < *weight {
