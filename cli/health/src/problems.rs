@@ -335,7 +335,7 @@ impl Checker<'_> {
             return;
         }
 
-        let advice = if status.streams.is_some() {
+        let advice = if status.streams.is_some() && status.has_streams != Some(false) {
             "`cairnlog compact --server ADDR` frees the space of deleted records"
         } else {
             "retain_bytes limits the log"

@@ -54,7 +54,7 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
             line_bytes_max = line_bytes_max.min(reported);
         }
 
-        if stream.is_none() && status.streams.as_ref().is_some_and(|all| all.streams > 0) {
+        if stream.is_none() && status.streams.is_some() && status.has_streams != Some(false) {
             warn_of_missing_stream();
         }
         let copies = CopyCheck::new(&status);
