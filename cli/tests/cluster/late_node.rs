@@ -97,7 +97,7 @@ fn one_disk_does_not_acknowledge_a_quorum() {
         assert!(format!("{response:?}").contains(TO_CONTINUE_ALONE), "{response:?}");
     }
     append(&cluster, "local");
-    let mut read = cluster.client("read --stream jobs --visibility linearizable", &[3]);
+    let mut read = cluster.client("read --stream jobs", &[3]);
     assert_eq!(text(read.output().unwrap()), "old\nnew\n");
 
     cluster.kill(3);

@@ -14,7 +14,7 @@ fn wait_for_pause(cluster: &Cluster<Loopback>, number: usize) {
         let status = cluster.status(number);
         let is_paused = status["streams"]["expiry_paused_because"].is_string();
         let has_all = status["first_lsn"] == 1 && status["commit_lsn"] == RECORDS + 1;
-        if is_paused && has_all && status["role"] != "learner" {
+        if is_paused && has_all && status["role"] != "learner" && status["ready"] == true {
             Ok(())
         } else {
             Err(status.to_string())
