@@ -40,7 +40,7 @@ use self::report::Report;
 use self::steps::Steps;
 use super::new_history::advise_client_restart;
 use super::ownership::switch_to_owner_of;
-use crate::args::{RecoverArgs, ServeArgs, serve_args_in};
+use crate::args::{RecoverArgs, serve_args_in};
 use crate::completeness::Completeness;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
