@@ -154,10 +154,6 @@ impl Bucket {
         *self.state.lock().owners.last().expect("the first cluster is an owner")
     }
 
-    pub(crate) fn is_replaced(&self, lineage: Lineage) -> bool {
-        self.owners().contains(&lineage) && self.owner() != lineage
-    }
-
     /// How often the head of any log has changed.
     pub(crate) fn head_changes(&self) -> u64 {
         self.state.lock().head_changes

@@ -79,7 +79,7 @@ impl World {
         for log in logs {
             self.check_log(&*store, lineage, log);
         }
-        self.report.restored_forks += u64::from(self.bucket.is_replaced(lineage));
+        self.report.restored_forks += u64::from(lineage != self.bucket.owner());
     }
 
     fn check_log(&mut self, store: &dyn Store, lineage: Lineage, log: u32) {

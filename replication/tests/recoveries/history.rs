@@ -71,6 +71,8 @@ pub(crate) struct History {
 pub(crate) struct Ledger {
     /// By the numbers of the logs.
     pub(crate) logs: BTreeMap<u32, History>,
+    /// From whose log 1 it continues.
+    pub(crate) source: Option<Lineage>,
     /// The time of its recovery, by the clock of that machine.
     pub(crate) since_ms: u64,
     /// Whether an erasure or a prune has had the right to delete its fork.

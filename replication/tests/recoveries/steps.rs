@@ -148,7 +148,7 @@ impl World {
         if self.cluster(leader.lineage).knows_replacement {
             assert!(!is_acknowledged, "RECOVERIES-3: {leader:?} is replaced, and acknowledges");
             self.report.fenced_appends += u64::from(leader.log == 2);
-        } else if !self.bucket.is_replaced(leader.lineage) {
+        } else if !self.is_replaced(leader.lineage) {
             assert!(is_acknowledged, "RECOVERIES-4: {leader:?} is not replaced, and has stopped");
             self.report.appends_of_guests += u64::from(leader.lineage != self.bucket.owner());
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairnlog_backup::{
     BackupErasure, BackupError, Copied, Copier, Kept, LogStore, OwnedStore, Store, delete_forks,
-    erase_copied, prune, prune_before, read_replacement,
+    erase_copied, prune, prune_before,
 };
 use cairnlog_engine::Lsn;
 use cairnlog_protocol::lineages::Lineages;
@@ -119,12 +119,6 @@ impl Leader {
         }
         Ok(Outcome::Erased { log: self.log, end_lsn })
     }
-}
-
-pub(crate) fn read_head(link: &Arc<Link>, lineage: Lineage, log_id: u128) -> JobResult {
-    let was_replaced = link.bucket().is_replaced(lineage);
-    let replacement = read_replacement(&**link, log_id, lineage.id_of(1))?;
-    Ok(Outcome::ReadHead { replacement, was_replaced })
 }
 
 /// `backup prune --confirm`

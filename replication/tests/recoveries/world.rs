@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::Arc;
 
-use cairnlog_backup::BackupError;
+use cairnlog_backup::{BackupError, read_replacement};
 use cairnlog_datadir::wall_clock::simulate_time;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_server::sim::random::Random;
@@ -16,7 +16,7 @@ use crate::jobs::{Job, Link, Weather};
 use crate::log;
 use crate::recovery::{Surveyed, Survivor, Switched, switch};
 use crate::report::Report;
-use crate::work::{JobResult, Outcome, read_head};
+use crate::work::{JobResult, Outcome};
 
 /// The share of runs in which the clocks of the machines differ, and by how much.
 const SKEW_PER_MILLE: u64 = 400;
@@ -84,7 +84,8 @@ impl World {
         simulate_time(now_ms);
 
         let logs = [(1, History::default()), (2, History::default())].into();
-        world.ledgers.insert(Lineage(1), Ledger { logs, since_ms: now_ms, may_be_deleted: false });
+        let ledger = Ledger { logs, source: None, since_ms: now_ms, may_be_deleted: false };
+        world.ledgers.insert(Lineage(1), ledger);
         let disks = [1, 2].map(|log| (log, world.create_log(Lineage(1), log))).into();
         let skew_ms = world.draw_skew_ms();
         world.clusters.insert(Lineage(1), Cluster::new(Lineage(1), disks, now_ms, skew_ms));
@@ -105,6 +106,13 @@ impl World {
         ledger.logs.entry(log).or_default()
     }
 
+    /// Whether this is an earlier owner, or a guest from whose directory an owner has continued.
+    pub(crate) fn is_replaced(&self, lineage: Lineage) -> bool {
+        let replaces =
+            |owner: &Lineage| *owner == lineage || self.ledgers[owner].source == Some(lineage);
+        lineage != self.bucket.owner() && self.bucket.owners().iter().any(replaces)
+    }
+
     pub(crate) fn draw_skew_ms(&mut self) -> i64 {
         if self.has_skew { self.random.pick(&SKEWS_MS) } else { 0 }
     }
@@ -120,7 +128,8 @@ impl World {
     /// Adds the ledger of a lineage that continues with these logs.
     pub(crate) fn add_ledger(&mut self, logs: &BTreeMap<u32, Survivor>, since_ms: u64) -> Lineage {
         let lineage = Lineage(u32::try_from(self.ledgers.len()).unwrap() + 1);
-        let mut ledger = Ledger { logs: BTreeMap::new(), since_ms, may_be_deleted: false };
+        let source = Some(logs[&1].lineage);
+        let mut ledger = Ledger { logs: BTreeMap::new(), source, since_ms, may_be_deleted: false };
         for (log, survivor) in logs {
             let Survivor { lineage: source, end_lsn, .. } = survivor;
             self.bucket.trace(|| format!("{lineage:?} has log {log} of {source:?} to {end_lsn}"));
@@ -257,7 +266,8 @@ impl World {
             (Actor::Recovery(_), BackupError::Busy | BackupError::Replaced) => {
                 self.report.lost_races += 1;
             }
-            (_, BackupError::Busy) | (Actor::Operator, BackupError::Replaced) => {}
+            (_, BackupError::Busy)
+            | (Actor::Operator, BackupError::Replaced | BackupError::UnfinishedRecovery) => {}
             (Actor::Server(lineage), _) if lineage != self.bucket.owner() => {
                 self.report.refused_jobs += 1;
                 if matches!(error, BackupError::Replaced) {
@@ -280,7 +290,11 @@ impl World {
     pub(crate) fn begin_reading_head(&mut self, lineage: Lineage) {
         let kind = self.server_job("read of the head", lineage);
         let log_id = self.cluster(lineage).log(1).log_id();
-        self.begin(kind, move |link| read_head(link, lineage, log_id));
+        let was_replaced = self.is_replaced(lineage);
+        self.begin(kind, move |link| {
+            let replacement = read_replacement(&**link, log_id, lineage.id_of(1))?;
+            Ok(Outcome::ReadHead { replacement, was_replaced })
+        });
     }
 
     fn begin_switch(&mut self, surveyed: Surveyed) {
