@@ -139,10 +139,14 @@ impl Single {
         text(cairnlog("read", &target.log()).args(["--stream", "s"]).output().unwrap())
     }
 
+    fn heads(&self) -> Heads {
+        let store = open_store(&BackupUrl::Directory(self.path("backup")), Duration::ZERO).unwrap();
+        Heads::read(&*store).unwrap()
+    }
+
     /// The lineage that owns the backup.
     fn owner_id(&self) -> u128 {
-        let store = open_store(&BackupUrl::Directory(self.path("backup")), Duration::ZERO).unwrap();
-        Heads::read(&*store).unwrap().owners().last().unwrap().id
+        self.heads().owners().last().unwrap().id
     }
 
     #[track_caller]
@@ -373,6 +377,25 @@ fn a_server_that_is_only_cut_off_is_not_replaced() {
     });
     assert_fails(&refused, 1, "still writes the backup");
     assert!(!directory.exists());
+}
+
+/// Neither the refusal nor the wait after a crash takes as long as the interval of the backup.
+#[test]
+#[ignore = "slow"]
+fn a_server_that_rarely_copies_still_shows_that_it_runs() {
+    let single = Single::new();
+    single.append(&["s"], "one\n");
+    let spare = Single::new();
+    let (directory, backup) = (spare.scratch.log(), single.path("backup"));
+    fs::write(spare.path("serve.toml"), format!("dir = {directory:?}\nbackup_to = {backup:?}\n"))
+        .unwrap();
+    let flags = ["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
+    let _node = serve_directory(&single.scratch.log(), &flags);
+    eventually("a lease", || match single.heads().logs[&1].lease.clone() {
+        Some(lease) if lease.duration_ms == 40_000 => Ok(()),
+        lease => Err(format!("{lease:?}")),
+    });
+    assert_fails(&spare.recover(&["--confirm"]), 1, "still writes the backup");
 }
 
 /// RECOVER-3

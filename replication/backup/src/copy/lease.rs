@@ -25,6 +25,11 @@ use crate::source::Source;
 
 /// The time that a lease includes for the requests of one copy, besides the pause between saves.
 const COPY_TIME: Duration = Duration::from_secs(10);
+/// A lease includes at most this much of the interval between copies, because a recovery must watch
+/// it in full. A server with a longer interval renews its lease between the copies.
+const LEASED_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The time from a copy or a renewal to the next renewal.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 /// A lease that has expired this long ago by the wall clock needs no watching.
 const CLOCK_SKEW_MS_MAX: u64 = 300_000;
 /// A deposed leader usually changes its lease at most this often: with the copy that it has begun,
@@ -65,7 +70,7 @@ struct Watched {
 impl Leaseholder {
     fn new(writer: String, interval: Duration) -> Leaseholder {
         let margin = HEARTBEAT_INTERVAL + PAUSE_EXTENSION_MAX + COPY_TIME;
-        let duration = interval.saturating_add(margin);
+        let duration = interval.min(LEASED_INTERVAL_MAX).saturating_add(margin);
         let peers = PeerWriters { ids: Vec::new(), is_complete: true };
         Leaseholder { writer, peers, duration, is_stopping: false, watched: None }
     }
@@ -150,6 +155,29 @@ impl Copier {
     /// Makes this the copier of a server, which copies at this interval under the id `writer`.
     pub fn with_lease(self, writer: String, interval: Duration) -> Copier {
         Copier { leaseholder: Some(Leaseholder::new(writer, interval)), ..self }
+    }
+
+    /// How often a server that copies at this interval must call [`Copier::renew_lease`] between
+    /// two copies. `None` if the copies are frequent enough.
+    #[must_use]
+    pub fn renewal_interval(interval: Duration) -> Option<Duration> {
+        (interval > LEASED_INTERVAL_MAX).then_some(RENEWAL_INTERVAL)
+    }
+
+    /// Renews the lease, and copies nothing.
+    ///
+    /// # Errors
+    /// The last copy has not left the lease with this server, the manifest has changed since, or
+    /// the store fails. A copy then finds out what to do.
+    pub fn renew_lease(&mut self) -> Result<(), BackupError> {
+        if !self.has_stored_manifest() || self.is_lease_outdated() {
+            return Err(BackupError::Busy);
+        }
+        let saved = self.save();
+        if saved.is_err() {
+            self.cached = None;
+        }
+        saved
     }
 
     /// Sets the other nodes, whose backup this copier continues at once.

@@ -237,6 +237,7 @@ impl BackupThread {
     fn run(mut self) {
         let mut due = Instant::now();
         let mut led_at_last_step = false;
+        let mut renewed_at = Instant::now();
         loop {
             sleep(self.interval.min(CHECK_INTERVAL_MAX));
             let Some(log) = self.source.open_log() else { return };
@@ -261,6 +262,9 @@ impl BackupThread {
             }
             if Instant::now() < due && !is_new_leader && erase_lsn.is_none() {
                 drop(log);
+                if leads && !self.keep_lease(&mut renewed_at) {
+                    due = Instant::now();
+                }
                 self.probe_if_due();
                 continue;
             }
@@ -270,7 +274,8 @@ impl BackupThread {
             drop(log);
             let result = self.step(StepInput { leads, with_checkpoint: erase_lsn.is_some() });
             let pause = self.pause(leads, &result);
-            due = Instant::now() + pause;
+            renewed_at = Instant::now();
+            due = renewed_at + pause;
             self.observe_step(leads, &result);
 
             let Some(log) = self.source.open_log() else { return };
@@ -294,6 +299,17 @@ impl BackupThread {
             }
             self.watcher.note_extent(&log, false);
         }
+    }
+
+    /// Renews the lease between two distant steps, if that is due. Returns `false` if it fails, so
+    /// that a step is needed.
+    fn keep_lease(&mut self, renewed_at: &mut Instant) -> bool {
+        let renewal_interval = Copier::renewal_interval(self.interval);
+        if renewal_interval.is_none_or(|interval| renewed_at.elapsed() < interval) {
+            return true;
+        }
+        *renewed_at = Instant::now();
+        self.copier.as_mut().is_some_and(|copier| copier.renew_lease().is_ok())
     }
 
     /// Whether a step has failed only because it must wait: for the backup to be created, for the
