@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 use cairnlog_backup::recovery::{move_logs_back, parked_logs_path};
 use cairnlog_backup::{
-    RestoreOptions, directories, directory_of, has_unfinished_restore, logs_in, restore,
+    RestoreError, RestoreOptions, directories, directory_of, has_unfinished_restore, logs_in,
+    restore,
 };
 use cairnlog_datadir::lineage::recovering::{Recovering, scratch_path};
 use cairnlog_engine::disk::{LOGS_DIRECTORY, OsDisk, sync_directory};
@@ -28,6 +29,9 @@ use crate::commands::restore::{all_logs, print_notes, report_completeness, repor
 use crate::completeness::Completeness;
 use crate::exit::{Context, Failure};
 use crate::progress::Progress;
+
+const WITHOUT_SPACE: &str = "the plan keeps no log of the directory, so you can also check the \
+    backup with `cairnlog backup verify`, empty the directory, and run the command again";
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
@@ -139,7 +143,15 @@ impl Replacement<'_> {
         let result =
             restore(store, path, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
         progress.clear();
-        let restored = result.map_err(|error| recovery_failure(url, error))?;
+        let restored = result.map_err(|error| {
+            let lacks_space = matches!(error, RestoreError::NoSpace { .. } | RestoreError::Full(_));
+            let keeps_a_log = self.plan.logs.values().any(|log| log.source == Source::Directory);
+            let failure = recovery_failure(url, error);
+            if lacks_space && path != self.directory && !keeps_a_log {
+                return failure.with_note(WITHOUT_SPACE);
+            }
+            failure
+        })?;
 
         for one in all_logs(&restored).filter(|one| self.plan.keeps_restored(one.log)) {
             self.plan.check_end(one.log, one.end_lsn.get()).map_err(Failure::no)?;
