@@ -140,7 +140,7 @@ pub fn erase_copied(
         match result {
             // An earlier leader, for example, may still be pruning or erasing.
             Err(BackupError::Busy) => {}
-            result => return result,
+            result => return result.map_err(|error| store.explain(error)),
         }
     }
     Err(BackupError::Busy)

@@ -266,10 +266,17 @@ fn prune_log(
     let is_expired = |fork: &&Fork| policy.expires(fork, planned.as_ref().map(|it| &it.cut));
     let forks: Vec<_> = outline.sparse.forks.iter().filter(is_expired).cloned().collect();
     let is_swapped = outline.sparse.is_swapped();
-    let report = match planned {
-        Some(planned) => cut_and_compact(store, outline, planned, mode, observer)?,
+    let mut report = match planned {
+        Some(planned) => cut_and_compact(store, outline, planned, mode, observer)
+            .map_err(|error| store.explain(error))?,
         None => LogPrune::unchanged(outline),
     };
+    if let Some(Unfinished { cause, objects }) = report.unfinished.take() {
+        match store.explain(cause) {
+            BackupError::Replaced => return Err(BackupError::Replaced),
+            cause => report.unfinished = Some(Unfinished { cause, objects }),
+        }
+    }
     if is_swapped && mode != Mode::DryRun {
         expire_forks(store, &|fork| forks.contains(fork))?;
     }
@@ -295,8 +302,6 @@ fn cut_and_compact(
         match checked_round(&space_maker, &outline, &planned, &cut, observer) {
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
-                // After a recovery this fails, and the new owner may have deleted the object.
-                read_head(store, MANIFEST)?;
                 let cuts = cuts_without_check(&planned, &cut, &cause);
                 report.unfinished = Some(Unfinished { cause, objects: None });
                 if !cuts {

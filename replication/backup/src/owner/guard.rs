@@ -14,12 +14,13 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::OnceLock;
 
+use crate::BackupError;
 use crate::manifest::{Head, MANIFEST, Manifest};
 use crate::store::{ANOTHER_LINEAGE, REPLACED_OWNER, Replaced, Store, StoreError, Version};
 
 /// The backup of one log, for the jobs of one owner. They fail with
-/// [`BackupError::Replaced`](crate::BackupError::Replaced) after a recovery, and those of a guest
-/// with [`BackupError::AnotherLineage`](crate::BackupError::AnotherLineage).
+/// [`BackupError::Replaced`] after a recovery, and those of a guest
+/// with [`BackupError::AnotherLineage`].
 #[derive(Debug)]
 pub struct OwnedStore<S> {
     store: S,
@@ -55,6 +56,20 @@ impl<S> OwnedStore<S> {
             return refusal(REPLACED_OWNER);
         }
         Ok(())
+    }
+}
+
+impl OwnedStore<&dyn Store> {
+    /// Turns the error of a missing object into [`BackupError::Replaced`] if there is a new owner,
+    /// which may have deleted that object.
+    pub(crate) fn explain(&self, error: BackupError) -> BackupError {
+        if matches!(error, BackupError::Damaged { .. })
+            && let Err(replaced @ BackupError::Replaced) =
+                self.get(MANIFEST).map_err(BackupError::from)
+        {
+            return replaced;
+        }
+        error
     }
 }
 
