@@ -59,7 +59,7 @@ fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Res
     let mut reports = Vec::new();
     let mut first_failure = None;
     for log in &logs {
-        let fields = match copy_log(args, log, url) {
+        let fields = match copy_log(args, log, &logs[0], url) {
             Ok(copied) => json!({
                 "end_lsn": copied.end_lsn.get(),
                 "last_record": local_time(copied.last_ms),
@@ -104,10 +104,39 @@ pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
     combined
 }
 
+/// The lineage of a log. That of log 1 stands for its cluster.
+fn lineage_of(log: &LogLocation) -> Result<u128, Failure> {
+    let state = match &log.location {
+        Location::Directory(directory) => {
+            DirectorySource::open(directory).and_then(|mut source| source.state())
+        }
+        Location::Servers(cluster) => connecting::run_with_network_thread(async {
+            let client = connecting::connect(cluster).await?;
+            let mut source = log_source(&client);
+            let joined = tokio::task::spawn_blocking(move || source.state()).await;
+            client.close().await;
+            Ok(joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())))
+        })?,
+    };
+    Ok(state.map_err(|error| format!("cannot read log {}: {error}", log.number))?.lineage_id)
+}
+
 /// Backs up one log incrementally.
-fn copy_log(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
-    let store = Arc::new(LogStore::new(points::read(url)?.store(), log.number));
-    let copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
+fn copy_log(
+    args: &BackupArgs,
+    log: &LogLocation,
+    first_log: &LogLocation,
+    url: &BackupUrl,
+) -> Result<Copied, Failure> {
+    let backup = points::read(url)?.store();
+    let store = Arc::new(LogStore::new(Arc::clone(&backup), log.number));
+    let mut copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
+    // If log 1 cannot be read, its own copy reports that, and the other logs go on.
+    if log.number > 1
+        && let Ok(first_lineage_id) = lineage_of(first_log)
+    {
+        copier = copier.with_owner(backup, first_lineage_id);
+    }
     match &log.location {
         Location::Directory(directory) => copy_directory(copier, directory, url),
         Location::Servers(cluster) => connecting::run_with_network_thread(async {

@@ -48,7 +48,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Lsn;
 use cairnlog_format::packed::pack_object;
 
-use self::head::SaveTimes;
+use self::head::{Cluster, SaveTimes};
 use self::lease::Leaseholder;
 pub use self::lease::PeerWriters;
 use self::slots::UploadLimit;
@@ -138,6 +138,8 @@ pub struct Copier {
     found_complete_ms: Option<u64>,
     /// `None` unless this is the copier of a server.
     leaseholder: Option<Leaseholder>,
+    /// See [`Copier::with_owner`].
+    cluster: Option<Cluster>,
     /// See [`Copier::may_edit`].
     may_edit: bool,
     saving: Saving,
@@ -228,6 +230,7 @@ impl Copier {
             head_bytes: 0,
             found_complete_ms: None,
             leaseholder: None,
+            cluster: None,
             may_edit: false,
             saving: Saving::AsDue,
             saved_at: None,

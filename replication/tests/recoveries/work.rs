@@ -91,6 +91,9 @@ impl Leader {
         // A copier that is used again would decide by the real clock when it saves its head.
         let writer = format!("{:?}", self.lineage);
         let mut copier = Copier::new(self.store(link)).with_lease(writer, INTERVAL);
+        if self.log > 1 {
+            copier = copier.with_owner(Arc::<Link>::clone(link), self.lineage.id_of(1));
+        }
         if kind == CopyKind::Last {
             copier.prepare_stop();
         }

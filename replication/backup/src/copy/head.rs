@@ -9,7 +9,10 @@
 //!  COPY-9. The pause between two copies exceeds the configured interval by at most
 //!          [`PAUSE_EXTENSION_MAX`].
 //!          Test: `a_stall_does_not_count_as_cost`.
+//!  COPY-10. Only the owner of log 1 begins the backup of another log, or takes the number of a
+//!          dropped one. Test: `only_the_owner_adds_a_log` in owner/tests.rs.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairnlog_datadir::wall_clock::now_ms;
@@ -17,6 +20,7 @@ use cairnlog_datadir::wall_clock::now_ms;
 use super::{CachedManifest, Copier, is_within};
 use crate::BackupError;
 use crate::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, SpanPages};
+use crate::owner::{Standing, read_standing};
 use crate::pages::{PageCache, PageWriter, fold_removed};
 use crate::scrub::ScrubState;
 use crate::source::SourceState;
@@ -29,6 +33,25 @@ pub(super) const PAUSE_EXTENSION_MAX: Duration = Duration::from_secs(10);
 /// An unchanged manifest is saved this often, so that its timestamp shows that the backup is still
 /// running.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The cluster to which the log of a copier belongs.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    /// The store of all logs.
+    backup: Arc<dyn Store>,
+    first_lineage_id: u128,
+}
+
+impl Cluster {
+    /// Fails if log 1 of the backup has another owner (COPY-10).
+    fn check_owner(&self) -> Result<(), BackupError> {
+        match read_standing(&*self.backup, self.first_lineage_id)? {
+            Standing::NoBackup | Standing::Owner => Ok(()),
+            Standing::Replaced { .. } => Err(BackupError::Replaced),
+            Standing::Guest => Err(BackupError::AnotherLineage),
+        }
+    }
+}
 
 /// How long the last two saves took.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,6 +75,13 @@ impl SaveTimes {
 }
 
 impl Copier {
+    /// Makes this the copier of a further log, in a cluster whose log 1 has this lineage. `backup`
+    /// is the store of all logs. It then begins a backup only if that lineage is the owner.
+    #[must_use]
+    pub fn with_owner(self, backup: Arc<dyn Store>, first_lineage_id: u128) -> Copier {
+        Copier { cluster: Some(Cluster { backup, first_lineage_id }), ..self }
+    }
+
     /// Returns the pause before the next copy: `interval`, or up to 10 s more if the manifest is so
     /// large that the copier would spend much of its time saving it.
     #[must_use]
@@ -71,9 +101,12 @@ impl Copier {
         if manifest.replaced_lineages().contains(&state.lineage_id) {
             return Err(BackupError::Replaced);
         }
+        if !is_begun && let Some(cluster) = &self.cluster {
+            cluster.check_owner()?;
+        }
         if manifest.is_dropped() {
             // Only a log that was added since can take the number of a dropped one.
-            if self.has_backup {
+            if self.has_backup || self.cluster.is_none() {
                 return Err(BackupError::AnotherLineage);
             }
             manifest.continue_with(state.log_id, state.lineage_id);
@@ -139,6 +172,13 @@ impl Copier {
         }
         if let Some(leaseholder) = &self.leaseholder {
             leaseholder.renew(&mut head.lease, now_ms());
+        }
+
+        // A recovery during the first uploads has found no manifest of this log to swap.
+        if version.is_none()
+            && let Some(cluster) = &self.cluster
+        {
+            cluster.check_owner()?;
         }
 
         let start = Instant::now();

@@ -21,7 +21,7 @@ use crate::omitted::load_listing;
 use crate::pages::read_head;
 use crate::store::{MemoryStore, Store};
 use crate::{
-    BackupError, Copier, Kept, LogStore, Standing, delete_forks, logs_in, open_history, prune_logs,
+    BackupError, Kept, LogStore, Standing, delete_forks, logs_in, open_history, prune_logs,
     read_manifest, read_standing, shared_end,
 };
 
@@ -553,7 +553,7 @@ fn a_dropped_log_becomes_a_fork_and_frees_its_number() {
     assert!(matches!(old[1].copy(store.clone()), Err(BackupError::Replaced)));
 
     let mut added = Node::new(2, lineage_of(2, 2));
-    let mut follower = Copier::new(Arc::new(LogStore::new(store.clone(), 2)));
+    let mut follower = added.copier(store.clone());
     assert!(matches!(follower.look(&mut *added.source()), Err(BackupError::Missing)));
     assert!(!follower.has_backup());
     added.grow(&store, "added", 2);
@@ -564,6 +564,22 @@ fn a_dropped_log_becomes_a_fork_and_frees_its_number() {
     delete_forks(&*store, 2, u64::MAX).unwrap();
     assert_eq!(objects_with(&store, SECRET), [""; 0]);
     assert_eq!(added.assert_restored(&store, 2), added.end_lsn());
+}
+
+/// COPY-10.
+#[test]
+fn only_the_owner_adds_a_log() {
+    let TwoLogs { store, replicas, .. } = two_logs();
+    swap(store.clone(), &[&replicas[0]], 2).unwrap();
+    let before = contents_of(&store);
+    // Log 2 is dropped, and log 3 has no manifest.
+    for log in [2, 3] {
+        let of_guest = Node::new(log, lineage_of(9, log)).copy(store.clone());
+        assert!(matches!(of_guest, Err(BackupError::AnotherLineage)), "{of_guest:?}");
+        let of_replaced = Node::new(log, lineage_of(1, log + 5)).copy(store.clone());
+        assert!(matches!(of_replaced, Err(BackupError::Replaced)), "{of_replaced:?}");
+    }
+    assert!(contents_of(&store) == before);
 }
 
 #[test]

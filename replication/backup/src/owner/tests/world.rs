@@ -165,8 +165,16 @@ impl Node {
     }
 
     pub(super) fn copy(&self, store: Arc<dyn Store>) -> Result<Copied, BackupError> {
-        let mut copier = Copier::new(Arc::new(LogStore::new(store, self.number)));
-        copier.copy(&mut *self.source(), true, &mut |_| ())
+        self.copier(store).copy(&mut *self.source(), true, &mut |_| ())
+    }
+
+    pub(super) fn copier(&self, store: Arc<dyn Store>) -> Copier {
+        let copier = Copier::new(Arc::new(LogStore::new(Arc::clone(&store), self.number)));
+        match self.number {
+            1 => copier,
+            // The inverse of `lineage_of`.
+            _ => copier.with_owner(store, self.lineage_id % 1000),
+        }
     }
 
     /// Appends records, takes a checkpoint, and copies both.

@@ -58,7 +58,7 @@ use self::source::ServerSource;
 use self::stalls::{Stalls, WatchedStore};
 pub(crate) use self::stopping::LastCopies;
 use cairnlog_backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, PeerWriters, ScrubState,
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, PeerWriters, ScrubState, Source,
     UploadSlots, has_log, open_store, repair_known_backups,
 };
 use cairnlog_datadir::wall_clock::now_ms;
@@ -461,6 +461,8 @@ impl BackupThread {
         self.older_backups = older_folders;
         let store = open_store(&self.folder, STORE_RETRY_MAX)?;
         let watched = Arc::new(WatchedStore::new(store, self.stalls.clone()));
+        let log_store = LogStore::new(Arc::clone(&watched), self.log_number);
+        let mut copier = Copier::new(Arc::new(log_store));
         if self.log_number > 1 {
             // The backup of an additional log is created only next to the backup of log 1. If the
             // backup of log 1 is missing, the disk of the store may not be mounted.
@@ -478,10 +480,11 @@ impl BackupThread {
             {
                 return Err(BackupError::Missing);
             }
+            copier = copier.with_owner(watched, source.state()?.lineage_id);
         }
         // A prune can cut the backup only at a checkpoint.
         let checkpoint_interval = self.pruner.as_ref().map_or(Duration::MAX, Pruner::interval);
-        let copier = Copier::new(Arc::new(LogStore::new(watched, self.log_number)))
+        let copier = copier
             .with_checkpoint_interval(checkpoint_interval)
             .with_packing(self.is_packed)
             .with_upload_slots(self.first_log()?.backup.upload_slots())
