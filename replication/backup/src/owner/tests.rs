@@ -233,6 +233,36 @@ fn a_fork_holds_back_the_prune_until_it_expires() {
 }
 
 #[test]
+fn a_prune_cuts_the_shared_part_of_a_fork() {
+    let store = Arc::new(MemoryStore::default());
+    let mut old = Node::new(1, 1);
+    old.grow(&store, "dead", 16);
+    old.fill("kept", 2);
+    old.trim_to("kept");
+    old.grow(&store, "kept", 8);
+    let replica = old.replica();
+    old.grow(&store, "undone", 3);
+    let new = recover(&store, replica, 2);
+    new.prune(&*store, new.now_ms - 2).unwrap();
+    for (owner_id, node) in [(1, &old), (2, &new)] {
+        assert!(manifest_of(&store, owner_id).spans[0].start.is_some());
+        assert_eq!(node.assert_restored(&store, owner_id), node.end_lsn());
+    }
+}
+
+#[test]
+fn a_directory_that_is_far_ahead_continues_the_backup_after_a_gap() {
+    let Diverged { store, mut old, .. } = diverged();
+    old.fill("uncopied", 16);
+    old.fill("later", 2);
+    old.trim_to("later");
+    let new = recover(&store, old, 2);
+    assert!(!heads_of(&store).logs[&1].forks[0].has_own_records());
+    assert_eq!(manifest_of(&store, 2).spans.len(), 2);
+    assert_eq!(new.assert_restored(&store, 2), new.end_lsn());
+}
+
+#[test]
 fn a_prune_by_checkpoints_deletes_a_fork_that_it_passes() {
     let Diverged { store, old, replica } = diverged();
     let mut new = recover(&store, replica, 2);

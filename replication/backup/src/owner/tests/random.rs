@@ -77,11 +77,12 @@ impl World {
     fn append(&mut self, id: u128) {
         let stream = STREAMS[self.below(STREAMS.len())];
         let count = 1 + self.below(9);
-        let choice = self.below(6);
+        let choice = self.below(8);
         let node = self.node(id);
         node.fill(stream, count);
         match choice {
             0 | 1 => node.delete(stream),
+            3 | 5 => node.trim_to(stream),
             2 => {
                 let replica = node.replica();
                 self.replicas.push(replica);
@@ -141,6 +142,9 @@ impl World {
                     points.extend(span.checkpoints.iter().map(|one| Lsn::new(one.lsn)));
                 }
                 points.retain(|lsn| *lsn > Lsn::FIRST && manifest.plan(*lsn).is_some());
+                if points.is_empty() {
+                    return self.nodes[&id].replica();
+                }
                 let end_lsn = points[self.below(points.len())];
                 self.nodes[&id].restored(&*history_of(&self.store, id), end_lsn)
             }
@@ -194,7 +198,7 @@ fn run_seed(seed: u64, kills: Kills) {
                 world.copy();
                 continue;
             }
-            // A replaced cluster goes on, and may be recovered later.
+            // A replaced cluster goes on, and may be recovered later. The owner may leave a gap.
             10 | 11 => {
                 let id = world.any_id();
                 world.append(id);

@@ -147,6 +147,19 @@ impl Node {
         self.log.checkpoint().unwrap();
     }
 
+    /// Deletes all streams but one, and the segments before its first record.
+    pub(super) fn trim_to(&mut self, stream: &str) {
+        for other in self.streams_at(Lsn::MAX).into_keys().filter(|other| other != stream) {
+            self.delete(&other);
+        }
+        self.checkpoint();
+        let steps = self.steps.iter().rev().filter(|step| step.stream == stream);
+        let oldest = steps.take_while(|step| step.record.is_some()).last();
+        // The creation of the stream precedes its first record.
+        let first_lsn = oldest.map_or(self.end_lsn(), |step| Lsn::new(step.end_lsn.get() - 2));
+        self.log.log().trim(first_lsn).unwrap();
+    }
+
     /// Erases the dead records on the disk, and returns the end of the erasure.
     pub(super) fn erase_on_disk(&mut self) -> Lsn {
         let end_lsn = self.log.erase().unwrap().end_lsn;
