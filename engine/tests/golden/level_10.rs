@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairnlog_engine::Log;
+use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
 use cairnlog_format::segment::file_name;
 
-use super::config;
 use super::disk::FixedDisk;
+use super::{config, newest};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fixture {
@@ -28,6 +29,10 @@ impl Fixture {
             Fixture::Streams => "level-10-streams",
         };
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
+    }
+
+    fn read(self, name: &str) -> Vec<u8> {
+        std::fs::read(self.path().join(name)).expect("the fixture is in the source")
     }
 
     /// The bytes that the current code writes.
@@ -56,6 +61,41 @@ fn append_record(disk: &Arc<FixedDisk>, record: &[u8]) {
 
 fn names() -> [String; 3] {
     ["superblock".to_owned(), "watermark".to_owned(), file_name(1)]
+}
+
+#[test]
+fn level_10_can_be_read() {
+    for fixture in Fixture::ALL {
+        let disk = SimDisk::new(2);
+        for name in names() {
+            disk.write_file(&name, &fixture.read(&name));
+        }
+        assert!(verify_on(&disk, &mut |_, _| {}).expect("it is a log").is_whole());
+
+        let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config()).expect("it opens");
+        assert!(replica.has_level_10());
+        assert_eq!(replica.log().has_streams(), fixture == Fixture::Streams);
+        drop(replica);
+
+        let log = StreamLog::open_on(Arc::new(disk), config()).expect("it opens");
+        let mut records = log.log().iter(..).expect("the range is the log's own");
+        for expected in ["level 1", "level 10"] {
+            let record = records.next().expect("a record").expect("it is intact");
+            assert_eq!(record.bytes(), expected.as_bytes());
+        }
+        let sequences = log.info("orders").ok().map(|info| info.sequences);
+        assert_eq!(sequences, (fixture == Fixture::Streams).then_some(0..1));
+    }
+}
+
+#[test]
+fn the_format_of_level_10_is_unchanged() {
+    for fixture in Fixture::ALL {
+        let disk = fixture.written_now();
+        assert!(disk.read_file(&file_name(1)) == fixture.read(&file_name(1)));
+        let new = newest("superblock", &disk.read_file("superblock"));
+        assert!(new == newest("superblock", &fixture.read("superblock")));
+    }
 }
 
 #[test]
