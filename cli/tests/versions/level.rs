@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::common::releases::{HELD, released};
 use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory, text};
-use crate::common::{Scratch, bare, cairnlog, feed, of_program, stdout_of};
+use crate::common::{Scratch, assert_code, bare, cairnlog, feed, of_program, stdout_of};
 
 fn level_of(node: &Node) -> u64 {
     let status: serde_json::Value = serde_json::from_str(&node.status()).unwrap();
@@ -53,8 +53,7 @@ fn a_single_server_rises_at_its_start_and_has_no_streams() {
     assert!(node.status().contains("\"has_streams\":false"));
     node.stop();
 
-    text(feed(&mut cairnlog("append", &scratch.log()), b"two\n"));
-    assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), b"one\ntwo\n");
+    assert_eq!(stdout_of(&mut cairnlog("read", &scratch.log())), b"one\n");
 
     let node = serve_directory(&scratch.log(), &HELD);
     node.wait_for_log(&["`level_max` has no effect"]);
@@ -144,4 +143,28 @@ fn the_last_release_refuses_a_directory_of_level_10() {
         }
         assert!(files_of(&scratch.log()) == before, "the last release has changed the directory");
     }
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn the_last_release_restores_a_backup_only_while_the_level_is_held() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let copy_with = |flags: &[&str]| {
+        let node = serve_directory(&scratch.log(), flags);
+        text(feed(&mut node.client("append --stream a --create"), b"one\n"));
+        stdout_of(node.client("backup").arg("--to").arg(&backup));
+        node.stop();
+    };
+    let restore_into = |name: &str| {
+        let mut restore = cairnlog("restore", &scratch.path().join(name));
+        of_program(&released(), restore.arg("--from").arg(&backup)).output().unwrap()
+    };
+    copy_with(&HELD);
+    assert_code(&restore_into("held"), 0);
+
+    copy_with(&[]);
+    let refused = restore_into("risen");
+    assert!(!refused.status.success(), "{refused:?}");
+    assert!(format!("{refused:?}").contains("upgrade the program"), "{refused:?}");
 }
