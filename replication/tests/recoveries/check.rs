@@ -111,7 +111,7 @@ impl World {
         );
     }
 
-    /// Restores a random time. Without clock skew, it has what the owner of that time had then.
+    /// Restores a random time. Without clock skew, it has the records before that time.
     fn check_time(&mut self) {
         let first_ms = self.ledgers[&Lineage(1)].since_ms;
         let time_ms = first_ms + self.random.below(self.bucket.now_ms() - first_ms + 1);
@@ -122,12 +122,7 @@ impl World {
             Err(SelectError::Backup(error)) => panic!("cannot select the time {time_ms}: {error}"),
             Err(_) => return,
         };
-        let mut lineage = Lineage::of_id(selected.lineage_id.expect("the backup has an owner"));
-        if !self.has_skew && !selected.is_substitute {
-            let mut owners = self.bucket.owners();
-            owners.retain(|owner| self.ledgers[owner].since_ms < time_ms);
-            lineage = owners.pop().unwrap_or(Lineage(1));
-        }
+        let lineage = Lineage::of_id(selected.lineage_id.expect("the backup has an owner"));
         let Some(history) = self.ledgers[&lineage].logs.get(&log) else { return };
         if !logs_in(&*selected.store).unwrap().iter().any(|(found, _)| *found == log) {
             return;
@@ -136,15 +131,28 @@ impl World {
         let expected = if self.has_skew { history.clone() } else { history.before_time(time_ms) };
         match compare(&*selected.store, log, Target::Time(time_ms), &expected) {
             Ok(end_lsn) => {
-                let owed_lsn = expected.before(history.backed_up_lsn).end_lsn();
-                let is_complete = self.has_skew || end_lsn >= owed_lsn;
-                assert!(is_complete, "RECOVERIES-7: LSN {end_lsn} of {owed_lsn} in {lineage:?}");
+                if !self.has_skew && !selected.is_substitute {
+                    self.check_owner_of_time(time_ms, log, &expected.before(end_lsn));
+                }
                 self.report.restored_times += 1;
             }
             // The time is pruned, compacted, or after the last copy.
             Err(RestoreError::Unavailable(_) | RestoreError::TooEarly { .. }) => {}
             Err(error) => panic!("RECOVERIES-1: log {log} at the time {time_ms}: {error}"),
         }
+    }
+
+    /// RECOVERIES-7. A later history may stand in for that of a time, if it has all its records.
+    fn check_owner_of_time(&self, time_ms: u64, log: u32, restored: &History) {
+        let mut owners = self.bucket.owners();
+        owners.retain(|owner| self.ledgers[owner].since_ms < time_ms);
+        let owner = owners.pop().unwrap_or(Lineage(1));
+        let Some(history) = self.ledgers[&owner].logs.get(&log) else { return };
+        let owed = history.before_time(time_ms).before(history.backed_up_lsn);
+        assert!(
+            restored.entries.starts_with(&owed.entries),
+            "RECOVERIES-7: log {log} at the time {time_ms} lacks records of {owner:?}"
+        );
     }
 
     /// RECOVERIES-5, when `job` has reported that it has erased a log up to `end_lsn`.

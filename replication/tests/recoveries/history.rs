@@ -41,14 +41,14 @@ pub(crate) fn numbers_in(bytes: &[u8]) -> Vec<u64> {
     starts.filter_map(|start| start.get(..NUMBER_DIGITS)?.parse().ok()).collect()
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Append { number: u64 },
     Delete,
 }
 
 /// An acknowledged change of a stream.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The end of the log after the change.
     pub(crate) end_lsn: Lsn,

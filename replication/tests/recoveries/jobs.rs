@@ -14,7 +14,7 @@ use cairnlog_datadir::wall_clock::simulate_time;
 use cairnlog_server::sim::random::Random;
 use parking_lot::{Condvar, Mutex};
 
-use crate::bucket::{Bucket, Sender, Write, WriteKind, is_of_unused_log};
+use crate::bucket::{Actor, Bucket, Sender, Write, WriteKind, is_of_unused_log};
 
 /// How the store treats the requests of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +138,16 @@ impl Link {
         state.random.pick(&[Fate::IsLost, Fate::LosesResponse, Fate::ArrivesLate])
     }
 
+    /// A swap uploads on several threads, whose order no seed decides. So these requests take no
+    /// turns, and all have the same fate.
+    fn fate_of_parallel_upload(&self) -> Fate {
+        let state = self.state.lock();
+        match state.weather {
+            Weather::DownAfter { requests } if state.requests > requests => Fate::IsLost,
+            _ => Fate::Succeeds,
+        }
+    }
+
     fn read(&self, name: &str) -> Result<Arc<dyn Store>, StoreError> {
         // The search for further logs would otherwise get most of the pauses and failures.
         if !is_of_unused_log(name) && self.next_fate() != Fate::Succeeds {
@@ -148,7 +158,11 @@ impl Link {
 
     fn write(&self, name: &str, kind: WriteKind) -> Replaced {
         let write = Write { sender: self.sender, name: name.to_owned(), kind };
-        match self.next_fate() {
+        let is_swap = matches!(self.sender.actor, Actor::Recovery(_));
+        let is_upload = name.contains("segments/") && matches!(kind, WriteKind::Put { .. });
+        let fate =
+            if is_swap && is_upload { self.fate_of_parallel_upload() } else { self.next_fate() };
+        match fate {
             Fate::Succeeds => return Ok(self.bucket.execute(write)),
             Fate::IsLost => {}
             Fate::LosesResponse => {

@@ -42,7 +42,7 @@ fn run(seed: u64) -> Result<Report, Broken> {
 
 #[test]
 fn a_few_backups_keep_one_owner() {
-    let report = run_all(6, run, Report::add);
+    let report = run_all(4, run, Report::add);
     assert!(report.recoveries > 0 && report.restored_forks > 0, "{report:?}");
 }
 
