@@ -59,4 +59,13 @@ pub(super) const RECOVERIES: &[Mutation] = &[
         )],
         test: SIMULATION,
     },
+    Mutation {
+        what: "recoveries: a restore to a time includes the later records of an unfinished copy",
+        edits: &[(
+            "backup/src/restore/select.rs",
+            "object.start.lsn >= end_lsn",
+            "object.start.lsn >= end_lsn || true",
+        )],
+        test: SIMULATION,
+    },
 ];

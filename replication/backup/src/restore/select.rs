@@ -72,7 +72,7 @@ fn try_select_logs(
             Target::Time(time_ms) if time_ms > newest_ms => {
                 return Err(RestoreError::TooEarly { complete_ms: newest_ms });
             }
-            Target::Time(time_ms) if time_ms > manifest.complete_ms => {
+            Target::Time(time_ms) if ends_before(&store, &outline, time_ms)? => {
                 (Target::End, Some(manifest.complete_ms))
             }
             Target::End if restorable_end(manifest).is_some() => {
@@ -106,6 +106,17 @@ fn try_select_logs(
         }
     }
     Ok(selected)
+}
+
+/// Whether the backup of a log may lack records from before `time_ms`, and can restore no later
+/// ones. A copy that runs or was interrupted has added records without moving `complete_ms`.
+fn ends_before(store: &dyn Store, outline: &Outline, time_ms: u64) -> Result<bool, BackupError> {
+    let manifest = &outline.sparse;
+    if time_ms <= manifest.complete_ms {
+        return Ok(false);
+    }
+    let end_lsn = restorable_end(manifest).unwrap_or(Lsn::MAX);
+    Ok(outline.object_at(store, time_ms)?.is_none_or(|object| object.start.lsn >= end_lsn))
 }
 
 /// The LSN before which the restored log ends.
