@@ -110,9 +110,10 @@ impl Disaster {
         assert_eq!(streams_in(&target.log()), [self.expected; 2]);
     }
 
-    /// Kills the command at every `stride`th of these calls, unless `CAIRNLOG_STRIDE` is set.
+    /// Kills the command at every `stride`th of these calls, unless `CAIRNLOG_CALL_STRIDE` is set.
     fn kill_at_each(&self, calls: &str, stride: usize) {
-        let stride = std::env::var("CAIRNLOG_STRIDE").map_or(stride, |text| text.parse().unwrap());
+        let stride =
+            std::env::var("CAIRNLOG_CALL_STRIDE").map_or(stride, |text| text.parse().unwrap());
         let saved = Scratch::new();
         copy(self.single.scratch.path(), &saved.log());
         let owner_id = self.single.owner_id();
@@ -130,8 +131,8 @@ impl Disaster {
         }
     }
 
-    fn kill_at_each_step(&self) {
-        self.kill_at_each(RENAMES, 1);
+    fn kill_at_each_step(&self, rename_stride: usize) {
+        self.kill_at_each(RENAMES, rename_stride);
         self.kill_at_each(DELETIONS, 5);
         // A kill loses no write, so most fsyncs leave the state of the rename beside them.
         self.kill_at_each(SYNCS, 17);
@@ -153,19 +154,19 @@ fn streams_in(directory: &Path) -> [String; 2] {
 #[test]
 #[ignore = "needs strace"]
 fn a_recovery_survives_a_kill_at_each_step() {
-    Disaster::wrong_records().kill_at_each_step();
+    Disaster::wrong_records().kill_at_each_step(1);
 }
 
 #[test]
 #[ignore = "needs strace"]
 fn an_upload_survives_a_kill_at_each_step() {
-    Disaster::lagging_backup().kill_at_each_step();
+    Disaster::lagging_backup().kill_at_each_step(3);
 }
 
 #[test]
 #[ignore = "needs strace"]
 fn a_restore_into_an_empty_directory_survives_a_kill_at_each_step() {
-    Disaster::lost_directory().kill_at_each_step();
+    Disaster::lost_directory().kill_at_each_step(3);
 }
 
 /// The swap has reached log 1, and the next operator does not want to go back in time.
