@@ -349,6 +349,23 @@ fn an_empty_or_abandoned_folder_is_no_success() {
 
 #[test]
 #[ignore = "needs the last release"]
+fn a_recovery_takes_over_an_empty_folder() {
+    let site = Site::new(released());
+    site.append(["one"]);
+    site.lose_directory();
+    site.recover(&[]);
+    site.lose_directory();
+
+    let site = Site { program: this_program(), ..site };
+    object(&mut restore(&site.scratch.log(), site.path("backup/recovered/0")), 0);
+    site.recover(&["--from-directory"]);
+    assert_eq!(site.restored("backup", &[]), "one");
+    site.append(["two"]);
+    assert_eq!(site.histories(), ["present: one two", "older_folder: one"]);
+}
+
+#[test]
+#[ignore = "needs the last release"]
 fn live_records_that_the_last_release_has_pruned_are_no_success() {
     let site = Site::new(released());
     let url = &site.path("one-time");

@@ -93,9 +93,10 @@ impl Stored {
         let time_ms = args.to_time.map(|moment| moment.ms());
         let lineage_id = args.lineage.or(finished_owner(&heads, known.unfinished_ids, time_ms));
         self.is_vacant = heads.logs.is_empty();
-        if !self.is_vacant {
+        // No server begins a backup in an empty folder of another lineage, so the swap must.
+        if !self.is_vacant || !points.older_folders().is_empty() {
             self.owned = Some(Owned { url: points.url().clone(), store: points.store(), heads });
-        } else if points.older_folders().is_empty() {
+        } else {
             self.has_disappeared = known.has_used(url)?;
             if self.has_disappeared {
                 return Err(format!("the backup at {url} has disappeared: mount its disk").into());
@@ -182,6 +183,7 @@ impl Stored {
         let head = self.head_of(log);
         own.is_owner = match head {
             Some(head) => head.lineage_id == lineage_id && head.end_lsn <= end_lsn,
+            None if self.is_vacant && self.owned.is_some() => false,
             // A server does not begin a backup again where its lineage has had one.
             None => !self.has_disappeared,
         };
