@@ -386,23 +386,13 @@ fn describe_survivor(
     })
 }
 
-/// Marks a log's first lineage, as opposed to one from a restore, a recovery or a rollback. Servers
-/// of 0.1.3 or later put it in the last 32 bits of the id when they create a log. All replicas
-/// store the id, so they agree on this without a further file or message.
+/// Marks a log's first lineage in the last 32 bits of its id. Only version 0.1.5 reads the mark, in
+/// a cluster that is being upgraded or was downgraded.
 const FOUNDING_MARK: u128 = 0xca17_0103;
-/// Replaces [`FOUNDING_MARK`] in a log that a server of 0.1.3 to 0.1.5 has created with
-/// `compact_new`. That server has also turned compaction on.
-const EARLIER_FOUNDING_MARK: u128 = 0xc09b_ac7e_ca17_c103;
 
 /// A random id for the first lineage of a log that this server creates.
 pub fn founding_id() -> io::Result<u128> {
     Ok((random()? << 32) | FOUNDING_MARK)
-}
-
-/// Whether this id is marked as the first lineage of a log that a server has created.
-pub fn is_founding_id(lineage_id: u128) -> bool {
-    lineage_id & u128::from(u32::MAX) == FOUNDING_MARK
-        || lineage_id & u128::from(u64::MAX) == EARLIER_FOUNDING_MARK
 }
 
 /// The id of the lineage in which a log continues after a restore, a recovery or a rollback. It is
@@ -434,10 +424,9 @@ mod tests {
     #[test]
     fn the_marks_of_a_lineage_are_independent() {
         let founding = founding_id().unwrap();
-        assert!(is_founding_id(founding) && !has_compaction_mark(founding));
+        assert!(!has_compaction_mark(founding));
         let marked = with_compaction_mark(founding);
-        assert!(is_founding_id(marked) && has_compaction_mark(marked));
-        assert!(!is_founding_id(with_compaction_mark(8)));
-        assert!(is_founding_id(EARLIER_FOUNDING_MARK));
+        assert!(has_compaction_mark(marked));
+        assert_eq!(marked & u128::from(u32::MAX), FOUNDING_MARK);
     }
 }

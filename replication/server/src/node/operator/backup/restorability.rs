@@ -2,7 +2,7 @@
 //! store. No I/O and no clock.
 //!
 //! There are three sources. A step copies new records, or reads the manifest. A probe checks that
-//! the objects at both ends of the backup exist. The scrub verifies and repairs all objects.
+//! some objects of the backup exist. The scrub verifies and repairs all objects.
 //!
 //! Invariants
 //!  RESTORABLE-1. A backup is restorable only after a probe, and when the results of the scrub are

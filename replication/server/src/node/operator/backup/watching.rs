@@ -1,9 +1,9 @@
 //! Keeps track of what the backup can restore, between the steps in which the backup thread copies
 //! records or reads the manifest.
 //!
-//! A probe is a quick check that the objects at both ends of the backup exist. The note is stored
-//! in the log's directory, and says how far the backup extends. With it, a node that restarts
-//! during an outage of the store still knows what the backup lacks.
+//! A probe is a quick check that some objects of the backup exist. The note is stored in the log's
+//! directory, and says how far the backup extends. With it, a node that restarts during an outage
+//! of the store still knows what the backup lacks.
 //!
 //! Crash: the note is up to [`NOTE_INTERVAL`] old. The status then overstates the age and the loss.
 
