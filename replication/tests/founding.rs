@@ -112,12 +112,16 @@ async fn empty_nodes_join_a_node_outside_their_peers() {
     for config in &configs {
         fs::remove_dir_all(&config.directory).unwrap();
     }
-    let mut servers = start_all(&configs).await;
-    until("all have a log", || servers.iter().all(|server| server.status().log_id.is_some())).await;
+    let servers = start_all(&configs).await;
+    until("one has a log", || servers.iter().any(|server| server.status().log_id.is_some())).await;
+    let log_id = outsider.status().log_id;
+    // The empty logs must not form a cluster of their own, even if node 4 says no more.
+    outsider.shutdown().await.unwrap();
+    until("all have members", || servers.iter().all(|server| !server.status().is_forming)).await;
     for server in &servers {
-        assert_eq!(server.status().log_id, outsider.status().log_id);
+        let status = server.status();
+        assert_eq!((status.log_id, status.members), (log_id, vec![1, 2, 3, 4]));
     }
-    servers.push(outsider);
     stop_all(servers).await;
 }
 

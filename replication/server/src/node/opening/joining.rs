@@ -16,9 +16,12 @@ use cairnlog_datadir::lineage_file;
 use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_protocol::bootstrap::{Bootstrap, Step};
 use cairnlog_protocol::lineages::Lineages;
+use cairnlog_protocol::members::Members;
 use cairnlog_protocol::message::Message;
 use cairnlog_protocol::node_id::NodeId;
+use cairnlog_protocol::rollback_detection::ClusterState;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::storage::{NewLog, create, free_bytes, new_lineage_id};
@@ -36,6 +39,13 @@ const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
 const FREE_SPACE_PAUSE: Duration = Duration::from_secs(5);
 const BYTES_PER_MB: u64 = 1_000_000;
 
+/// The log that a node with an empty directory creates.
+struct Agreement {
+    new_log: NewLog,
+    /// Set if a node outside `peer` has the log: the members that it knows.
+    members: Option<Members>,
+}
+
 impl Opening {
     /// Creates an empty log: either a new log on which all nodes agree, or a replica of the log
     /// that the other nodes already have.
@@ -46,19 +56,30 @@ impl Opening {
         }
         let mut events = self.receive_peer_events(None);
         let mut ending = context.ending.subscribe();
-        let new_log = tokio::select! {
-            new_log = self.agree_on_log(&mut events) => Some(new_log?),
+        let agreement = tokio::select! {
+            agreement = self.agree_on_log(&mut events) => Some(agreement?),
             _ = ending.wait_for(|ending| *ending) => None,
         };
         // A node that shuts down must not create the log.
-        let Some(new_log) = new_log else { return pending().await };
+        let Some(Agreement { new_log, members }) = agreement else { return pending().await };
+        if members.is_some() {
+            // The founder must no longer take this node for empty.
+            context.peers.refuse_all();
+        }
         // If this node may not create a new log, it is about to copy an existing log in full.
         if !self.may_begin {
             self.wait_for_free_space().await;
         }
         // A recovery may have begun while this node waited.
         founding::check_no_recovery(&context.config)?;
-        create(context, new_log).await
+        let storage = create(context, new_log).await?;
+        let Some(members) = members else { return Ok(storage) };
+
+        // Otherwise all nodes in `peer` would have an empty log without members, and would make
+        // themselves the members of a second cluster (FOUNDING-2).
+        let state = ClusterState { members, ..ClusterState::default() };
+        let saving = spawn_blocking(move || storage.save_cluster_state(&state).map(|_| storage));
+        Ok(saving.await.map_err(std::io::Error::other)??)
     }
 
     /// Lets this task receive the messages of the peers, until the event loop starts.
@@ -69,11 +90,11 @@ impl Opening {
     }
 
     /// Exchanges messages with the peers until this node founds a new log, or learns which log to
-    /// join. Returns the ids of that log.
+    /// join.
     async fn agree_on_log(
         &self,
         events: &mut UnboundedReceiver<PeerEvent>,
-    ) -> Result<NewLog, ServerError> {
+    ) -> Result<Agreement, ServerError> {
         let context = &self.node.context;
         let mut configured: BTreeSet<NodeId> = context.config.replicas().collect();
         configured.insert(context.config.node);
@@ -84,7 +105,7 @@ impl Opening {
                 biased;
                 event = next_event(events) => event,
                 () = &mut is_safe, if self.may_begin && bootstrap.is_founder() => {
-                    return self.found();
+                    return Ok(Agreement { new_log: self.found()?, members: None });
                 }
             };
             let step = match event {
@@ -96,19 +117,22 @@ impl Opening {
                     bootstrap.handle_disconnected(peer);
                     continue;
                 }
-                PeerEvent::Message { peer, message } => bootstrap.handle_message(peer, &message),
+                PeerEvent::Message { peer, message }
+                    if context.config.peers.contains_key(&peer) =>
+                {
+                    bootstrap.handle_message(peer, &message)
+                }
+                PeerEvent::Message { message, .. } => match offer_in(*message) {
+                    Some(agreement) => return Ok(agreement),
+                    None => continue,
+                },
             };
             match step {
                 Some(Step::Found) if !self.may_begin => {
                     self.node.report_waiting_for("a node that has a replica of this log");
                 }
                 Some(Step::Join { log_id, lineage_id }) => {
-                    if context.log_number() == 1 {
-                        // The founder still takes this node for empty, and may not reach the node
-                        // that has the log.
-                        context.peers.broadcast(&Message::Found { log_id, lineage_id });
-                    }
-                    return Ok(NewLog { log_id, lineage_id });
+                    return Ok(Agreement { new_log: NewLog { log_id, lineage_id }, members: None });
                 }
                 Some(Step::Disagrees(peer)) => {
                     let reason = format!(
@@ -255,6 +279,13 @@ async fn next_event(events: &mut UnboundedReceiver<PeerEvent>) -> PeerEvent {
         Some(event) => event,
         None => pending().await,
     }
+}
+
+/// The log of a node outside `peer`, if this message shows that it belongs to a formed cluster.
+fn offer_in(message: Message) -> Option<Agreement> {
+    let Message::Hello { summary, .. } = message else { return None };
+    let new_log = NewLog { log_id: summary.log_id, lineage_id: summary.lineage_id };
+    (!summary.members.is_empty()).then_some(Agreement { new_log, members: Some(summary.members) })
 }
 
 /// The lineage of the sender of a message, and the lineages that it knows.
