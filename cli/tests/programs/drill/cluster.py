@@ -143,17 +143,17 @@ class Cluster:
 
     def settings_of(self, node: Node) -> str:
         """The manual's file, for this machine."""
-        own = {**self.places_of(node), "backup_to": str(self.backup)}
+        own = {"backup_to": str(self.backup), **self.places_of(node)}
         if self.segment_bytes != "default":
             own["segment_bytes"] = self.segment_bytes
         manual = MANUAL.read_text().split("```toml\n")[1].split("```")[0].splitlines()
         lines = [line for line in manual if line.split(" = ")[0] not in own]
         return "\n".join([*lines, *(f"{name} = {json.dumps(value)}" for name, value in own.items()), ""])
 
-    def start(self, node: Node) -> None:
+    def start(self, node: Node, *flags: str) -> None:
         variables = {name: value for name, value in os.environ.items() if not name.startswith("CAIRNLOG_")}
         with node.events.open("ab") as events:
-            node.process = subprocess.Popen(["cairnlog", "serve", "--config", node.settings], stderr=events, env=variables)
+            node.process = subprocess.Popen(["cairnlog", "serve", "--config", node.settings, *flags], stderr=events, env=variables)
 
     def connect(self, node: Node, seconds: float) -> http.client.HTTPSConnection:
         return http.client.HTTPSConnection("127.0.0.1", node.http_port, timeout=seconds, context=self.tls)

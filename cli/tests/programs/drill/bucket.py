@@ -1,0 +1,113 @@
+"""A bucket in a MinIO on the loopback interface, and a search of its objects that uses none of Cairnlog's code."""
+
+import contextlib
+import hashlib
+import hmac
+import http.client
+import os
+import re
+import subprocess
+from datetime import UTC, datetime
+from urllib.parse import quote, urlencode
+from xml.etree import ElementTree
+
+import zstandard
+from cluster import wait_while
+
+ADDRESS = "127.0.0.1:9000"
+REGION = "us-east-1"
+ACCESS_KEY = "drill"
+SECRET_KEY = "secret-of-the-drill"
+NAME = "backups"
+URL = f"s3://{NAME}/shop"
+
+
+def signed_headers(method: str, path: str, query: str) -> dict[str, str]:
+    """AWS Signature Version 4, for a request without a body."""
+    time = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
+    body_hash = hashlib.sha256().hexdigest()
+    headers = {"host": ADDRESS, "x-amz-content-sha256": body_hash, "x-amz-date": time}
+    names = ";".join(headers)
+    request = "\n".join([method, path, query, *(f"{name}:{value}" for name, value in headers.items()), "", names, body_hash])
+    scope = f"{time[:8]}/{REGION}/s3/aws4_request"
+    text = "\n".join(["AWS4-HMAC-SHA256", time, scope, hashlib.sha256(request.encode()).hexdigest()])
+
+    signature = f"AWS4{SECRET_KEY}".encode()
+    for part in [*scope.split("/"), text]:
+        signature = hmac.digest(signature, part.encode(), "sha256")
+    authorization = f"AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{scope}, SignedHeaders={names}, Signature={signature.hex()}"
+    return headers | {"authorization": authorization}
+
+
+def request(method: str, key: str = "", parameters: dict[str, str] | None = None) -> bytes | None:
+    """None if the object does not exist."""
+    path = quote(f"/{NAME}/{key}")
+    query = urlencode(sorted((parameters or {}).items()), quote_via=quote)
+    with contextlib.closing(http.client.HTTPConnection(ADDRESS, timeout=30)) as connection:
+        connection.request(method, f"{path}?{query}", headers=signed_headers(method, path, query))
+        response = connection.getresponse()
+        body = response.read()
+    if response.status == 404 and key:
+        return None
+    assert response.status == 200, f"{method} {path} fails with {response.status}: {body!r}"
+    return body
+
+
+def plain_forms(stored: bytes) -> list[bytes]:
+    """The bytes of an object as they are, and the content of all zstd frames in them."""
+    unpacked = b""
+    for magic in re.finditer(re.escape(zstandard.FRAME_HEADER), stored):
+        # The four bytes can also occur by chance.
+        with contextlib.suppress(zstandard.ZstdError):
+            unpacked += zstandard.ZstdDecompressor().decompressobj().decompress(stored[magic.start() :])
+    return [stored, unpacked]
+
+
+class Bucket:
+    def __init__(self) -> None:
+        """Starts MinIO, creates the bucket, and points all commands and servers at it."""
+        os.environ["AWS_ENDPOINT_URL"] = f"http://{ADDRESS}"
+        os.environ["AWS_REGION"] = REGION
+        os.environ["AWS_ACCESS_KEY_ID"] = ACCESS_KEY
+        os.environ["AWS_SECRET_ACCESS_KEY"] = SECRET_KEY
+        self.start()
+        request("PUT")
+
+    def start(self) -> None:
+        variables = {
+            "PATH": os.environ["PATH"],
+            "HOME": os.getcwd(),
+            "MINIO_ROOT_USER": ACCESS_KEY,
+            "MINIO_ROOT_PASSWORD": SECRET_KEY,
+            "MINIO_UPDATE": "off",
+            "MINIO_BROWSER": "off",
+        }
+        with open("minio.log", "ab") as messages:
+            command = ["minio", "server", "--address", ADDRESS, "minio"]
+            self.process = subprocess.Popen(command, env=variables, stdout=messages, stderr=messages)
+        wait_while(self.why_not_ready)
+
+    def why_not_ready(self) -> str:
+        assert self.process.poll() is None, "MinIO has exited: see minio.log"
+        with contextlib.suppress(OSError), contextlib.closing(http.client.HTTPConnection(ADDRESS, timeout=30)) as connection:
+            connection.request("GET", "/", headers=signed_headers("GET", "/", ""))
+            if connection.getresponse().status == 200:
+                return ""
+        return "MinIO does not list its buckets"
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def keys(self) -> list[str]:
+        keys: list[str] = []
+        while True:
+            page = request("GET", parameters={"list-type": "2", "start-after": keys[-1] if keys else ""})
+            found = [element.text or "" for element in ElementTree.fromstring(page or b"").iterfind("{*}Contents/{*}Key")]
+            if not found:
+                return keys
+            keys += found
+
+    def keys_with(self, text: str) -> list[str]:
+        """The objects that contain the text, whether a manifest lists them or not."""
+        return [key for key in self.keys() if any(text.encode() in form for form in plain_forms(request("GET", key) or b""))]
