@@ -11,7 +11,7 @@ pub(super) const KEYS_COMMANDS: &[Mutation] = &[
     },
     Mutation {
         what: "keys: a restored copy lacks the option",
-        edits: &[("commands/restore/records.rs", "change = change.keys(keys);", "let _ = keys;")],
+        edits: &[("commands/restore/records.rs", ".keys(options.keys)", "")],
         test: "all::a_restored_copy_has_the_option_and_the_holes",
     },
     Mutation {
