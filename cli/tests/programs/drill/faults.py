@@ -71,7 +71,7 @@ FAULTS = {
         "stall+cluster",
         "has skipped",
         "replication/protocol/src/history.rs",
-        "        let index = self.0.iter().rposition(|start| start.lineage == position.lineage);",
+        "        if let Some(end_lsn) = self.marks.end_of(position.writer) {",
         "return None;",
     ),
     "reserve": Fault(
