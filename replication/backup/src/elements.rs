@@ -12,9 +12,7 @@ use cairnlog_engine::errors::Fault;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_format::batch::{BatchHeader, EpochStart, level_of, may_be_compacted};
 use cairnlog_format::segment::SegmentHeader;
-
-/// The newest format level that version 0.1.5 can restore.
-const RELEASED_LEVEL_MAX: u8 = 9;
+use cairnlog_format::version::LEVEL_9;
 
 /// A cursor over elements, which checks that each element continues the previous one.
 #[derive(Debug)]
@@ -173,7 +171,7 @@ pub(super) fn committed_prefix(
         if let Some(batch) = &element.batch {
             prefix.has_lost |= batch.is_lost_range();
             prefix.may_be_compacted |= may_be_compacted(&bytes[element.range.clone()]);
-            prefix.has_level_10 |= level_of(&bytes[element.range.clone()]) > RELEASED_LEVEL_MAX;
+            prefix.has_level_10 |= level_of(&bytes[element.range.clone()]) > LEVEL_9;
             prefix.horizon_lsn = prefix.horizon_lsn.max(batch.horizon_lsn());
             prefix.last_ms = batch.last_time_ms();
         }

@@ -149,6 +149,8 @@ impl Node {
 
     /// Deletes all streams but one, and the segments before its first record.
     pub(super) fn trim_to(&mut self, stream: &str) {
+        // The log keeps the records after the older of its two checkpoints.
+        self.checkpoint();
         for other in self.streams_at(Lsn::MAX).into_keys().filter(|other| other != stream) {
             self.delete(&other);
         }
