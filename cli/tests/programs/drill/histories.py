@@ -133,7 +133,8 @@ class Drill:
         """Appends records that begin with `name`, and waits until each node has them."""
         self.content = {stream: list(records) for stream, records in self.content.items()}
         for stream, records in self.content.items():
-            for key in (KEPT_KEY, ERASED_KEY):
+            # The erasure of a stream's newest record would add a command, which readers get.
+            for key in (ERASED_KEY, KEPT_KEY):
                 texts = [f"{name} {key} {os.urandom(500).hex()}" for _ in range(RECORDS_PER_WRITE)]
                 run("cairnlog", "append", "--stream", stream, "--key", key, lines="".join(f"{text}\n" for text in texts))
                 first_offset = records[-1].offset + 1 if records else 0
