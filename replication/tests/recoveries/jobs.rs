@@ -159,7 +159,7 @@ impl Link {
     fn write(&self, name: &str, kind: WriteKind) -> Replaced {
         let write = Write { sender: self.sender, name: name.to_owned(), kind };
         let is_swap = matches!(self.sender.actor, Actor::Recovery(_));
-        let is_upload = name.contains("segments/") && matches!(kind, WriteKind::Put { .. });
+        let is_upload = name.contains("segments/") && matches!(write.kind, WriteKind::Put { .. });
         let fate =
             if is_swap && is_upload { self.fate_of_parallel_upload() } else { self.next_fate() };
         match fate {
