@@ -31,7 +31,7 @@ pub(crate) fn start_on(disk: &SimDisk) -> Server {
     config.listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let endpoint = bind(&config).expect("a free port");
     let event_sink = Arc::new(EventSink::new(None));
-    Server::run(config, endpoint, event_sink, Some(Storage::new(replica)))
+    Server::run(config, endpoint, event_sink, Some(Storage::new(replica)), None)
         .expect("the server starts")
 }
 
