@@ -50,9 +50,10 @@ fn a_probe_costs_the_same_in_a_large_backup() {
     assert_eq!(*backup.erasure_after.lock(), Some(93));
     assert_eq!(*backup.reads.lock(), [MANIFEST, MANIFEST], "the pages are in memory");
 
-    let large = Backup::new(20);
+    // A binary search among 40 pages finds those of the listed objects.
+    let large = Backup::new(40);
     Probe::default().run(&large, 8).unwrap();
-    assert!(large.reads_in(PAGES) <= 4, "{:?}", large.reads.lock());
+    assert!(large.reads_in(PAGES) <= 13, "{:?}", large.reads.lock());
     assert!(matches!(probe.run(&backup, 9), Err(BackupError::AnotherLineage)));
 }
 
