@@ -142,20 +142,22 @@ impl Heads {
         self.logs.get(&1).map_or(&[], |head| &head.owners)
     }
 
-    /// The logs that do not have the owner of log 1, because its recovery is unfinished.
+    /// The logs that do not have the owner of log 1, because its recovery is unfinished. A log
+    /// without a manifest counts only until that owner has added records: then its backup is lost.
     #[must_use]
     pub fn disagreeing_logs(&self) -> Vec<u32> {
         let Some(owner) = self.owners().last() else { return Vec::new() };
         let has_owner = |log: &u32| self.logs.get(log).is_some_and(|it| it.owner().id == owner.id);
-        let all = self.logs.keys().chain(&owner.logs).copied();
+        let awaited_logs = if self.has_records_of(owner.id) { &[][..] } else { &owner.logs[..] };
+        let all = self.logs.keys().chain(awaited_logs).copied();
         let mut logs: Vec<_> = all.filter(|log| !has_owner(log)).collect();
         logs.sort_unstable();
         logs.dedup();
         logs
     }
 
-    /// Whether all logs of this owner can be restored: its swap has reached them all, and none of
-    /// its forks has been deleted.
+    /// Whether the history of this owner can be opened: its swap has reached all logs, and none of
+    /// its forks has been deleted. Readers report a log whose manifest was lost since as absent.
     #[must_use]
     pub fn has_history(&self, owner_id: u128) -> bool {
         let Some(owner) = self.owners().iter().find(|owner| owner.id == owner_id) else {
@@ -165,7 +167,9 @@ impl Heads {
             |log: &u32| self.logs.get(log).is_some_and(|head| head.entry_of(owner_id).is_some());
         let is_kept =
             |head: &LogHead| !head.has_log_of(owner_id) || head.end_of(owner_id).is_some();
-        owner.logs.iter().all(is_reached) && self.logs.values().all(is_kept)
+        // No server starts before its swap has finished.
+        let is_finished = self.has_records_of(owner_id) || owner.logs.iter().all(is_reached);
+        is_finished && self.logs.values().all(is_kept)
     }
 
     /// Whether the backup has a record that this owner has added after its swap.

@@ -19,8 +19,8 @@ use cairnlog_datadir::wall_clock::now_ms;
 
 use super::{CachedManifest, Copier, is_within};
 use crate::BackupError;
-use crate::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, SpanPages};
-use crate::owner::{Standing, read_standing};
+use crate::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Owner, SpanPages};
+use crate::owner::{Standing, find_head, read_standing};
 use crate::pages::{PageCache, PageWriter, fold_removed};
 use crate::scrub::ScrubState;
 use crate::source::SourceState;
@@ -50,6 +50,17 @@ impl Cluster {
             Standing::Replaced { .. } => Err(BackupError::Replaced),
             Standing::Guest => Err(BackupError::AnotherLineage),
         }
+    }
+
+    /// Names this cluster in a manifest that it begins after its recovery. Otherwise that would
+    /// look like a manifest of an earlier owner, which the swap has not reached.
+    fn name_owner_in(&self, manifest: &mut Manifest) -> Result<(), BackupError> {
+        let first_head = find_head(&*self.backup)?;
+        if first_head.is_some_and(|(head, _)| head.recent.is_swapped()) {
+            manifest.owners = vec![Owner::without_swap(self.first_lineage_id, manifest.lineage_id)];
+            manifest.has_level_10 = true;
+        }
+        Ok(())
     }
 }
 
@@ -178,6 +189,7 @@ impl Copier {
         if version.is_none()
             && let Some(cluster) = &self.cluster
         {
+            cluster.name_owner_in(&mut head.recent)?;
             cluster.check_owner()?;
         }
 

@@ -22,7 +22,9 @@ use crate::fetch::read_outline;
 use crate::free_space::SpaceMaker;
 use crate::listing::visit_stretches;
 use crate::logs::LogStore;
-use crate::manifest::{FORKS, Fork, MANIFEST_COPY, Manifest, number_in, tag_in};
+use crate::manifest::{
+    CHECKPOINTS, FORKS, Fork, MANIFEST_COPY, Manifest, SEGMENTS, number_in, tag_in,
+};
 use crate::outline::Outline;
 use crate::owner::{OwnedStore, find_head};
 use crate::pages::PageCache;
@@ -44,13 +46,22 @@ pub fn delete_forks(
     for log in &owner.logs {
         let log_store = LogStore::new(store, *log);
         let store = OwnedStore::new(&log_store, owner_id);
-        if replaced_until_ms == u64::MAX {
-            erase_forks(&store)?;
+        let result = if replaced_until_ms == u64::MAX {
+            erase_forks(&store)
         } else {
-            expire_forks(&store, &|fork| fork.replaced_ms <= replaced_until_ms)?;
+            expire_forks(&store, &|fork| fork.replaced_ms <= replaced_until_ms)
+        };
+        match result {
+            // The backup of this log was removed, with its forks.
+            Err(BackupError::Missing) if has_no_objects(&log_store)? => {}
+            result => result?,
         }
     }
     Ok(())
+}
+
+fn has_no_objects(store: &dyn Store) -> Result<bool, BackupError> {
+    Ok(store.list(SEGMENTS)?.is_empty() && store.list(CHECKPOINTS)?.is_empty())
 }
 
 /// Deletes the expired forks of one log, and finishes an earlier deletion.

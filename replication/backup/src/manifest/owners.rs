@@ -67,7 +67,7 @@ pub(crate) struct Base {
 }
 
 impl Owner {
-    /// An owner that has begun the backup of a log, whose manifest therefore lists no owner.
+    /// An owner that has begun the backup of a log itself.
     pub(crate) fn without_swap(id: u128, lineage_id: u128) -> Owner {
         Owner {
             id,
@@ -103,7 +103,7 @@ impl Fork {
 }
 
 impl Manifest {
-    /// Whether a recovery has changed the owner.
+    /// Whether a recovery has changed the owner, of this log or before its backup began.
     pub(crate) fn is_swapped(&self) -> bool {
         !self.owners.is_empty()
     }

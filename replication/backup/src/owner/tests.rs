@@ -1,5 +1,6 @@
 //! Recoveries in a store in memory: what they share and keep, races, and kills.
 
+mod losses;
 mod random;
 mod store;
 mod world;

@@ -1,0 +1,51 @@
+//! A backup that loses manifests after a recovery.
+
+use super::store::{contents_of, objects_with};
+use super::world::{Node, heads_of, lineage_of, swap};
+use super::{SECRET, TwoLogs, two_logs};
+use crate::delete_forks;
+use crate::recovery::finished_owner;
+use crate::store::{MemoryStore, Store};
+
+/// The replicas have become owner 2, and have added records.
+fn recovered() -> TwoLogs {
+    let TwoLogs { store, old, mut replicas } = two_logs();
+    swap(store.clone(), &replicas.each_ref(), 2).unwrap();
+    for node in &mut replicas {
+        node.lineage_id = lineage_of(2, node.number);
+        node.grow(&store, "later", 2);
+    }
+    TwoLogs { store, old, replicas }
+}
+
+fn delete_all(store: &MemoryStore, prefix: &str) {
+    for name in contents_of(store).keys().filter(|name| name.starts_with(prefix)) {
+        store.delete(name).unwrap();
+    }
+}
+
+#[test]
+fn the_lost_backup_of_one_log_does_not_undo_a_recovery() {
+    let TwoLogs { store, replicas, .. } = recovered();
+    delete_all(&store, "logs/2/manifest");
+    let heads = heads_of(&store);
+    assert_eq!(finished_owner(&heads, &[], None), None);
+    assert_eq!(heads.disagreeing_logs(), [0; 0]);
+    assert_eq!(replicas[0].assert_restored(&store, 2), replicas[0].end_lsn());
+
+    assert!(delete_forks(&*store, 2, u64::MAX).is_err(), "log 2 still has undone records");
+    delete_all(&store, "logs/2/");
+    delete_forks(&*store, 2, u64::MAX).unwrap();
+    assert_eq!(objects_with(&store, SECRET), [""; 0]);
+}
+
+#[test]
+fn a_log_that_replaces_a_lost_one_belongs_to_the_present_owner() {
+    let TwoLogs { store, .. } = recovered();
+    delete_all(&store, "logs/2/");
+    let mut added = Node::new(2, lineage_of(2, 7));
+    added.grow(&store, "added", 2);
+    assert_eq!(heads_of(&store).disagreeing_logs(), [0; 0]);
+    assert_eq!(added.assert_restored(&store, 2), added.end_lsn());
+    delete_forks(&*store, 2, u64::MAX).unwrap();
+}
