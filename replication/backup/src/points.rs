@@ -16,6 +16,9 @@ use std::time::Duration;
 
 use super::fetch::if_usable;
 use super::folders::{Folders, lineage_in};
+use super::logs::logs_in;
+use super::manifest::{Fork, MANIFEST, MANIFEST_COPY};
+use super::pages::read_head;
 use super::store::{BackupUrl, Store, StoreError};
 use super::{BackupError, Heads, open_history};
 
@@ -86,6 +89,16 @@ pub enum SelectError {
         log: u32,
         /// The last owner that has had all logs.
         previous_id: u128,
+    },
+    /// The time may be that of a fork, which cannot be opened without all manifests.
+    #[error(
+        "a recovery after that time has undone records, and they cannot be found while a manifest \
+         of the backup is corrupt or missing: put it back (`manifest-copy.json` is an older copy). \
+         To do without those records, add --lineage {present_id:032x}"
+    )]
+    UnreadableFork {
+        /// The present owner.
+        present_id: u128,
     },
     /// No history has this lineage.
     #[error(
@@ -174,6 +187,9 @@ impl RestorePoints {
             return Err(SelectError::Folders(doubt));
         }
         let Some(time_ms) = time_ms else { return Ok(self.present(&heads)?) };
+        if heads.logs.is_empty() {
+            check_no_fork_since(&*self.store, time_ms)?;
+        }
 
         // The restore has the records before the time, so the moment of a swap still belongs to the
         // replaced owner.
@@ -296,6 +312,24 @@ fn check_agreement(heads: &Heads) -> Result<(), SelectError> {
     for log in heads.disagreeing_logs() {
         if let Some(head) = heads.logs.get(&log) {
             return Err(SelectError::UnfinishedRecovery { log, previous_id: head.owner().id });
+        }
+    }
+    Ok(())
+}
+
+/// POINTS-1, for a backup whose heads cannot all be read: fails if any of the others has a fork
+/// that may have this time.
+fn check_no_fork_since(store: &dyn Store, time_ms: u64) -> Result<(), SelectError> {
+    let may_have_time = |fork: &Fork| fork.has_own_records() && time_ms <= fork.replaced_ms;
+    let logs = if_usable(logs_in(store).map_err(BackupError::from))?.unwrap_or_default();
+    for (_, store) in logs {
+        for name in [MANIFEST, MANIFEST_COPY] {
+            if let Some(head) = if_usable(read_head(&store, name))?
+                && let Some(present) = head.recent.owners.last()
+                && head.recent.forks.iter().any(may_have_time)
+            {
+                return Err(SelectError::UnreadableFork { present_id: present.id });
+            }
         }
     }
     Ok(())

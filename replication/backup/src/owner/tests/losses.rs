@@ -4,6 +4,7 @@ use super::store::{contents_of, objects_with};
 use super::world::{Node, heads_of, lineage_of, swap};
 use super::{SECRET, TwoLogs, two_logs};
 use crate::delete_forks;
+use crate::points::{Choice, RestorePoints, SelectError};
 use crate::recovery::finished_owner;
 use crate::store::{MemoryStore, Store};
 
@@ -48,4 +49,20 @@ fn a_log_that_replaces_a_lost_one_belongs_to_the_present_owner() {
     assert_eq!(heads_of(&store).disagreeing_logs(), [0; 0]);
     assert_eq!(added.assert_restored(&store, 2), added.end_lsn());
     delete_forks(&*store, 2, u64::MAX).unwrap();
+}
+
+#[test]
+fn a_corrupt_manifest_does_not_give_the_time_of_a_fork_to_the_present_history() {
+    for name in ["manifest.json", "logs/2/manifest.json"] {
+        let TwoLogs { store, .. } = recovered();
+        let replaced_ms = heads_of(&store).logs[&1].forks[0].replaced_ms;
+        store.put(name, b"rot".to_vec()).unwrap();
+
+        let points = RestorePoints::of_store(store);
+        let refused = points.select(Choice::Time(replaced_ms));
+        assert!(matches!(refused, Err(SelectError::UnreadableFork { present_id: 2 })), "{name}");
+        for choice in [Choice::Time(replaced_ms + 1), Choice::Lineage(2), Choice::Present] {
+            assert_eq!(points.select(choice).unwrap().lineage_id, Some(2), "{name}");
+        }
+    }
 }
