@@ -98,9 +98,13 @@ impl EpochList {
         starts.filter(|lsn| *lsn < next_lsn).filter(differs).min()
     }
 
-    /// `None` if this log has kept what the leader of `epoch` had before `next_lsn`. Otherwise the
-    /// LSN from which on it may have other records.
-    pub fn divergence(&self, epoch: Epoch, next_lsn: Lsn) -> Option<Lsn> {
+    /// Checks a reader that has read up to `next_lsn` from the leader of `epoch`. Returns the first
+    /// LSN whose record a later leader may have replaced, or `None` if the reader has seen no such
+    /// record.
+    ///
+    /// For example, if the epoch after 3 begins at LSN 10, a reader of epoch 3 gets `None` up to a
+    /// `next_lsn` of 10, and LSN 10 beyond that.
+    pub fn first_replaced_lsn(&self, epoch: Epoch, next_lsn: Lsn) -> Option<Lsn> {
         let index = self.0.iter().position(|listed| listed.epoch > epoch.get())?;
         let successor_lsn = self.0[index].first_lsn;
         match self.0[..index].last() {
@@ -146,8 +150,9 @@ mod tests {
     #[test]
     fn an_append_is_kept_up_to_the_end_of_its_epoch() {
         let log = list(&[(2, 10), (4, 20), (5, 20)]);
-        let divergence =
-            |epoch, next_lsn| log.divergence(Epoch::new(epoch), Lsn::new(next_lsn)).map(Lsn::get);
+        let divergence = |epoch, next_lsn| {
+            log.first_replaced_lsn(Epoch::new(epoch), Lsn::new(next_lsn)).map(Lsn::get)
+        };
         assert_eq!([20, 21].map(|next_lsn| divergence(2, next_lsn)), [None, Some(20)]);
         assert_eq!([3, 4, 5].map(|epoch| divergence(epoch, 25)), [Some(0), Some(20), None]);
         assert_eq!([10, 11].map(|next_lsn| divergence(1, next_lsn)), [None, Some(0)]);

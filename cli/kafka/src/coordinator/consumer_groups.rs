@@ -1,4 +1,4 @@
-//! The calls of the coordinator that only groups of the new protocol need.
+//! The calls of the coordinator that only groups of the new protocol (KIP-848) need.
 //!
 //! Besides heartbeats, such a group needs slow work: its topics are looked up, its patterns
 //! matched, and its partitions assigned. The coordinator has no I/O, so it hands that work to its
@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::any_group::AnyGroup;
 use super::consumer::{
-    ConsumerGroup, ConsumerGroupDescription, Heard, Heartbeat, JOIN_EPOCH, TargetRequest, Targets,
-    TopicName, TopicShape,
+    ConsumerGroup, ConsumerGroupDescription, Heartbeat, HeartbeatOutcome, JOIN_EPOCH,
+    TargetRequest, Targets, TopicName, TopicShape,
 };
 use super::group::Context;
 use super::messages::GroupError;
@@ -49,7 +49,7 @@ impl Coordinator {
         &mut self,
         request: &Heartbeat,
         now_ms: u64,
-    ) -> Result<Heard, GroupError> {
+    ) -> Result<HeartbeatOutcome, GroupError> {
         let name = request.group.as_str();
         check_name(name)?;
         let id = match request.member_id.as_str() {
@@ -73,9 +73,9 @@ impl Coordinator {
             AnyGroup::Classic(_) if request.epoch != JOIN_EPOCH => Err(GroupError::UnknownMemberId),
             AnyGroup::Classic(classic) => {
                 let mut converted = ConsumerGroup::from_classic(name, classic, context)?;
-                let heard = converted.heartbeat(&id, request, context)?;
+                let outcome = converted.heartbeat(&id, request, context)?;
                 *group = AnyGroup::Consumer(converted);
-                Ok(heard)
+                Ok(outcome)
             }
         });
         if let Some(pattern) = new_pattern {
@@ -101,7 +101,8 @@ impl Coordinator {
         }
     }
 
-    /// `None` for a classic group, and for one without members.
+    /// The members of a group, with their assignments. `None` for a classic group, and for one
+    /// without members.
     pub fn describe_consumers(&self, group: &str) -> Option<ConsumerGroupDescription> {
         let group = self.consumer_group(group).filter(|group| group.has_members())?;
         Some(group.describe_consumers())
@@ -111,7 +112,8 @@ impl Coordinator {
         !self.consumer_groups.is_empty()
     }
 
-    /// How many subscribed partitions a limit keeps from their groups.
+    /// How many subscribed partitions no member has, because a member or a group has reached its
+    /// limit of partitions.
     pub fn unassigned_partitions(&self) -> usize {
         let groups = self.consumer_groups.iter().filter_map(|name| self.consumer_group(name));
         groups.map(|group| group.unassigned).sum()

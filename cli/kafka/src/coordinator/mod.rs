@@ -51,9 +51,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use any_group::{Advanced, AnyGroup};
 pub use consumer::{
-    Assignor, ConsumerDescription, ConsumerGroupDescription, GROUP_PARTITIONS_MAX, Heard,
-    Heartbeat, JOIN_EPOCH, MEMBER_PARTITIONS_MAX, MEMBER_TOPICS_MAX, Partition, SUSPEND_EPOCH,
-    Subscription, TargetRequest, Targets, TopicName, TopicPartitions, TopicShape,
+    Assignor, ConsumerDescription, ConsumerGroupDescription, GROUP_PARTITIONS_MAX, Heartbeat,
+    HeartbeatOutcome, JOIN_EPOCH, MEMBER_PARTITIONS_MAX, MEMBER_TOPICS_MAX, Partition,
+    SUSPEND_EPOCH, Subscription, TargetRequest, Targets, TopicName, TopicPartitions, TopicShape,
     WAITING_INTERVAL_MS,
 };
 pub use consumer_groups::{Found, Lookup, PatternState};
@@ -201,10 +201,10 @@ impl Coordinator {
         member: MemberRef<'_>,
         now_ms: u64,
     ) -> Result<(), GroupError> {
-        let heard = self.change_consumers(member.group, now_ms, |group, context| {
+        let outcome = self.change_consumers(member.group, now_ms, |group, context| {
             group.heartbeat_classic(member, context)
         });
-        if let Some(result) = heard {
+        if let Some(result) = outcome {
             return result;
         }
         match self.hear(member, now_ms)? {

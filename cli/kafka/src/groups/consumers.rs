@@ -10,7 +10,7 @@ use super::Groups;
 use super::members::report_invalid_name;
 use crate::broker::Client;
 use crate::coordinator::{
-    Assignor, GroupError, Heard, Heartbeat, JOIN_EPOCH, MEMBER_TOPICS_MAX, MEMBERS_MAX,
+    Assignor, GroupError, Heartbeat, HeartbeatOutcome, JOIN_EPOCH, MEMBER_TOPICS_MAX, MEMBERS_MAX,
     PatternState, SUSPEND_EPOCH, TopicName, WAITING_INTERVAL_MS, compile_pattern,
 };
 use crate::names::stream_of_topic;
@@ -116,12 +116,12 @@ impl Groups {
         header: &RequestHeader,
         request: ConsumerGroupHeartbeatRequest,
     ) -> ConsumerGroupHeartbeatResponse {
-        let heard = async {
+        let outcome = async {
             self.pass_to_coordinator(client, check_request(client, header, request)?).await
         };
-        match heard.await {
-            Ok(heard) => {
-                let assignment = heard.assignment.map(|topics| {
+        match outcome.await {
+            Ok(outcome) => {
+                let assignment = outcome.assignment.map(|topics| {
                     let topics = topics.into_iter();
                     let topics = topics.map(|one| AssignedPartitions {
                         topic_id: one.id,
@@ -130,9 +130,9 @@ impl Groups {
                     HeartbeatAssignment { topic_partitions: topics.collect() }
                 });
                 ConsumerGroupHeartbeatResponse {
-                    member_id: Some(heard.member_id),
-                    member_epoch: heard.epoch,
-                    heartbeat_interval_ms: heard.interval_ms,
+                    member_id: Some(outcome.member_id),
+                    member_epoch: outcome.epoch,
+                    heartbeat_interval_ms: outcome.interval_ms,
                     assignment,
                     ..Default::default()
                 }
@@ -151,7 +151,7 @@ impl Groups {
         &self,
         client: &Client,
         mut request: Heartbeat,
-    ) -> Result<Heard, Refusal> {
+    ) -> Result<HeartbeatOutcome, Refusal> {
         let without_text = |code| Refusal::new(code, "");
         // `matching` matches a new pattern in the background. Until then, the member asks more
         // often.
@@ -180,15 +180,15 @@ impl Groups {
         let handled = self.with_lease(|term, now_ms| {
             (term.id, term.coordinator.handle_consumer_heartbeat(&request, now_ms))
         });
-        let (term_id, heard) = handled.await.map_err(without_text)?;
-        let mut heard = heard.map_err(|error| self.refusal_of(client, &request, error))?;
-        self.wait_until_kept(term_id, &request.group, Some(heard.change))
+        let (term_id, outcome) = handled.await.map_err(without_text)?;
+        let mut outcome = outcome.map_err(|error| self.refusal_of(client, &request, error))?;
+        self.wait_until_kept(term_id, &request.group, Some(outcome.change))
             .await
             .map_err(without_text)?;
         if awaits_matches {
-            heard.interval_ms = heard.interval_ms.min(WAITING_INTERVAL_MS);
+            outcome.interval_ms = outcome.interval_ms.min(WAITING_INTERVAL_MS);
         }
-        Ok(heard)
+        Ok(outcome)
     }
 
     /// Adds a message to the errors that a user can act on.

@@ -42,7 +42,7 @@ pub fn move_logs_back(directory: &Path) -> io::Result<()> {
 /// renamed, so the node stays on the same disk.
 ///
 /// # Errors
-/// The error of the rename. Nothing is changed then.
+/// The error of a rename. The additional logs may then be left outside, for [`move_logs_back`].
 pub fn set_aside(directory: &Path, identity: &Identity) -> io::Result<PathBuf> {
     // `components` removes a trailing slash, which would make `is_symlink` follow the link.
     let mut directory = directory.components().as_path().to_owned();

@@ -138,7 +138,9 @@ impl NodeStreams {
             }
         });
         let epochs = Box::pin(epochs).await?;
-        let Some(divergence_lsn) = epochs.divergence(epoch, next_lsn) else { return Ok(None) };
+        let Some(divergence_lsn) = epochs.first_replaced_lsn(epoch, next_lsn) else {
+            return Ok(None);
+        };
         Box::pin(log.resume_offset(info, divergence_lsn)).await.map(Some)
     }
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use super::group::ConsumerGroup;
 use super::member::{Holding, Member, Protocol, Stage};
 use super::messages::{
-    Heard, Heartbeat, JOIN_EPOCH, MEMBER_TOPICS_MAX, Partition, SUSPEND_EPOCH, Subscription,
-    TopicPartitions, WAITING_INTERVAL_MS,
+    Heartbeat, HeartbeatOutcome, JOIN_EPOCH, MEMBER_TOPICS_MAX, Partition, SUSPEND_EPOCH,
+    Subscription, TopicPartitions, WAITING_INTERVAL_MS,
 };
 use crate::coordinator::group::Context;
 use crate::coordinator::member::{Profile, REBALANCE_MS_MIN};
@@ -63,7 +63,7 @@ impl ConsumerGroup {
         id: &str,
         request: &Heartbeat,
         context: &Context<'_>,
-    ) -> Result<Heard, GroupError> {
+    ) -> Result<HeartbeatOutcome, GroupError> {
         let known = self.members.get(id);
         if known.is_some_and(Member::is_classic) {
             return Err(GroupError::UnknownMemberId);
@@ -85,7 +85,7 @@ impl ConsumerGroup {
             self.give_next_epoch(id, context);
         }
         self.hear(id, context.now_ms);
-        Ok(self.heard(id, request))
+        Ok(self.outcome(id, request))
     }
 
     fn join(
@@ -168,7 +168,7 @@ impl ConsumerGroup {
 
     /// Removes a member that leaves. A static member that will return is only suspended, and keeps
     /// its partitions for its successor.
-    fn depart(&mut self, id: &str, request: &Heartbeat, context: &Context<'_>) -> Heard {
+    fn depart(&mut self, id: &str, request: &Heartbeat, context: &Context<'_>) -> HeartbeatOutcome {
         if request.epoch == SUSPEND_EPOCH && self.members[id].instance_id.is_some() {
             self.release(id, |_, holding| holding.is_revoking());
             self.give_next_epoch(id, context);
@@ -179,7 +179,7 @@ impl ConsumerGroup {
         } else {
             self.remove(id);
         }
-        Heard {
+        HeartbeatOutcome {
             member_id: id.to_owned(),
             epoch: request.epoch,
             interval_ms: 0,
@@ -220,14 +220,14 @@ impl ConsumerGroup {
     }
 
     /// Builds the response. It has the assignment, unless the member is known to have that already.
-    fn heard(&self, id: &str, request: &Heartbeat) -> Heard {
+    fn outcome(&self, id: &str, request: &Heartbeat) -> HeartbeatOutcome {
         let member = &self.members[id];
         let knows_assignment = request.epoch == member.epoch
             && request.listed.is_none()
             && member.has_acknowledged_all();
         let is_waiting =
             self.lookup.is_open() || self.targeting.is_open() || member.awaited().next().is_some();
-        Heard {
+        HeartbeatOutcome {
             member_id: id.to_owned(),
             epoch: member.epoch,
             interval_ms: if is_waiting { WAITING_INTERVAL_MS } else { INTERVAL_MS },

@@ -67,7 +67,7 @@ pub struct Heartbeat {
 
 /// The response to a [`Heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct HeartbeatOutcome {
     pub member_id: String,
     pub epoch: i32,
     pub interval_ms: i32,

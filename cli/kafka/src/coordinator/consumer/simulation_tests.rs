@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::tests::{
     ID, TOPIC, assignment_of, classic_join, heartbeat, indices, indices_in, member, partition, work,
 };
-use super::{Heard, Heartbeat, JOIN_EPOCH, TopicShape};
+use super::{Heartbeat, HeartbeatOutcome, JOIN_EPOCH, TopicShape};
 use crate::coordinator::tests::settings;
 use crate::coordinator::{
     Coordinator, GroupError, GroupResponse, JoinedMember, Settings, SyncRequest, Ticket, scramble,
@@ -93,7 +93,7 @@ struct Commit {
 }
 
 enum Response {
-    New(Result<Heard, GroupError>),
+    New(Result<HeartbeatOutcome, GroupError>),
     Classic(GroupResponse),
 }
 
@@ -261,9 +261,9 @@ impl World {
                 if self.below(20) == 0 {
                     self.delayed.push(request.clone());
                 }
-                let heard = self.coordinator.handle_consumer_heartbeat(&request, self.now_ms);
-                let change = heard.as_ref().map_or(0, |heard| heard.change);
-                self.responses.push((ticket, Response::New(heard), change));
+                let outcome = self.coordinator.handle_consumer_heartbeat(&request, self.now_ms);
+                let change = outcome.as_ref().map_or(0, |outcome| outcome.change);
+                self.responses.push((ticket, Response::New(outcome), change));
             }
             Phase::Joining => {
                 if client.library == Library::Eager {
@@ -310,10 +310,10 @@ impl World {
         let client = &mut self.clients[index];
         client.ticket = None;
         match response {
-            Response::New(Ok(heard)) => {
-                client.epoch = heard.epoch;
-                client.next_ms = now_ms + u64::try_from(heard.interval_ms).unwrap();
-                client.assigned = indices(&heard).unwrap_or(client.assigned.clone());
+            Response::New(Ok(outcome)) => {
+                client.epoch = outcome.epoch;
+                client.next_ms = now_ms + u64::try_from(outcome.interval_ms).unwrap();
+                client.assigned = indices(&outcome).unwrap_or(client.assigned.clone());
             }
             Response::Classic(GroupResponse::Joined { member_id, generation, members, .. }) => {
                 client.id = member_id;

@@ -54,8 +54,8 @@ pub(super) fn heartbeat(id: &str, epoch: i32, listed: Option<&[i32]>) -> Heartbe
     }
 }
 
-pub(super) fn indices(heard: &Heard) -> Option<Vec<i32>> {
-    Some(heard.assignment.as_ref()?.iter().flat_map(|topic| topic.indices.clone()).collect())
+pub(super) fn indices(outcome: &HeartbeatOutcome) -> Option<Vec<i32>> {
+    Some(outcome.assignment.as_ref()?.iter().flat_map(|topic| topic.indices.clone()).collect())
 }
 
 pub(super) fn member(member_id: &str, generation: i32) -> MemberRef<'_> {
@@ -125,13 +125,13 @@ impl Bench {
         }
     }
 
-    fn send(&mut self, request: &Heartbeat) -> Result<Heard, GroupError> {
-        let heard = self.coordinator.handle_consumer_heartbeat(request, self.now_ms);
+    fn send(&mut self, request: &Heartbeat) -> Result<HeartbeatOutcome, GroupError> {
+        let outcome = self.coordinator.handle_consumer_heartbeat(request, self.now_ms);
         self.store();
-        if let Ok(heard) = &heard {
-            self.epochs.insert(heard.member_id.clone(), heard.epoch);
+        if let Ok(outcome) = &outcome {
+            self.epochs.insert(outcome.member_id.clone(), outcome.epoch);
         }
-        heard
+        outcome
     }
 
     /// Joins, and waits for the targets.
@@ -465,9 +465,9 @@ fn topics_grow_vanish_and_return() {
     let old = bench.epochs["a"];
     bench.topics[0].1 = TopicShape { id: [2; 16], partitions: 1 };
     bench.pass(10_000);
-    let heard = bench.send(&heartbeat("a", old, None)).unwrap();
+    let outcome = bench.send(&heartbeat("a", old, None)).unwrap();
     assert_eq!(
-        (heard.assignment.as_ref().unwrap()[0].id, indices(&heard)),
+        (outcome.assignment.as_ref().unwrap()[0].id, indices(&outcome)),
         ([2; 16], Some(vec![0]))
     );
     assert_eq!(bench.commit("a", old, 0), Err(StaleMemberEpoch));
@@ -499,8 +499,8 @@ fn a_pattern_keeps_its_matches_across_a_failover() {
     assert!(matches!(bench.coordinator.pattern_state(&next), PatternState::Unmatched));
     assert_eq!(bench.beat("a", None), Some(vec![0]));
     // The partition was only offered.
-    let heard = bench.send(&Heartbeat { pattern: Some(String::new()), ..next }).unwrap();
-    assert_eq!(indices(&heard), Some(vec![]));
+    let outcome = bench.send(&Heartbeat { pattern: Some(String::new()), ..next }).unwrap();
+    assert_eq!(indices(&outcome), Some(vec![]));
     bench.pass(5_000);
     assert_eq!(bench.coordinator.patterns.bytes, 0);
 }
@@ -529,8 +529,8 @@ fn steady_members_write_nothing() {
     for _ in 0..20 {
         bench.pass(3_000);
         for (id, epoch) in ids.iter().zip(&epochs) {
-            let heard = send(&mut bench, id, *epoch, None).unwrap();
-            assert_eq!((heard.assignment, heard.interval_ms), (None, 3_000));
+            let outcome = send(&mut bench, id, *epoch, None).unwrap();
+            assert_eq!((outcome.assignment, outcome.interval_ms), (None, 3_000));
         }
     }
     assert_eq!(bench.coordinator.changes(), changes);

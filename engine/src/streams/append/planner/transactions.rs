@@ -52,6 +52,7 @@ pub(super) fn owned_by<'t>(
     let fault = if table.is_restored(state) {
         TransactionFault::Restored
     } else if owner.previous == Some(producer) {
+        // The epoch was raised for this very producer, usually by an abort (ENDING-2).
         TransactionFault::Aborted
     } else if owner.current.producer != producer.producer {
         TransactionFault::UnknownProducer
@@ -76,6 +77,8 @@ impl ClientConnection {
 }
 
 impl<'a: 't, 't> Planner<'a, 't> {
+    /// Adds the operations for a request to the plan. Kafka's clients do not announce a
+    /// transaction: it begins with the first `Add` of a partition or a group.
     pub(super) fn add_transaction_request(
         &mut self,
         part: &StreamAppend<'_>,
@@ -110,6 +113,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
 
     /// The producer id and epoch for an `Init` request. `None` if the producer only has to learn
     /// the current ones: it is retrying, or the leader has aborted its transaction.
+    ///
+    /// `known` has the id and epoch with which the producer has worked so far. A producer that has
+    /// just started has none, and always takes the transactional id over.
     fn next_epoch(
         &self,
         id: &str,
@@ -122,10 +128,13 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let owner = &state.owner;
         let is_restored = self.table.is_restored(state);
         match known {
+            // The producer is from before a restore (ENDING-5).
             Some(_) if is_restored => return Err(TransactionFault::Restored.of(id)),
+            // The epoch has been raised for this producer already.
             Some(_) if known == owner.previous && owner.current.epoch < LAST_EPOCH => {
                 return Ok(None);
             }
+            // Another instance has taken the id over.
             Some(other) if other != owner.current && known != owner.previous => {
                 return Err(TransactionFault::Fenced.of(id));
             }
@@ -166,7 +175,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
             let settings = StreamSettings::default();
             Operation::Create { stream, time_ms: self.now_ms, settings, branch: None }
         };
-        // A full disk must not keep the fenced transactions open.
+        // A full disk must not keep the fenced transactions open, so the operation may use the space
+        // that is reserved for the positions of consumers.
         self.plan.push_operation_as(operation, SpaceUse::Positions);
         Ok(())
     }

@@ -39,6 +39,7 @@ impl<'a> KeyErasure<'a> {
         log.describe_stream(search.stream(), StreamUse::Look, ConsumerFilter::None).await?;
         let (epoch, _) = log.wait_for_leader_streams().await?;
         let appender = DueAppender::new(log, epoch);
+        // The search reads only committed records, and must not miss one that is in flight.
         log.wait_until_all_committed().await?;
 
         let before = KeySearch::clone(&search);
@@ -84,7 +85,8 @@ async fn remove_records(
         match step {
             CleaningStep::Done { .. } => return Ok(true),
             CleaningStep::Cancelled => return Ok(false),
-            CleaningStep::Submit(due) => appender.commit(vec![due]).await?,
+            CleaningStep::Submit(operation) => appender.commit(vec![operation]).await?,
+            // `AwaitCommit` needs this wait, and it does the other steps no harm.
             _ => log.wait_until_all_committed().await?,
         };
     }
