@@ -4,12 +4,13 @@ use std::fs;
 use std::time::Duration;
 
 use cairnlog_backup::BackupUrl;
+use cairnlog_datadir::lineage::go_on_alone;
 use cairnlog_replication::{Client, ClientConfig, MembershipChange, Server, ServerConfig};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
-    append_somewhere, electing, node, settled_leader, start_again, start_all, start_cluster,
-    stop_all, try_again, until, until_ready,
+    append_somewhere, during, electing, node, settled_leader, start_again, start_all,
+    start_cluster, stop_all, try_again, until, until_ready,
 };
 
 clocked_tests!(
@@ -19,6 +20,8 @@ clocked_tests!(
     no_server_starts_beside_an_unfinished_recovery,
     #[ignore = "alone: the node has 400 ms to reach the empty nodes"]
     empty_nodes_join_a_node_outside_their_peers,
+    #[ignore = "slow"]
+    empty_nodes_wait_for_their_peer_beside_an_old_standby,
     #[ignore = "slow"]
     a_node_with_the_data_of_another_cluster_says_so,
 );
@@ -122,6 +125,35 @@ async fn empty_nodes_join_a_node_outside_their_peers() {
         let status = server.status();
         assert_eq!((status.log_id, status.members), (log_id, vec![1, 2, 3, 4]));
     }
+    stop_all(servers).await;
+}
+
+/// FOUNDING-4.
+async fn empty_nodes_wait_for_their_peer_beside_an_old_standby() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut configs = electing(folder.path(), 4);
+    let fourth = configs.pop().unwrap();
+    for config in &mut configs {
+        config.peers.remove(&node(4));
+    }
+    let servers = start_cluster(&configs).await;
+    append_somewhere(folder.path(), &servers, "kept").await;
+    let standby = start_again(&fourth).await;
+    until("node 4 has the log", || standby.status().is_ready).await;
+    stop_all(servers).await;
+    until("node 4 is alone", || standby.status().connected.is_empty()).await;
+
+    go_on_alone(&configs[0].directory, None, false).unwrap();
+    for config in &configs[1..] {
+        fs::remove_dir_all(&config.directory).unwrap();
+    }
+    let mut servers = start_all(&configs[1..]).await;
+    until("node 4 reaches both", || standby.status().connected.len() == 2).await;
+    let are_empty = || servers.iter().all(|server| server.status().log_id.is_none());
+    during(Duration::from_millis(200), "they join no replaced lineage", are_empty).await;
+    servers.push(start_again(&configs[0]).await);
+    until_ready(&servers).await;
+    servers.push(standby);
     stop_all(servers).await;
 }
 

@@ -88,8 +88,12 @@ impl Bootstrap {
 
     /// Whether this node has the lowest number, and all others are connected and have no log.
     pub fn is_founder(&self) -> bool {
-        let mut others = self.configured.iter().filter(|node| **node != self.own);
-        self.configured.first() == Some(&self.own) && others.all(|node| self.empty.contains(node))
+        self.configured.first() == Some(&self.own) && self.are_all_empty()
+    }
+
+    /// Whether all other configured nodes are connected and have no log.
+    pub fn are_all_empty(&self) -> bool {
+        self.configured.iter().all(|node| *node == self.own || self.empty.contains(node))
     }
 
     /// Forgets a peer that has disconnected.

@@ -8,6 +8,8 @@
 //!      another one. Test: `empty_nodes_join_a_node_outside_their_peers`.
 //!  FOUNDING-3. No server starts beside an unfinished recovery.
 //!      Test: `no_server_starts_beside_an_unfinished_recovery`.
+//!  FOUNDING-4. An empty node joins a node outside its `peer` only if all nodes in `peer` are
+//!      empty. Test: `empty_nodes_wait_for_their_peer_beside_an_old_standby`.
 
 use std::time::Duration;
 

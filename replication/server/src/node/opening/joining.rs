@@ -100,7 +100,12 @@ impl Opening {
         configured.insert(context.config.node);
         let mut bootstrap = Bootstrap::new(context.config.node, configured);
         let mut is_safe = pin!(founding::wait_until_safe(&self.node, Instant::now()));
+        let mut offer: Option<Agreement> = None;
         loop {
+            // FOUNDING-4: a node in `peer` may have a later lineage than the node outside.
+            if let Some(agreement) = offer.take_if(|_| bootstrap.are_all_empty()) {
+                return Ok(agreement);
+            }
             let event = tokio::select! {
                 biased;
                 event = next_event(events) => event,
@@ -122,10 +127,10 @@ impl Opening {
                 {
                     bootstrap.handle_message(peer, &message)
                 }
-                PeerEvent::Message { message, .. } => match offer_in(*message) {
-                    Some(agreement) => return Ok(agreement),
-                    None => continue,
-                },
+                PeerEvent::Message { message, .. } => {
+                    offer = offer_in(*message).or(offer);
+                    continue;
+                }
             };
             match step {
                 Some(Step::Found) if !self.may_begin => {
