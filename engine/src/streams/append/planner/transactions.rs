@@ -175,8 +175,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
             let settings = StreamSettings::default();
             Operation::Create { stream, time_ms: self.now_ms, settings, branch: None }
         };
-        // A full disk must not keep the fenced transactions open, so the operation may use the space
-        // that is reserved for the positions of consumers.
+        // A full disk must not keep the fenced transactions open, so the operation may use the
+        // space that is reserved for the positions of consumers.
         self.plan.push_operation_as(operation, SpaceUse::Positions);
         Ok(())
     }
