@@ -403,9 +403,8 @@ mod tests {
     use crate::batch::EpochStart;
     use crate::version::{LEVEL_10, LEVEL_ENVELOPES, LEVEL_MAX};
 
-    #[test]
-    fn round_trip_and_every_flipped_bit() {
-        let superblock = Superblock {
+    fn with_every_field_set() -> Superblock {
+        Superblock {
             sequence: 9,
             log_id: 1,
             lineage_id: 2,
@@ -443,7 +442,12 @@ mod tests {
             }),
             age_horizon_ms: 10,
             cell: b"applied=7".to_vec(),
-        };
+        }
+    }
+
+    #[test]
+    fn round_trip_and_every_flipped_bit() {
+        let superblock = with_every_field_set();
         let mut block = vec![0; COPY_BYTES];
         let numbered = FormatLevel::numbered;
         let ten_with_streams = numbered(LEVEL_10).join(FormatLevel::WITH_STREAMS);

@@ -92,10 +92,6 @@ impl History {
         History { entries: entries.cloned().collect(), ..History::default() }
     }
 
-    pub(crate) fn end_lsn(&self) -> Lsn {
-        self.entries.last().map_or(Lsn::FIRST, |entry| entry.end_lsn)
-    }
-
     pub(crate) fn streams(&self) -> Streams {
         let mut streams = Streams::new();
         for Entry { stream, change, .. } in &self.entries {

@@ -14,6 +14,7 @@
 //!
 //! The slow test takes the variables for seeds that `cluster.rs` in the folder above lists, and
 //! `CAIRNLOG_TRACE=1`.
+#![expect(clippy::unwrap_used, reason = "a test that fails may panic")]
 
 mod bucket;
 mod check;

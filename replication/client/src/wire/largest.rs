@@ -1,7 +1,7 @@
 //! Finds the largest prefixes, topics and streams directly below one prefix of stream names, as
 //! `du` does for a directory.
 //!
-//! Bounds: one visit to each selected stream. Memory holds twice [`ENTRIES_MAX`] entries, and those
+//! Bounds: one visit to each selected stream. Memory holds twice `ENTRIES_MAX` entries, and those
 //! whose names are prefixes of the current name.
 
 use std::cmp::Reverse;

@@ -12,6 +12,9 @@ use crate::store::{MemoryStore, Store};
 
 const STREAMS: [&str; 3] = ["customer-a", "customer-b", "customer-c"];
 
+/// A copy, a prune, an erasure or a recovery, through the given connection to the backup.
+type Job<'a> = dyn Fn(&World, Arc<dyn Store>) -> Result<(), BackupError> + 'a;
+
 /// How many requests of a job fail.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kills {
@@ -57,7 +60,7 @@ impl World {
     }
 
     /// Runs a job, and returns whether it has finished.
-    fn run(&mut self, job: &dyn Fn(&World, Arc<dyn Store>) -> Result<(), BackupError>) -> bool {
+    fn run(&mut self, job: &Job<'_>) -> bool {
         for request in (0..).take_while(|_| self.kills == Kills::AtEachRequest) {
             let copy = copy_of(&self.store);
             let connection = Connection::killed_at(&copy, request);
@@ -89,7 +92,7 @@ impl World {
             }
             _ => {}
         }
-        if choice % 2 == 0 {
+        if choice.is_multiple_of(2) {
             self.node(id).checkpoint();
         }
     }
