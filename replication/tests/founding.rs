@@ -23,6 +23,8 @@ clocked_tests!(
     #[ignore = "slow"]
     empty_nodes_wait_for_their_peer_beside_an_old_standby,
     #[ignore = "slow"]
+    an_empty_node_does_not_join_a_replaced_node_that_rejoins,
+    #[ignore = "slow"]
     a_node_with_the_data_of_another_cluster_says_so,
 );
 
@@ -154,6 +156,28 @@ async fn empty_nodes_wait_for_their_peer_beside_an_old_standby() {
     servers.push(start_again(&configs[0]).await);
     until_ready(&servers).await;
     servers.push(standby);
+    stop_all(servers).await;
+}
+
+/// FOUNDING-5.
+async fn an_empty_node_does_not_join_a_replaced_node_that_rejoins() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut configs = electing(folder.path(), 3);
+    let servers = start_cluster(&configs).await;
+    append_somewhere(folder.path(), &servers, "kept").await;
+    stop_all(servers).await;
+    go_on_alone(&configs[0].directory, None, false).unwrap();
+    let servers = start_all(&configs[..2]).await;
+    until("node 2 is fenced", || servers[1].status().replaced_because.is_some()).await;
+    stop_all(servers).await;
+
+    configs[1].adopts = true;
+    fs::remove_dir_all(&configs[2].directory).unwrap();
+    let mut servers = start_all(&configs[1..]).await;
+    let is_empty = || servers[1].status().log_id.is_none();
+    during(Duration::from_secs(1), "node 3 joins no replaced lineage", is_empty).await;
+    servers.push(start_again(&configs[0]).await);
+    until_ready(&servers).await;
     stop_all(servers).await;
 }
 

@@ -10,6 +10,8 @@
 //!      Test: `no_server_starts_beside_an_unfinished_recovery`.
 //!  FOUNDING-4. An empty node joins a node outside its `peer` only if all nodes in `peer` are
 //!      empty. Test: `empty_nodes_wait_for_their_peer_beside_an_old_standby`.
+//!  FOUNDING-5. An empty node joins no node that knows that its lineage is given up.
+//!      Test: `an_empty_node_does_not_join_a_replaced_node_that_rejoins`.
 
 use std::time::Duration;
 

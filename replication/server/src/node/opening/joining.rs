@@ -15,6 +15,7 @@ use cairnlog_datadir::lineage::{Adoption, Choice, random, set_aside};
 use cairnlog_datadir::lineage_file;
 use cairnlog_datadir::storage_error::StorageError;
 use cairnlog_protocol::bootstrap::{Bootstrap, Step};
+use cairnlog_protocol::divergence::Summary;
 use cairnlog_protocol::lineages::Lineages;
 use cairnlog_protocol::members::Members;
 use cairnlog_protocol::message::Message;
@@ -216,7 +217,9 @@ impl Opening {
         let own_log = LogIdentity { log_id: summary.log_id, directory: summary.incarnation };
         let mut events = self.receive_peer_events(Some(own_log));
         let deadline = Instant::now() + ADOPTION_TIMEOUT;
-        let mut adoption = Adoption::new(&summary, &lineage_file::load(&context.config.directory));
+        let stored = lineage_file::load(&context.config.directory);
+        let mut adoption = Adoption::new(&summary, &stored);
+        let greeting = greeting_of_adopter(&summary, stored);
 
         let lineage_id = loop {
             let event = if context.log_number() == 1 {
@@ -233,8 +236,7 @@ impl Opening {
             };
             let (peer, message) = match event {
                 PeerEvent::Connected(connection) => {
-                    connection
-                        .send(Message::Hello { summary: summary.clone(), wants_summary: false });
+                    connection.send(greeting.clone());
                     continue;
                 }
                 PeerEvent::Disconnected(peer) => {
@@ -283,6 +285,16 @@ async fn next_event(events: &mut UnboundedReceiver<PeerEvent>) -> PeerEvent {
     match events.recv().await {
         Some(event) => event,
         None => pending().await,
+    }
+}
+
+/// The first message of a node with `adopt`. If its lineage is given up, it sends no summary,
+/// because an empty node would join that lineage (FOUNDING-5).
+fn greeting_of_adopter(summary: &Summary, stored: Lineages) -> Message {
+    if stored.is_given_up(summary.lineage_id) {
+        Message::Lineages { lineage_id: summary.lineage_id, lineages: stored }
+    } else {
+        Message::Hello { summary: summary.clone(), wants_summary: false }
     }
 }
 
