@@ -50,7 +50,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) {
         }
         return;
     }
-    if config.peers.is_empty() && may_rise(log) {
+    if is_single_server(log) {
         // A single server rises before its first response. After an error, the task tries again.
         let _ = log.replica().raise_to_level_10();
     }
@@ -74,6 +74,14 @@ async fn run(log: Weak<Log>) {
             sleep_until(ticks::next(CHECK_INTERVAL)).await;
         }
     }
+}
+
+/// Whether no other node is configured, or stored as a member. A new log has no members yet.
+fn is_single_server(log: &Log) -> bool {
+    let config = &log.context.config;
+    let Some(state) = log.storage.cluster_state() else { return false };
+    let members: Vec<NodeId> = state.members.directories.into_keys().collect();
+    other_voters(config, &members).is_empty()
 }
 
 /// RISE-1.
