@@ -247,7 +247,7 @@ mod tests {
             let Properties { name, level, page, .. } = kind.properties();
             assert!(list.contains(&format!("\n| `{name}` | `{}` | ", level.name())), "{kind:?}");
             let (file, anchor) = page.split_once('#').unwrap();
-            let text = read_page(file).to_lowercase().replace(' ', "-");
+            let text = read_page(file).to_lowercase().replace(':', "").replace(' ', "-");
             assert!(text.contains(&format!("\n##-{anchor}\n")), "{page}");
         }
     }

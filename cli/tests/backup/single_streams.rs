@@ -5,7 +5,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use cairnlog_backup::Manifest;
+use cairnlog_backup::{Checkpoint, Manifest};
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 use serde_json::{Value, json};
@@ -380,13 +380,16 @@ fn pruned_live_records_are_no_success() {
             log.checkpoint().unwrap();
         });
     }
-    // Version 0.1.5 pruned all segments before the checkpoint.
-    let path = place.path("backup/manifest.json");
-    let mut manifest = Manifest::decode(&fs::read(&path).unwrap()).unwrap();
-    let newest = manifest.spans[0].checkpoints.last_mut().unwrap();
-    newest.first_lsn = newest.lsn;
-    fs::write(&path, manifest.encode()).unwrap();
+    let change_newest_checkpoint = |change: fn(&mut Checkpoint)| {
+        let path = place.path("backup/manifest.json");
+        let mut manifest = Manifest::decode(&fs::read(&path).unwrap()).unwrap();
+        change(manifest.spans[0].checkpoints.last_mut().unwrap());
+        fs::write(&path, manifest.encode()).unwrap();
+    };
+    // Version 0.1.5 pruned all segments before the checkpoint, as if the log had dropped them.
+    change_newest_checkpoint(|newest| newest.first_lsn = newest.lsn);
     stdout_of(backup("prune", place.path("backup")).args(["--keep", "1", "--confirm"]));
+    change_newest_checkpoint(|newest| newest.first_lsn = 1);
     let said = place.restore("--stream s --keep-offsets --confirm", 1);
     let offsets = place.offsets("s");
     assert_eq!(offsets, Vec::from_iter(offsets[0]..60));
