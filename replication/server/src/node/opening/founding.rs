@@ -27,6 +27,9 @@ use crate::node::{LocalNode, ServerError};
 /// The pause between two reads of a store that keeps a log from being founded.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 
+/// The longest time for which a founder waits for nodes outside `peer`, however slow the links are.
+const OUTSIDER_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// Why the backup keeps a node from founding a log.
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
@@ -74,7 +77,8 @@ pub(super) async fn wait_until_safe(node: &LocalNode, listening_since: Instant) 
     }
     if config.has_other_replicas() {
         // FOUNDING-2: one period for the next attempt to begin, and one for it to succeed.
-        sleep_until(listening_since + 2 * dial::eager_period(config)).await;
+        let wait = OUTSIDER_WAIT_MAX.min(2 * dial::eager_period(config));
+        sleep_until(listening_since + wait).await;
     }
     if let Some(url) = &config.backup {
         node.set_waiting_for(&format!("a response from the backup's store, {url}"));
