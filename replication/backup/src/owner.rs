@@ -147,6 +147,10 @@ impl Heads {
     #[must_use]
     pub fn disagreeing_logs(&self) -> Vec<u32> {
         let Some(owner) = self.owners().last() else { return Vec::new() };
+        if owner.lineage_id != owner.id {
+            // The store is the folder of a further log, which is a backup by itself.
+            return Vec::new();
+        }
         let has_owner = |log: &u32| self.logs.get(log).is_some_and(|it| it.owner().id == owner.id);
         let awaited_logs = if self.has_records_of(owner.id) { &[][..] } else { &owner.logs[..] };
         let all = self.logs.keys().chain(awaited_logs).copied();

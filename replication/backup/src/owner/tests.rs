@@ -543,6 +543,16 @@ fn a_killed_swap_leaves_the_previous_owner_and_can_be_repeated() {
 }
 
 #[test]
+fn the_folder_of_a_further_log_can_be_pruned_right_after_a_swap() {
+    let TwoLogs { store, replicas, .. } = two_logs();
+    swap(store.clone(), &replicas.each_ref(), 2).unwrap();
+    let kept = Kept { checkpoints: 1, time: None };
+    let pruned = prune_logs(&LogStore::new(&*store, 2), kept, true, &mut |_| ()).unwrap();
+    assert_eq!(pruned.len(), 1);
+    assert_cluster(&store, 2, &replicas);
+}
+
+#[test]
 fn a_repeated_swap_refuses_other_records() {
     let TwoLogs { store, old, replicas } = two_logs();
     prepare(store.clone(), &replicas.each_ref(), 2).unwrap().commit_first_log().unwrap();
