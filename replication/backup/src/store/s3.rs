@@ -12,6 +12,7 @@
 mod credentials;
 mod link;
 
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -32,6 +33,8 @@ use link::Link;
 const REQUEST_TIMEOUT: &str = "120s";
 /// The maximum number of retries for a request. Retries use exponential backoff.
 const RETRIES_MAX: usize = 1000;
+/// How often a conditional write is sent if its connection breaks.
+const CONDITIONAL_TRIES_MAX: usize = 4;
 /// How many requests a job may run at once. With a latency of 100 ms, 16 delete the objects of a
 /// day at 100 MB/s in under two hours.
 const REQUESTS_MAX: usize = 16;
@@ -105,14 +108,23 @@ impl S3Store {
     }
 
     /// Writes an object conditionally. Returns `None` if the condition in `mode` fails.
+    ///
+    /// The library does not repeat such a write after a broken connection, because it may have
+    /// succeeded. Here that is safe, because `replace` recognizes its own bytes.
     fn put_if(&self, name: &str, bytes: &[u8], mode: PutMode) -> Replaced {
         let payload = PutPayload::from(bytes.to_vec());
         let path = self.path(name);
-        let put = self.store.put_opts(&path, payload, mode.into());
-        match self.runtime.block_on(put) {
-            Ok(put) => Ok(Some(Version(put.e_tag.unwrap_or_default()))),
-            Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(None),
-            Err(error) => Err(self.error("write", name)(error)),
+        let mut tries = 1;
+        loop {
+            let put = self.store.put_opts(&path, payload.clone(), mode.clone().into());
+            match self.runtime.block_on(put) {
+                Ok(put) => return Ok(Some(Version(put.e_tag.unwrap_or_default()))),
+                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => return Ok(None),
+                Err(error) if is_broken_connection(&error) && tries < CONDITIONAL_TRIES_MAX => {
+                    tries += 1;
+                }
+                Err(error) => return Err(self.error("write", name)(error)),
+            }
         }
     }
 
@@ -171,6 +183,13 @@ fn is_timeout(error: &Error) -> bool {
     let causes = std::iter::successors(std::error::Error::source(error), |error| error.source());
     let mut http_errors = causes.filter_map(|cause| cause.downcast_ref::<reqwest::Error>());
     http_errors.any(|error| error.is_timeout() && !error.is_connect())
+}
+
+/// Whether the store has closed the connection of a request, as it may do with an idle one.
+fn is_broken_connection(error: &Error) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(error), |error| error.source());
+    let mut kinds = causes.filter_map(|cause| cause.downcast_ref().map(io::Error::kind));
+    kinds.any(|kind| matches!(kind, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe))
 }
 
 /// Shortens the text of a failed request to the store's error code and message, and explains the
@@ -341,20 +360,44 @@ mod tests {
 
     use super::*;
 
+    /// A client of `listener`, which gives a request 1 s, and whose library does not retry.
+    fn client_of(listener: &TcpListener) -> AmazonS3 {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let builder = AmazonS3Builder::new()
+            .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
+            .with_allow_http(true)
+            .with_bucket_name("logs")
+            .with_access_key_id("a")
+            .with_secret_access_key("b")
+            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1s")
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
+        build(builder).unwrap()
+    }
+
+    #[test]
+    fn a_conditional_write_is_repeated_after_a_reset_of_its_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let store = S3Store { store: client_of(&listener), prefix: "p".to_owned(), runtime };
+        let server = std::thread::spawn(move || {
+            // Closing a connection with unread bytes resets it.
+            listener.accept().unwrap().0.peek(&mut [0]).unwrap();
+            let (mut connection, _) = listener.accept().unwrap();
+            connection.peek(&mut [0]).unwrap();
+            let response = "HTTP/1.1 200 OK\r\nETag: new\r\nContent-Length: 0\r\n\r\n";
+            connection.write_all(response.as_bytes()).unwrap();
+            connection
+        });
+        let written = store.replace("x", vec![1], Some(&Version("old".to_owned())));
+        assert_eq!(written.unwrap(), Some(Version("new".to_owned())));
+        server.join().unwrap();
+    }
+
     #[test]
     fn a_timeout_is_recognized_before_and_within_a_response() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            let builder = AmazonS3Builder::new()
-                .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
-                .with_allow_http(true)
-                .with_bucket_name("logs")
-                .with_access_key_id("a")
-                .with_secret_access_key("b")
-                .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1s")
-                .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
-            let store = build(builder).unwrap();
+            let store = client_of(&listener);
             let server = std::thread::spawn(move || {
                 let (mut connection, _) = listener.accept().unwrap();
                 connection.peek(&mut [0]).unwrap();
