@@ -360,8 +360,8 @@ mod tests {
 
     use super::*;
 
-    /// A client of `listener`, which gives a request 1 s, and whose library does not retry.
-    fn client_of(listener: &TcpListener) -> AmazonS3 {
+    /// A client of `listener`, whose library does not retry.
+    fn client_of(listener: &TcpListener, timeout: &str) -> AmazonS3 {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = AmazonS3Builder::new()
             .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
@@ -369,7 +369,7 @@ mod tests {
             .with_bucket_name("logs")
             .with_access_key_id("a")
             .with_secret_access_key("b")
-            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1s")
+            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         build(builder).unwrap()
     }
@@ -378,7 +378,11 @@ mod tests {
     fn a_conditional_write_is_repeated_after_a_reset_of_its_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let store = S3Store { store: client_of(&listener), prefix: "p".to_owned(), runtime };
+        let store = S3Store {
+            store: client_of(&listener, REQUEST_TIMEOUT),
+            prefix: "p".to_owned(),
+            runtime,
+        };
         let server = std::thread::spawn(move || {
             // Closing a connection with unread bytes resets it.
             listener.accept().unwrap().0.peek(&mut [0]).unwrap();
@@ -397,7 +401,7 @@ mod tests {
     fn a_timeout_is_recognized_before_and_within_a_response() {
         for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            let store = client_of(&listener);
+            let store = client_of(&listener, "1s");
             let server = std::thread::spawn(move || {
                 let (mut connection, _) = listener.accept().unwrap();
                 connection.peek(&mut [0]).unwrap();
