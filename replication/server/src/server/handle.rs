@@ -81,9 +81,7 @@ impl Server {
             let storage = if config.is_witness() {
                 None
             } else {
-                let may_begin = founding::may_found_alone(&config).await?;
-                let open = || open_or_create_if_alone(&config, &event_sink, may_begin);
-                retry_while_in_use(open, is_in_use).await?
+                open_first_log(&config, &event_sink).await?
             };
             let replacement = match &storage {
                 Some(storage) => replacement_of(&config, storage.identity()).await,
@@ -198,6 +196,21 @@ impl Server {
         slots.extend(self.process.logs.slots());
         slots
     }
+}
+
+/// Opens log 1. If the directory has none, a single server creates it where that is safe. `None` if
+/// the log has yet to be created.
+async fn open_first_log(
+    config: &ServerConfig,
+    event_sink: &EventSink,
+) -> Result<Option<Storage>, ServerError> {
+    // Opening comes first, because it tells a damaged log from an empty directory.
+    let open = || open_or_create_if_alone(config, event_sink, false);
+    let existing = retry_while_in_use(open, is_in_use).await?;
+    if existing.is_some() || !founding::may_found_alone(config).await? {
+        return Ok(existing);
+    }
+    retry_while_in_use(|| open_or_create_if_alone(config, event_sink, true), is_in_use).await
 }
 
 impl ServerConfig {

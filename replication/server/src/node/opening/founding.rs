@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use cairnlog_backup::{BackupUrl, has_backup, has_log};
+use cairnlog_backup::{BackupUrl, has_backup};
 use cairnlog_datadir::lineage::recovering;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -53,14 +53,14 @@ pub(crate) fn check_no_recovery(config: &ServerConfig) -> Result<(), ServerError
     )))
 }
 
-/// Whether a single server may create its log at once. If not, it continues with
-/// [`wait_until_safe`].
+/// Whether a node without a log is a single server that may create one at once. If not, it
+/// continues with [`wait_until_safe`].
 ///
 /// # Errors
-/// It has no log, but a backup, so waiting would not help.
+/// It is a single server that has a backup, so waiting would not help.
 pub(crate) async fn may_found_alone(config: &ServerConfig) -> Result<bool, ServerError> {
-    if config.has_other_replicas() || has_log(&config.directory) {
-        return Ok(true);
+    if config.has_other_replicas() {
+        return Ok(false);
     }
     match timeout(STORE_WAIT_MAX, check_backup(config)).await {
         Ok(Ok(())) => Ok(true),
