@@ -219,7 +219,7 @@ impl Opening {
         let deadline = Instant::now() + ADOPTION_TIMEOUT;
         let stored = lineage_file::load(&context.config.directory);
         let mut adoption = Adoption::new(&summary, &stored);
-        let greeting = greeting_of_adopter(&summary, stored);
+        let greeting = greeting_of_adopter(context.log_number(), &summary, stored);
 
         let lineage_id = loop {
             let event = if context.log_number() == 1 {
@@ -288,11 +288,18 @@ async fn next_event(events: &mut UnboundedReceiver<PeerEvent>) -> PeerEvent {
     }
 }
 
-/// The first message of a node with `adopt`. If its lineage is given up, it sends no summary,
-/// because an empty node would join that lineage (FOUNDING-5).
-fn greeting_of_adopter(summary: &Summary, stored: Lineages) -> Message {
-    if stored.is_given_up(summary.lineage_id) {
-        Message::Lineages { lineage_id: summary.lineage_id, lineages: stored }
+/// The first message of a node with `adopt`. An empty node joins the lineage of any summary, so
+/// this node sends none if its lineage may be given up (FOUNDING-5).
+///
+/// A further log is always in doubt, because only log 1 stores a replacement. Log 1 has to send its
+/// summary unless it knows better: it waits for all nodes, and an empty one responds only after it
+/// has joined.
+fn greeting_of_adopter(log_number: u32, summary: &Summary, stored: Lineages) -> Message {
+    let lineage_id = summary.lineage_id;
+    if stored.is_given_up(lineage_id) {
+        Message::Lineages { lineage_id, lineages: stored }
+    } else if log_number > 1 {
+        Message::Lineages { lineage_id, lineages: Lineages::of(summary) }
     } else {
         Message::Hello { summary: summary.clone(), wants_summary: false }
     }
@@ -311,5 +318,23 @@ fn lineages_in(message: Message) -> Option<(u128, Lineages)> {
         Message::Hello { summary, .. } => Some((summary.lineage_id, Lineages::of(&summary))),
         Message::Lineages { lineage_id, lineages } => Some((lineage_id, lineages)),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// FOUNDING-5.
+    #[test]
+    fn a_further_log_that_may_adopt_reports_its_lineage_but_is_not_joined() {
+        let [adopter, empty] = [2, 3].map(|number| NodeId::new(number).unwrap());
+        let summary = Summary::empty(5);
+        for (log_number, is_joined) in [(1, true), (2, false)] {
+            let greeting = greeting_of_adopter(log_number, &summary, Lineages::default());
+            let mut bootstrap = Bootstrap::new(empty, [adopter, empty].into());
+            assert_eq!(bootstrap.handle_message(adopter, &greeting).is_some(), is_joined);
+            assert_eq!(lineages_in(greeting), Some((summary.lineage_id, Lineages::of(&summary))));
+        }
     }
 }
