@@ -266,7 +266,14 @@ impl View {
     pub(crate) fn lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
         let (result, _) = self.retry_if_truncated(|| self.search_segments_by_time(time_ms));
         let found = result?;
-        found.damage.map_or(Ok(found.lsn), Err)
+        if let Some(damage) = found.damage {
+            return Err(damage);
+        }
+        if found.lsn >= self.end_lsn() {
+            // The record may be among those that the view hides.
+            self.check_end()?;
+        }
+        Ok(found.lsn)
     }
 
     /// Like [`View::lsn_at_time`], but returns the start of the damage instead of an error, and the
