@@ -100,7 +100,7 @@ async fn keep_connected(context: Arc<NodeContext>, peer: NodeId) {
     // In the first round, a running peer has not had the time to dial this node.
     let mut is_first = true;
     while !context.is_shutting_down() {
-        let is_eager = !std::mem::take(&mut is_first) && may_found_another_log(&context, peer);
+        let is_eager = !std::mem::take(&mut is_first) && is_absent_stranger(&context, peer);
         let attempt = tokio::select! {
             attempt = dial_after(&context, peer, backoff.advance()) => attempt,
             dialed = dial_eagerly(&context, peer), if is_eager => Some(Ok(dialed)),
@@ -134,17 +134,22 @@ async fn dial_after(
     dial(context, peer).await
 }
 
-/// Whether `peer` could start with an empty directory, and found a new log 1 without this node.
-/// That needs a second absent node, and a `peer` setting that lacks this node.
-fn may_found_another_log(context: &NodeContext, peer: NodeId) -> bool {
+/// Whether this node has log 1, and `peer` is absent and may have a `peer` setting without this
+/// node.
+fn is_absent_stranger(context: &NodeContext, peer: NodeId) -> bool {
     let config = &context.config;
     let peers = &context.peers;
-    let absent: Vec<NodeId> =
-        config.other_replicas().filter(|node| !peers.is_connected(*node)).collect();
+    let is_absent = config.other_replicas().any(|node| node == peer) && !peers.is_connected(peer);
     let is_known_there =
         peers.replicas_configured_on(peer).is_some_and(|nodes| nodes.contains(&config.node));
     let has_first_log = context.log_number() == 1 && peers.state.lock().log_id.is_some();
-    has_first_log && absent.len() > 1 && absent.contains(&peer) && !is_known_there
+    has_first_log && is_absent && !is_known_there
+}
+
+/// Whether enough nodes are absent to found a new log among themselves.
+fn are_several_absent(context: &NodeContext) -> bool {
+    let absent = context.config.other_replicas().filter(|node| !context.peers.is_connected(*node));
+    absent.count() > 1
 }
 
 /// Begins a short attempt in each [`eager_period`], because one long attempt repeats its first
@@ -153,13 +158,16 @@ async fn dial_eagerly(context: &NodeContext, peer: NodeId) -> Dialed {
     let period = eager_period(&context.config);
     // This pause limits the rate if the peer closes each connection at once.
     sleep(RETRY_MIN).await;
-    while may_found_another_log(context, peer) {
+    while is_absent_stranger(context, peer) {
         let next_attempt = Instant::now() + period;
-        match timeout(period, dial(context, peer)).await {
-            Ok(Some(Ok(dialed))) => return dialed,
-            // The name of a container exists only while it runs.
-            Err(_) | Ok(Some(Err(TransportError::UnknownName(_)))) => {}
-            Ok(Some(Err(_)) | None) => break,
+        // The second node may leave later than this peer.
+        if are_several_absent(context) {
+            match timeout(period, dial(context, peer)).await {
+                Ok(Some(Ok(dialed))) => return dialed,
+                // The name of a container exists only while it runs.
+                Err(_) | Ok(Some(Err(TransportError::UnknownName(_)))) => {}
+                Ok(Some(Err(_)) | None) => break,
+            }
         }
         sleep_until(next_attempt).await;
     }
