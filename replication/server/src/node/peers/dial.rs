@@ -40,6 +40,10 @@ const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 /// An event reports a peer after this many failed attempts in a row. Nodes start one after the
 /// other, so the first failures are normal.
 const FAILURES_BEFORE_REPORT: u32 = 3;
+/// Eager attempts continue for this many periods when only one peer is still absent.
+const EAGER_PERIODS_AFTER_RETURN: u32 = 10;
+/// Eager attempts end after this many refused handshakes.
+const EAGER_REFUSALS_MAX: u32 = 4;
 
 /// An eager attempt to connect begins this often, and has this time for its handshake.
 pub(in crate::node) fn eager_period(config: &ServerConfig) -> Duration {
@@ -153,20 +157,31 @@ fn are_several_absent(context: &NodeContext) -> bool {
 }
 
 /// Begins a short attempt in each [`eager_period`], because one long attempt repeats its first
-/// packet more and more rarely. Leaves a peer that refuses the handshake to the usual attempts.
+/// packet more and more rarely. Leaves a peer that keeps refusing to the usual attempts.
 async fn dial_eagerly(context: &NodeContext, peer: NodeId) -> Dialed {
     let period = eager_period(&context.config);
     // This pause limits the rate if the peer closes each connection at once.
     sleep(RETRY_MIN).await;
-    while is_absent_stranger(context, peer) {
+    let mut eager_until = Instant::now();
+    let mut refusals = 0;
+    while is_absent_stranger(context, peer) && refusals < EAGER_REFUSALS_MAX {
         let next_attempt = Instant::now() + period;
-        // The second node may leave later than this peer.
         if are_several_absent(context) {
+            // The others may come back before this peer, and found the log with it.
+            eager_until = Instant::now() + EAGER_PERIODS_AFTER_RETURN * period;
+        }
+        if Instant::now() < eager_until {
             match timeout(period, dial(context, peer)).await {
                 Ok(Some(Ok(dialed))) => return dialed,
                 // The name of a container exists only while it runs.
                 Err(_) | Ok(Some(Err(TransportError::UnknownName(_)))) => {}
-                Ok(Some(Err(_)) | None) => break,
+                Ok(Some(Err(_))) => {
+                    // A node also refuses for a moment while it starts or stops.
+                    refusals += 1;
+                    sleep(RETRY_MIN).await;
+                    continue;
+                }
+                Ok(None) => break,
             }
         }
         sleep_until(next_attempt).await;
