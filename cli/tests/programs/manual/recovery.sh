@@ -26,7 +26,7 @@ eventually has_logged lineage_stopped
 configure "$(code an-old-node-returns.1)"
 run an-old-node-returns.2
 eventually has_members '[1, 2, 4, 5]'
-equal "$(cairnlog read --dir "$dir".lineage-* | tail -n 1)" 1000
+equal "$(cairnlog read --visibility durable --dir "$dir".lineage-* | tail -n 1)" 1000
 
 # Split brain: two survivors are promoted, and reach each other.
 remove_all_logs
