@@ -26,6 +26,8 @@
 //!  COMPACT-6. An object that is cold or damaged, or whose new form finds no space, holds up no
 //!      other one. The round reports it, and so does each later one until it is compacted.
 //!      Test: `an_unreadable_object_holds_up_no_other`.
+//!  COMPACT-7. An object that another process was right to delete is not reported as missing.
+//!      Tests: owner/tests/overtaken.rs.
 //!
 //! Bounds: the live records of one checkpoint, a second table of streams while that is checked,
 //! the outline of the manifest, a stretch of the listing, and a few objects.
@@ -275,8 +277,7 @@ impl<'a> Round<'a> {
         if self.live.horizon_lsn() != lsn {
             return Err(BackupError::TableDiffers(lsn));
         }
-        check::check_checkpoint(self.store, before_cut, checkpoint, &self.last_round, observer)
-            .map_err(|error| busy_if_replaced(self.store, before_cut, error))?;
+        check::check_checkpoint(self.store, before_cut, checkpoint, &self.last_round, observer)?;
         Ok(CheckedRound(self))
     }
 
@@ -388,6 +389,11 @@ impl<'a> Round<'a> {
                 }
                 work.skip(old, error);
             }
+            // The new form is missing. A round with a later checkpoint deletes it (COMPACT-7).
+            Err(error @ BackupError::Damaged { .. }) => {
+                span_of_oldest_checkpoint(&read_outline(self.store)?.sparse, &self.cut.checkpoint)?;
+                return Err(error);
+            }
             Err(error) => return Err(error),
         }
         let pending_bytes = work.pending.values().map(|new| new.object.bytes).sum();
@@ -467,8 +473,12 @@ fn is_replaced(store: &dyn Store, error: &BackupError) -> Result<bool, BackupErr
 }
 
 /// Turns the error of a failed read into `Busy`, if `outline` lists the object and another process
-/// has replaced or removed it since.
-fn busy_if_replaced(store: &dyn Store, outline: &Outline, error: BackupError) -> BackupError {
+/// has replaced or removed it since (COMPACT-7).
+pub(super) fn busy_if_replaced(
+    store: &dyn Store,
+    outline: &Outline,
+    error: BackupError,
+) -> BackupError {
     let may_be_listed = |name| outline.sparse.lists(name) || outline.sparse.omits(name);
     if !unreadable_name(&error).is_some_and(may_be_listed) {
         return error;

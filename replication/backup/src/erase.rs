@@ -19,13 +19,14 @@ use cairnlog_client::wire::erasure::{ErasureProgress, ErasureState};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::{KeyFinder, LivingStreams};
 
-use super::compact::{Observer, Round};
+use super::compact::{Observer, Round, busy_if_replaced};
 use super::edit::{Change, Edited, Unlisted};
-use super::fetch::{read_checkpoint, read_outline};
+use super::fetch::{read_checkpoint, read_outline, retry_if_busy};
 use super::forks::erase_forks;
 use super::free_space::SpaceMaker;
 use super::lacking::each_batch_of;
 use super::manifest::Manifest;
+use super::outline::Outline;
 use super::owner::OwnedStore;
 use super::plan::Cut;
 use super::source::Source;
@@ -106,7 +107,20 @@ pub fn count_key(
     key: &[u8],
     end_lsn: Lsn,
 ) -> Result<u64, BackupError> {
-    let outline = read_outline(store)?;
+    retry_if_busy(|| {
+        let outline = read_outline(store)?;
+        count_key_in(store, &outline, streams, key, end_lsn)
+            .map_err(|error| busy_if_replaced(store, &outline, error))
+    })
+}
+
+fn count_key_in(
+    store: &dyn Store,
+    outline: &Outline,
+    streams: &BTreeSet<&str>,
+    key: &[u8],
+    end_lsn: Lsn,
+) -> Result<u64, BackupError> {
     let mut checkpoints = outline.sparse.spans.iter().flat_map(|span| &span.checkpoints);
     let Some(checkpoint) = checkpoints.find(|checkpoint| checkpoint.lsn >= end_lsn.get()) else {
         return Err(BackupError::NoCheckpoint(end_lsn));
@@ -161,11 +175,13 @@ fn erase_once(
     outline.expand(store, |start, end| (start.segment..=end.segment).contains(&segment))?;
     let manifest = &outline.sparse;
     let (last_segment, lsn_min) = erasure_bounds(manifest, end_lsn);
+    let explain = |error| busy_if_replaced(store, &outline, error);
     let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
     for checkpoint in checkpoints.filter(|checkpoint| checkpoint.lsn >= lsn_min.get()) {
         let lsn = Lsn::new(checkpoint.lsn);
-        let Some(live) = read_checkpoint(store, checkpoint, LivingStreams::read)? else {
-            if read_checkpoint(store, checkpoint, LivingStreams::are_in)? {
+        let live = read_checkpoint(store, checkpoint, LivingStreams::read).map_err(explain)?;
+        let Some(live) = live else {
+            if read_checkpoint(store, checkpoint, LivingStreams::are_in).map_err(explain)? {
                 // The checkpoint has streams, but cannot tell which records live, because a loss of
                 // records was not accepted yet. Try the next one.
                 continue;
@@ -181,7 +197,8 @@ fn erase_once(
         let space_maker = SpaceMaker::new(store, &planned);
         let round =
             Round::erasure(&space_maker, &planned.outline, &cut, live.records, last_segment)?;
-        let compacted = round.check(&outline, observer)?.run(&outline, observer)?;
+        let compacted =
+            round.check(&outline, observer).map_err(explain)?.run(&outline, observer)?;
         return match compacted.obstacle {
             Some(error) => Err(error),
             None => Ok(erased(&compacted.outline.sparse, lsn)),

@@ -24,7 +24,7 @@ use std::time::Duration;
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 
-use super::compact::{CheckedRound, Compacted, Observer, Round, unreadable_name};
+use super::compact::{CheckedRound, Compacted, Observer, Round, busy_if_replaced, unreadable_name};
 use super::edit::{Change, Edited, edit_manifest};
 use super::forks::expire_forks;
 use super::free_space::{SpaceMaker, sweep_if_full};
@@ -299,7 +299,8 @@ fn cut_and_compact(
     let mut report = LogPrune::unchanged(planned.outline.clone());
     let mut round = None;
     if is_old_enough {
-        match checked_round(&space_maker, &outline, &planned, &cut, observer) {
+        let checked = checked_round(&space_maker, &outline, &planned, &cut, observer);
+        match checked.map_err(|error| busy_if_replaced(store, &outline, error)) {
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
                 let cuts = cuts_without_check(&planned, &cut, &cause);

@@ -19,7 +19,7 @@ use crate::fetch::retry_if_busy;
 use crate::logs::LogStore;
 use crate::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, SEGMENTS};
 use crate::owner::Heads;
-use crate::pages::{Loaded, PageCache};
+use crate::pages::{Loaded, PageCache, read_head};
 use crate::store::{Replaced, Store, StoreError, Version};
 
 /// Opens a backup as one owner has left it. The history of a replaced owner is read-only.
@@ -118,7 +118,14 @@ impl LogView {
         if let Some(base) = fork.base {
             outline.expand(&self.store, |start, _| disk_order(start) < disk_order(base.end))?;
         }
-        let manifest = outline.sparse.join(fork, read_list(&self.store, fork)?)?;
+        let list = read_list(&self.store, fork);
+        // A swap replaces the lists of all forks, and a prune then deletes the old ones.
+        if let Err(BackupError::Damaged { name, .. }) = &list
+            && !read_head(&self.store, MANIFEST)?.recent.lists_fork(name)
+        {
+            return Err(BackupError::Busy);
+        }
+        let manifest = outline.sparse.join(fork, list?)?;
         let joined = Head { dates_ahead: head.dates_ahead.clone(), ..Head::new(manifest) };
         Ok(Joined {
             generation: head.generation,

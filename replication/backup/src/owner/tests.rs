@@ -1,6 +1,7 @@
 //! Recoveries in a store in memory: what they share and keep, races, and kills.
 
 mod losses;
+mod overtaken;
 mod random;
 mod store;
 mod world;
