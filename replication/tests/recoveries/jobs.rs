@@ -6,8 +6,8 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, JoinHandle, ThreadId};
 
 use cairnlog_backup::{Replaced, Store, StoreError, Version};
 use cairnlog_datadir::wall_clock::simulate_time;
@@ -68,6 +68,8 @@ pub(crate) struct Link {
     sender: Sender,
     /// By how much the clock of the job's machine is ahead.
     skew_ms: i64,
+    /// The thread that runs the job.
+    thread_id: OnceLock<ThreadId>,
     state: Mutex<LinkState>,
     turn_changed: Condvar,
 }
@@ -86,6 +88,7 @@ impl Link {
             bucket: Arc::clone(bucket),
             sender,
             skew_ms,
+            thread_id: OnceLock::new(),
             state: Mutex::new(state),
             turn_changed: Condvar::new(),
         }
@@ -138,9 +141,9 @@ impl Link {
         state.random.pick(&[Fate::IsLost, Fate::LosesResponse, Fate::ArrivesLate])
     }
 
-    /// A swap uploads on several threads, whose order no seed decides. So these requests take no
-    /// turns, and all have the same fate.
-    fn fate_of_parallel_upload(&self) -> Fate {
+    /// A swap uploads and a restore reads on several threads, whose order no seed decides. So these
+    /// requests take no turns, and all have the same fate.
+    fn fate_of_parallel_request(&self) -> Fate {
         let state = self.state.lock();
         match state.weather {
             Weather::DownAfter { requests } if state.requests > requests => Fate::IsLost,
@@ -150,7 +153,12 @@ impl Link {
 
     fn read(&self, name: &str) -> Result<Arc<dyn Store>, StoreError> {
         // The search for further logs would otherwise get most of the pauses and failures.
-        if !is_of_unused_log(name) && self.next_fate() != Fate::Succeeds {
+        if is_of_unused_log(name) {
+            return Ok(self.bucket.store());
+        }
+        let is_parallel = self.thread_id.get() != Some(&thread::current().id());
+        let fate = if is_parallel { self.fate_of_parallel_request() } else { self.next_fate() };
+        if fate != Fate::Succeeds {
             return Err(throttled("read", name));
         }
         Ok(self.bucket.store())
@@ -161,7 +169,7 @@ impl Link {
         let is_swap = matches!(self.sender.actor, Actor::Recovery(_));
         let is_upload = name.contains("segments/") && matches!(write.kind, WriteKind::Put { .. });
         let fate =
-            if is_swap && is_upload { self.fate_of_parallel_upload() } else { self.next_fate() };
+            if is_swap && is_upload { self.fate_of_parallel_request() } else { self.next_fate() };
         match fate {
             Fate::Succeeds => return Ok(self.bucket.execute(write)),
             Fate::IsLost => {}
@@ -223,6 +231,7 @@ impl<T: Send + 'static> Job<T> {
         let link = Arc::new(link);
         let own_link = Arc::clone(&link);
         let thread = thread::spawn(move || {
+            own_link.thread_id.set(thread::current().id()).expect("a link has one job");
             own_link.await_turn();
             let result = catch_unwind(AssertUnwindSafe(|| work(Arc::clone(&own_link))));
             own_link.hand_over(Turn::Ended);
