@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_backup::{Kept, Target};
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use crate::bucket::Actor;
@@ -194,6 +195,11 @@ impl World {
     }
 
     fn prune(&mut self, leader: Leader) {
+        // A server prunes a log only after it has copied it. A guest's prunes must do no harm.
+        let has_copied = self.history_mut(leader.lineage, leader.log).backed_up_lsn > Lsn::NONE;
+        if !has_copied && leader.lineage == self.bucket.owner() {
+            return;
+        }
         let mut job = self.server_job("prune", leader.lineage);
         let clock_ms = self.bucket.now_ms().saturating_add_signed(job.skew_ms);
         let since_ms = clock_ms - self.random.pick(&KEEP_FOR_MS);

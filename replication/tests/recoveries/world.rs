@@ -276,8 +276,6 @@ impl World {
             }
             // A later copy has overtaken this one, whose snapshot ends before the backup.
             (Actor::Server(_), BackupError::Diverged(_)) => {}
-            // The first copy of a new log has not run yet.
-            (Actor::Server(_), BackupError::Missing) => {}
             _ => panic!("{sender:?} fails: {error}"),
         }
     }
