@@ -422,7 +422,9 @@ fn a_directory_goes_on_without_its_corrupt_backup() {
     }
     assert_fails(&single.recover(&["--confirm"]), 1, "add --from-directory");
     let flags = ["--confirm", "--from-directory"];
-    assert_fails(&single.recover(&flags), 0, "the new cluster will have no backup");
+    let before = fingerprint(single.scratch.path());
+    assert_fails(&single.recover(&flags), 1, "Move the backup away");
+    assert_eq!(fingerprint(single.scratch.path()), before);
 
     fs::rename(single.path("backup"), single.path("corrupt")).unwrap();
     assert_fails(&single.recover(&["--confirm"]), 2, "add --from-directory");

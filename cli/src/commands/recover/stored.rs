@@ -9,8 +9,8 @@ use std::time::Duration;
 use cairnlog_backup::points::{Choice, RestorePoints};
 use cairnlog_backup::recovery::{BackupExtent, Relation, Survivor, backup_extents, finished_owner};
 use cairnlog_backup::{
-    BackupPlace, BackupUrl, DirectorySource, Heads, LogHead, LogStore, RestoreError, Store, Target,
-    shared_end,
+    BackupError, BackupPlace, BackupUrl, DirectorySource, Heads, LogHead, LogStore, RestoreError,
+    Store, Target, shared_end,
 };
 use cairnlog_engine::Lsn;
 
@@ -31,6 +31,8 @@ pub(super) struct Stored {
     pub(super) is_vacant: bool,
     /// Whether the lineage of the directory has had a backup here nevertheless.
     has_disappeared: bool,
+    /// Whether the store works, but has a backup that no lineage can continue.
+    pub(super) is_corrupt: bool,
     /// `None` if there is no backup, or its manifests cannot be read.
     pub(super) owned: Option<Owned>,
     pub(super) backup: Option<Backup>,
@@ -71,6 +73,11 @@ impl Known<'_> {
     }
 }
 
+/// Whether a later run would get this error too, even if the store works.
+fn proves_corruption(error: &BackupError) -> bool {
+    matches!(error, BackupError::Manifest(_) | BackupError::Damaged { .. } | BackupError::Gone)
+}
+
 impl Stored {
     /// Reads the backup at `url`. After a failure, `self` has what could be read.
     pub(super) fn read(
@@ -89,7 +96,10 @@ impl Stored {
         self.watch = Some(Watch::begin(stores, interval).context(url)?);
 
         // The watch has begun, so it will cover the versions against which the owner is changed.
-        let heads = Heads::read(&*points.store()).map_err(|error| backup_failure(url, &error))?;
+        let heads = Heads::read(&*points.store()).map_err(|error| {
+            self.is_corrupt = proves_corruption(&error);
+            backup_failure(url, &error)
+        })?;
         let time_ms = args.to_time.map(|moment| moment.ms());
         let lineage_id = args.lineage.or(finished_owner(&heads, known.unfinished_ids, time_ms));
         self.is_vacant = heads.logs.is_empty();
@@ -111,6 +121,10 @@ impl Stored {
             if matches!(error, RestoreError::Backup(_) | RestoreError::Damaged { .. }) {
                 self.owned = None;
             }
+            self.is_corrupt = match &error {
+                RestoreError::Backup(error) => proves_corruption(error),
+                error => matches!(error, RestoreError::Damaged { .. }),
+            };
             points::with_other_histories(recovery_failure(&history.url, error), points, &history)
         })?;
         note_refused_listing(extents.values().find_map(|extent| extent.refused_listing.as_deref()));

@@ -30,8 +30,10 @@ const OTHER_NAMES: [&str; 3] = [LOGS_DIRECTORY, "restoring", "discarded"];
 const WITHOUT_BACKUP: &str = "nothing was changed, because the backup may have the newest records. \
     If it is lost for good, add --from-directory";
 const AS_GUEST: &str = "warning: the new cluster will have no backup, and the backup cannot stop \
-    the old nodes. If the store returns, run the command again. If the backup is corrupt, move it \
-    away and run the command again, or set another `backup_to`";
+    the old nodes. If the store returns, run the command again. If not, set another `backup_to`";
+const BESIDE_CORRUPT_BACKUP: &str = "nothing was changed, because the new cluster could not \
+    continue this backup. Move the backup away, or set another `backup_to` on all nodes. Then run \
+    the command again";
 
 /// What was found.
 pub(super) struct Survey {
@@ -81,7 +83,8 @@ pub(super) fn run(
     Ok(Survey { facts, stored, recovering, etcd_key })
 }
 
-/// Only `--from-directory` does without a backup that cannot be read.
+/// Only `--from-directory` does without a backup that cannot be read. A corrupt one must make way
+/// first, because it would keep the new cluster from backing up.
 fn read_backup(args: &RecoverArgs, serve: &ServeArgs, known: Known<'_>) -> Result<Stored, Failure> {
     let mut stored = Stored::default();
     let Some(url) = &serve.backup_to else { return Ok(stored) };
@@ -90,6 +93,9 @@ fn read_backup(args: &RecoverArgs, serve: &ServeArgs, known: Known<'_>) -> Resul
         let has_choice =
             known.lineage_id.is_some() && args.to_time.is_none() && args.lineage.is_none();
         return Err(if has_choice { failure.with_note(WITHOUT_BACKUP) } else { failure });
+    }
+    if stored.is_corrupt {
+        return Err(failure.with_note(BESIDE_CORRUPT_BACKUP));
     }
     print_message(format_args!("warning: {}", failure.message.unwrap_or_default()));
     if stored.owned.is_none() && !stored.is_vacant {
