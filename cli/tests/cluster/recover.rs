@@ -458,3 +458,25 @@ fn a_salvaged_backup_is_recovered_as_advised() {
     single.append(&["s"], "three\n");
     assert_eq!(single.restored(&[]), format!("{long}three\n"));
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_lost_backup_of_one_log_does_not_undo_the_recovery_of_an_idle_cluster() {
+    let single = Single::new();
+    let node = single.serve();
+    stdout_of(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
+    node.stop();
+    single.append(&["s", "b/s"], "one\n");
+    let time = utc(now_ms());
+    single.append(&["s", "b/s"], "undone\n");
+    json_of(single.recover(&["--confirm", "--to-time", &time]));
+    let node = single.serve();
+    eventually("a lease", || single.heads().logs[&1].lease.clone().ok_or("none".to_owned()));
+    node.stop();
+    assert!(!single.heads().has_records_of(single.owner_id()));
+
+    fs::remove_dir_all(single.scratch.log()).unwrap();
+    fs::remove_dir_all(single.path("backup/logs/2")).unwrap();
+    assert_fails(&single.recover(&["--confirm"]), 1, "it lacks `logs/2`");
+    assert_eq!(single.read("s"), "one\n");
+}

@@ -143,7 +143,7 @@ impl Heads {
     }
 
     /// The logs that do not have the owner of log 1, because its recovery is unfinished. A log
-    /// without a manifest counts only until that owner has added records: then its backup is lost.
+    /// without a manifest counts only until that owner has started: then its backup is lost.
     #[must_use]
     pub fn disagreeing_logs(&self) -> Vec<u32> {
         let Some(owner) = self.owners().last() else { return Vec::new() };
@@ -152,7 +152,7 @@ impl Heads {
             return Vec::new();
         }
         let has_owner = |log: &u32| self.logs.get(log).is_some_and(|it| it.owner().id == owner.id);
-        let awaited_logs = if self.has_records_of(owner.id) { &[][..] } else { &owner.logs[..] };
+        let awaited_logs = if self.has_started(owner.id) { &[][..] } else { &owner.logs[..] };
         let all = self.logs.keys().chain(awaited_logs).copied();
         let mut logs: Vec<_> = all.filter(|log| !has_owner(log)).collect();
         logs.sort_unstable();
@@ -172,8 +172,16 @@ impl Heads {
         let is_kept =
             |head: &LogHead| !head.has_log_of(owner_id) || head.end_of(owner_id).is_some();
         // No server starts before its swap has finished.
-        let is_finished = self.has_records_of(owner_id) || owner.logs.iter().all(is_reached);
+        let is_finished = self.has_started(owner_id) || owner.logs.iter().all(is_reached);
         is_finished && self.logs.values().all(is_kept)
+    }
+
+    /// Whether the backup shows that a server of this owner has run: by a record, or by the lease
+    /// of log 1, which each swap removes.
+    #[must_use]
+    pub fn has_started(&self, owner_id: u128) -> bool {
+        let has_lease = |head: &LogHead| head.owner().id == owner_id && head.lease.is_some();
+        self.logs.get(&1).is_some_and(has_lease) || self.has_records_of(owner_id)
     }
 
     /// Whether the backup has a record that this owner has added after its swap.

@@ -36,13 +36,13 @@ pub enum Relation {
 }
 
 /// The owner of the backup from whose history a recovery plans, if the present owner is unfinished.
-/// That is an owner without records, whose swap has not reached all logs, or which the file
-/// `recovering` lists in `listed_ids`. With `time_ms`, it is the finished owner of that time.
+/// That is an owner that has never started, and whose swap has not reached all logs, or which the
+/// file `recovering` lists in `listed_ids`. With `time_ms`, it is the finished owner of that time.
 #[must_use]
 pub fn finished_owner(heads: &Heads, listed_ids: &[u128], time_ms: Option<u64>) -> Option<u128> {
     let is_finished = |owner: &&Owner| {
         heads.has_history(owner.id)
-            && (heads.has_records_of(owner.id) || !listed_ids.contains(&owner.id))
+            && (heads.has_started(owner.id) || !listed_ids.contains(&owner.id))
     };
     if is_finished(&heads.owners().last()?) {
         return None;
