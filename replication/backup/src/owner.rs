@@ -104,15 +104,39 @@ fn founder_of(log: u32, owners_of_first_log: &[Owner]) -> Option<u128> {
     earlier.last().map(|owner| owner.id)
 }
 
+/// Like [`find_head`], but takes the spare manifest if the other one is corrupt or missing.
+fn find_intact_head(store: &dyn Store) -> Result<Option<(Head, Version)>, BackupError> {
+    for name in [MANIFEST, MANIFEST_COPY] {
+        if let Some((bytes, version)) = store.get(name)?
+            && let Ok(head) = Head::decode(&bytes)
+        {
+            return Ok(Some((head, version)));
+        }
+    }
+    Ok(None)
+}
+
+/// [`find_head`] or [`find_intact_head`].
+type FindHead = fn(&dyn Store) -> Result<Option<(Head, Version)>, BackupError>;
+
 impl Heads {
     /// Reads the heads, and no pages.
     ///
     /// # Errors
     /// A manifest cannot be read, is damaged, or has disappeared.
     pub fn read(store: &dyn Store) -> Result<Heads, BackupError> {
+        Heads::read_with(store, find_head)
+    }
+
+    /// The heads that a restore with `--salvage` uses. Omits a log without any.
+    pub(super) fn salvage(store: &dyn Store) -> Result<Heads, BackupError> {
+        Heads::read_with(store, find_intact_head)
+    }
+
+    fn read_with(store: &dyn Store, find: FindHead) -> Result<Heads, BackupError> {
         let mut heads = Heads::default();
         for (log, store) in logs_in(store)? {
-            let Some((Head { recent, lease, .. }, version)) = find_head(&store)? else { continue };
+            let Some((Head { recent, lease, .. }, version)) = find(&store)? else { continue };
             if log > 1 && heads.logs.is_empty() {
                 return Err(BackupError::Gone);
             }

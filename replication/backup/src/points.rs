@@ -90,6 +90,16 @@ pub enum SelectError {
         /// The last owner that has had all logs.
         previous_id: u128,
     },
+    /// As [`SelectError::UnfinishedRecovery`], but no history can be opened.
+    #[error(
+        "a recovery has not reached log {log} of the backup, and a manifest is corrupt or missing, \
+         so the logs would get different histories: put the manifest back (`manifest-copy.json` is \
+         an older copy), and run `cairnlog recover` again"
+    )]
+    MixedHistories {
+        /// The first log with another owner than log 1.
+        log: u32,
+    },
     /// The time may be that of a fork, which cannot be opened without all manifests.
     #[error(
         "a recovery after that time has undone records, and they cannot be found while a manifest \
@@ -177,6 +187,9 @@ impl RestorePoints {
     /// [`SelectError`]
     pub fn select(&self, choice: Choice) -> Result<History, SelectError> {
         let heads = self.heads()?;
+        if heads.logs.is_empty() {
+            check_salvaged_agreement(&*self.store)?;
+        }
         let time_ms = match choice {
             Choice::Lineage(lineage_id) => return self.of_lineage(&heads, lineage_id),
             Choice::Time(time_ms) => Some(time_ms),
@@ -315,6 +328,15 @@ fn check_agreement(heads: &Heads) -> Result<(), SelectError> {
         }
     }
     Ok(())
+}
+
+/// POINTS-3, for a backup whose heads cannot all be read.
+fn check_salvaged_agreement(store: &dyn Store) -> Result<(), SelectError> {
+    let heads = if_usable(Heads::salvage(store))?.unwrap_or_default();
+    match heads.disagreeing_logs().into_iter().find(|log| heads.logs.contains_key(log)) {
+        Some(log) => Err(SelectError::MixedHistories { log }),
+        None => Ok(()),
+    }
 }
 
 /// POINTS-1, for a backup whose heads cannot all be read: fails if any of the others has a fork

@@ -1,7 +1,7 @@
 //! A backup that loses manifests after a recovery.
 
 use super::store::{contents_of, objects_with};
-use super::world::{Node, heads_of, lineage_of, swap};
+use super::world::{Node, heads_of, lineage_of, prepare, swap};
 use super::{SECRET, TwoLogs, two_logs};
 use crate::delete_forks;
 use crate::points::{Choice, RestorePoints, SelectError};
@@ -63,6 +63,21 @@ fn a_corrupt_manifest_does_not_give_the_time_of_a_fork_to_the_present_history() 
         assert!(matches!(refused, Err(SelectError::UnreadableFork { present_id: 2 })), "{name}");
         for choice in [Choice::Time(replaced_ms + 1), Choice::Lineage(2), Choice::Present] {
             assert_eq!(points.select(choice).unwrap().lineage_id, Some(2), "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_manifest_does_not_hide_half_a_swap() {
+    for name in ["manifest.json", "logs/2/manifest.json"] {
+        let TwoLogs { store, replicas, .. } = two_logs();
+        prepare(store.clone(), &replicas.each_ref(), 2).unwrap().commit_first_log().unwrap();
+        store.put(name, b"rot".to_vec()).unwrap();
+
+        let points = RestorePoints::of_store(store);
+        for choice in [Choice::Present, Choice::Time(u64::MAX), Choice::Lineage(2)] {
+            let refused = points.select(choice);
+            assert!(matches!(refused, Err(SelectError::MixedHistories { log: 2 })), "{name}");
         }
     }
 }
