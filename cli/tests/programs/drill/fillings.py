@@ -10,14 +10,11 @@ import argparse
 import base64
 import json
 import os
-import shutil
 import sys
-import tempfile
 import time
-from pathlib import Path
 
 from cluster import MIB, Cluster, Node, attempt, change, run, wait_while
-from namespaces import enter_namespaces, run_in_namespaces
+from namespaces import enter_namespaces, run_check
 
 LINE_BYTES = 20_000
 APPEND_BYTES_MAX = 16 * MIB
@@ -92,22 +89,9 @@ def fill_and_free(disk_mib: int, rounds: int) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("program", type=Path, help="a build of cairnlog")
     parser.add_argument("--disk-mib", type=int, default=1024)
     parser.add_argument("--rounds", type=int, default=10)
-    parser.add_argument("--in-namespaces", action="store_true", help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if options.in_namespaces:
-        fill_and_free(options.disk_mib, options.rounds)
-        return 0
-
-    work = Path(tempfile.mkdtemp(prefix="cairnlog-fillings-"))
-    if not run_in_namespaces(options.program, work, "--in-namespaces"):
-        print(f"\nThe check has failed. Its events and disks are in {work}")
-        return 1
-    shutil.rmtree(work)
-    print("passed")
-    return 0
+    return run_check(parser, lambda options: fill_and_free(options.disk_mib, options.rounds))
 
 
 if __name__ == "__main__":

@@ -18,7 +18,6 @@ import os
 import shutil
 import signal
 import sys
-import tempfile
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -37,7 +36,7 @@ from cluster import (
     wait_while,
 )
 from ledger import Record
-from namespaces import enter_namespaces, run_in_namespaces
+from namespaces import enter_namespaces, run_check
 
 # One in each log.
 STREAMS = ("orders", "audit/events")
@@ -297,20 +296,7 @@ def drill() -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("program", type=Path, help="a build of cairnlog")
-    parser.add_argument("--in-namespaces", action="store_true", help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if options.in_namespaces:
-        drill()
-        return 0
-
-    work = Path(tempfile.mkdtemp(prefix="cairnlog-histories-"))
-    if not run_in_namespaces(options.program, work, "--in-namespaces"):
-        print(f"\nThe drill has failed. Its events and disks are in {work}")
-        return 1
-    shutil.rmtree(work)
-    print("passed")
-    return 0
+    return run_check(parser, lambda _: drill())
 
 
 if __name__ == "__main__":
