@@ -58,6 +58,17 @@ pub fn store(directory: &Path, expiry: Expiry) -> io::Result<()> {
     sync_directory(directory)
 }
 
+/// Returns to a state that [`load`] has reported.
+pub(crate) fn reset(directory: &Path, earlier: Option<Expiry>) -> io::Result<()> {
+    if let Some(expiry) = earlier {
+        return store(directory, expiry);
+    }
+    if let Some(stored) = load(directory)? {
+        std::fs::remove_file(directory.join(stored.file_name()))?;
+    }
+    sync_directory(directory)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -264,11 +264,24 @@ fn start_lineage<T>(
     lineages.continue_in(new.lineage_id, &lineage_file::try_load(directory)?);
 
     // These come before the change, so that no crash leaves the new lineage without them.
+    let awaited_majority = majority_wait::is_pending(directory)?;
+    let old_expiry = expiry_pause::load(directory)?;
     majority_wait::begin(directory)?;
     expiry_pause::store(directory, Expiry::Paused)?;
 
     let state = ClusterState { members, ..ClusterState::default() };
-    let changed = change(new, &cluster_state::encode(&state))?;
+    let changed = change(new, &cluster_state::encode(&state));
+    // After a failed write, the disk may have the new lineage although the replica does not.
+    let is_refused =
+        changed.as_ref().is_err_and(|error| !matches!(error, ChangeError::Poisoned(_)));
+    if is_refused && replica.identity().lineage_id == identity.lineage_id {
+        // The node may rejoin its cluster, which would copy the pause.
+        expiry_pause::reset(directory, old_expiry)?;
+        if !awaited_majority {
+            majority_wait::end(directory)?;
+        }
+    }
+    let changed = changed?;
     // Remove the old cluster's election state. This is safe only after the change, when the
     // directory has a new identity that cannot vote in the old cluster.
     clear_directory(&directory.join(CONTROL_DIRECTORY))?;

@@ -224,7 +224,9 @@ mod tests {
     use cairnlog_protocol::rollback_detection::ClusterState;
 
     use super::*;
+    use crate::expiry_pause::{self, Expiry};
     use crate::lineage::undo;
+    use crate::majority_wait;
 
     /// A stopped log of node 2, with 9 records.
     fn filled(directory: &Path) -> u128 {
@@ -290,6 +292,18 @@ mod tests {
         drop(replica);
         let error = roll_back(folder.path(), Lsn::new(11)).unwrap_err();
         assert!(matches!(error, LineageError::Change(ChangeError::OutOfRange { .. })), "{error}");
+    }
+
+    #[test]
+    fn a_refused_rollback_leaves_expiry_as_it_was() {
+        for expiry in [None, Some(Expiry::Paused), Some(Expiry::Resumed)] {
+            let folder = tempfile::tempdir().unwrap();
+            filled(folder.path());
+            expiry_pause::reset(folder.path(), expiry).unwrap();
+            roll_back(folder.path(), Lsn::new(11)).unwrap_err();
+            assert_eq!(expiry_pause::load(folder.path()).unwrap(), expiry);
+            assert!(!majority_wait::is_pending(folder.path()).unwrap());
+        }
     }
 
     /// The rollback removes the only segment that is long enough for the record.
