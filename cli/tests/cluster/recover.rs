@@ -21,7 +21,7 @@ use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{Scratch, assert_code, bare, cairnlog, feed, stdout_of};
 use crate::etcd::Etcd;
 
-fn recover(config: &Path, flags: &[&str]) -> Output {
+pub(super) fn recover(config: &Path, flags: &[&str]) -> Output {
     let mut command = bare("recover");
     command.arg("--config").arg(config).args(["--format", "json"]).args(flags).output().unwrap()
 }
@@ -64,7 +64,7 @@ fn lineage_of(directory: &Path) -> u128 {
 }
 
 /// Writes the settings of a node of the cluster, with further lines.
-fn settings_of(cluster: &Cluster<Loopback>, number: usize, lines: &str) -> PathBuf {
+pub(super) fn settings_of(cluster: &Cluster<Loopback>, number: usize, lines: &str) -> PathBuf {
     let directory = cluster.directory(number);
     let peers: Vec<String> =
         (1..).zip(&cluster.addresses).map(|(id, address)| format!("{id}={address}")).collect();
@@ -77,7 +77,7 @@ fn settings_of(cluster: &Cluster<Loopback>, number: usize, lines: &str) -> PathB
     config
 }
 
-fn wait_for_three_voters(cluster: &Cluster<Loopback>, number: usize) {
+pub(super) fn wait_for_three_voters(cluster: &Cluster<Loopback>, number: usize) {
     cluster.nodes.values().for_each(Node::wait_until_ready);
     eventually("three voters", || match cluster.status(number) {
         status if status["members"] == json!([1, 2, 3]) => Ok(()),

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::recover::{recover, settings_of, wait_for_three_voters};
 use crate::common::releases::{HELD, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
@@ -75,6 +76,28 @@ fn a_standby_is_watched_until_it_is_removed() {
     cluster.lead(1, cluster.leader() % 3 + 1);
     cluster.kill(4);
     wait_for_leader(&cluster, "the removal of a running standby", has_no_standby);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_recovered_cluster_forgets_its_lost_standby() {
+    let mut cluster = new_cluster(&[]);
+    start_standby(&mut cluster);
+    wait_for_leader(&cluster, "the lag of the standby", has_standby_in_sync);
+    cluster.kill(4);
+    cluster.addresses.pop();
+    let survivor = cluster.leader();
+    for number in 1..=3 {
+        cluster.nodes.remove(&number).unwrap().stop();
+        if number != survivor {
+            std::fs::remove_dir_all(cluster.directory(number)).unwrap();
+        }
+    }
+    text(recover(&settings_of(&cluster, survivor, ""), &["--confirm"]));
+    cluster.start_all();
+    wait_for_three_voters(&cluster, survivor);
+    let members = text(cluster.client("member list", &[1, 2, 3]).output().unwrap());
+    assert!(members.lines().all(|line| !line.starts_with("4 ")), "{members}");
 }
 
 #[test]

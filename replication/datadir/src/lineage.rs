@@ -47,6 +47,9 @@ pub use stopped_log::StoppedLog;
 use stopped_log::StoredMembers;
 pub use undo::undo;
 
+/// The file in which a server remembers the former members and the standbys of its cluster.
+pub const ROSTER_NAME: &str = "roster";
+
 /// Why a lineage operation failed. The directory may have been partly changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -207,6 +210,11 @@ fn promote(
         // Write this checkpoint before starting the new lineage. Otherwise the state of idempotent
         // producers whose records were trimmed would be lost.
         replica.log().checkpoint(survivor.end_lsn, |out| out.write_all(&bytes))?;
+    }
+    // The standbys may be lost with the old cluster. One that rejoins enters itself again.
+    match std::fs::remove_file(directory.join(ROSTER_NAME)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        removed => removed?,
     }
     start_lineage(replica, directory, survivor.node, new, None, |new, cell| {
         replica.begin_lineage(new, cell)

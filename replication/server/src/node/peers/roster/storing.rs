@@ -14,6 +14,7 @@ use std::time::Duration;
 use cairnlog_backup::has_log;
 use cairnlog_client::status::report::Role;
 use cairnlog_datadir::checked_file::CheckedFile;
+use cairnlog_datadir::lineage::ROSTER_NAME;
 use cairnlog_protocol::layout::{Decoder, Layout, Malformed, Sink, UpTo, layout};
 use cairnlog_protocol::node_id::NodeId;
 use tokio::time::sleep;
@@ -23,7 +24,7 @@ use super::{NODES_MAX, Roster};
 use crate::driver::node_status::NodeStatus;
 use crate::node::Log;
 
-const FILE: CheckedFile = CheckedFile { name: "roster", magic: *b"CLro" };
+const FILE: CheckedFile = CheckedFile { name: ROSTER_NAME, magic: *b"CLro" };
 /// The wait after a change of leader, before the members are read. The event loop publishes them up
 /// to 10 ms after the leader.
 const MEMBERS_DELAY: Duration = Duration::from_millis(50);
