@@ -53,9 +53,11 @@ async fn no_log_is_founded_beside_a_backup() {
     let configs: Vec<_> = electing(folder.path(), 3).into_iter().map(with_backup).collect();
     let servers = start_all(&configs).await;
     until("the founder advises", || is_waiting_with(&servers[0], "`cairnlog recover")).await;
+    until("all are empty", || servers.iter().all(|server| server.status().is_empty)).await;
     assert!(servers.iter().all(|server| server.status().log_id.is_none()));
     fs::rename(&backup, folder.path().join("old backup")).unwrap();
     until_ready(&servers).await;
+    assert!(servers.iter().all(|server| !server.status().is_empty));
     stop_all(servers).await;
 }
 

@@ -12,10 +12,6 @@ use crate::args::{Cluster, ServeArgs};
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::exit::Failure;
 
-/// Parts of the reasons that a node with an empty directory gives for not being ready.
-const WAITS_FOR_A_LOG: [&str; 3] =
-    ["to form or join the cluster", "founds no new log", "a response from the backup's store"];
-
 pub(super) fn ask(serve: &ServeArgs) -> Result<Vec<Peer>, Failure> {
     let members = serve.members()?;
     connecting::run(async {
@@ -69,8 +65,7 @@ fn state_of(status: &Status) -> PeerState {
             return PeerState::KnowsLeader { log: replica.log, leader };
         }
     }
-    let reason = status.not_ready_because.as_deref().unwrap_or_default();
-    if end_lsns.is_empty() && WAITS_FOR_A_LOG.iter().any(|part| reason.contains(part)) {
+    if status.is_empty && end_lsns.is_empty() {
         PeerState::Empty
     } else {
         PeerState::Leaderless { end_lsns }
@@ -91,9 +86,8 @@ mod tests {
         assert_eq!(state(witness), PeerState::KnowsLeader { log: 1, leader: 2 });
         let follower = json!({"ready": false, "leader": null, "logs": [{"log": 2, "leader": 1}]});
         assert_eq!(state(follower), PeerState::KnowsLeader { log: 2, leader: 1 });
-        let waiting = |reason: &str| state(json!({"log_id": null, "not_ready_because": reason}));
-        assert_eq!(waiting("the other nodes, to form or join the cluster"), PeerState::Empty);
-        assert_eq!(waiting("this node founds no new log: it has a backup"), PeerState::Empty);
-        assert_eq!(waiting("a disk fails"), PeerState::Leaderless { end_lsns: BTreeMap::new() });
+        assert_eq!(state(json!({"log_id": null, "empty": true})), PeerState::Empty);
+        let opening = state(json!({"log_id": null}));
+        assert_eq!(opening, PeerState::Leaderless { end_lsns: BTreeMap::new() });
     }
 }

@@ -325,6 +325,9 @@ pub struct Status {
     /// Whether the cluster is still being created.
     #[serde(rename = "forming")]
     pub is_forming: bool,
+    /// Whether this node has an empty directory, and knows of no log that it can found or join.
+    #[serde(rename = "empty", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_empty: bool,
     /// Liveness: whether this process is healthy, regardless of the other nodes.
     #[serde(rename = "live")]
     pub is_live: bool,

@@ -1,7 +1,7 @@
 //! [`LocalNode`]: the state that this node keeps for one replicated log, from before the log is
 //! open until the server shuts down.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_client::transport::Endpoint;
@@ -26,6 +26,8 @@ pub(crate) struct LocalNode {
     log: OnceLock<Arc<Log>>,
     /// Why the log is not open yet.
     waiting_reason: Mutex<String>,
+    /// Whether the directory is empty, and the node knows of no log that it can found or join.
+    pub(super) is_empty: AtomicBool,
     /// Why the log cannot be opened.
     closed_reason: Mutex<Option<String>>,
     /// The size of the segments while the log is not open, or [`UNKNOWN_BYTES`].
@@ -58,6 +60,7 @@ impl LocalNode {
             context: Arc::new(context),
             log: OnceLock::new(),
             waiting_reason: Mutex::new("the log is being opened".to_owned()),
+            is_empty: AtomicBool::new(false),
             closed_reason: Mutex::default(),
             closed_bytes: AtomicU64::new(if may_have_replica { UNKNOWN_BYTES } else { 0 }),
             other_nodes: host.other_nodes,

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairnlog_datadir::lineage::{Adoption, Choice, random, set_aside};
@@ -52,6 +53,7 @@ impl Opening {
     /// that the other nodes already have.
     pub(super) async fn bootstrap(&self) -> Result<Storage, ServerError> {
         let context = &self.node.context;
+        self.node.is_empty.store(true, Ordering::Relaxed);
         if context.config.has_other_replicas() {
             self.node.report_waiting_for("the other nodes, to form or join the cluster");
         }
@@ -61,6 +63,7 @@ impl Opening {
             agreement = self.agree_on_log(&mut events) => Some(agreement?),
             _ = ending.wait_for(|ending| *ending) => None,
         };
+        self.node.is_empty.store(false, Ordering::Relaxed);
         // A node that shuts down must not create the log.
         let Some(Agreement { new_log, members }) = agreement else { return pending().await };
         if members.is_some() {

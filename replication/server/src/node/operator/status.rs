@@ -1,6 +1,7 @@
 //! Collects the status of a node. `cairnlog_client::status` defines its fields, and `readiness`
 //! decides whether the node is ready.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairnlog_client::status::report::{
@@ -58,6 +59,7 @@ impl LocalNode {
         Status {
             role: Role::Learner,
             is_forming: true,
+            is_empty: self.is_empty.load(Ordering::Relaxed),
             is_live: true,
             not_ready_because: Some(self.why_not_open(&certificates)),
             log_bytes: self.closed_bytes(),
