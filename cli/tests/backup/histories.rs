@@ -286,6 +286,13 @@ fn the_folders_of_the_last_release_open_whole() {
     // This version continues the newest folder, and leaves the others.
     let site = Site { program: this_program(), ..site };
     site.append(["five"]);
+    let node = site.serve();
+    let folders = ["backup/recovered/2", "backup/recovered/0"].map(|name| site.path(name));
+    eventually("the older folders in the status", || match backup_status(&node) {
+        status if status["older_folders"] == serde_json::json!(folders) => Ok(()),
+        status => Err(status.to_string()),
+    });
+    stop_backed_up(node);
     let mut prune = backup("prune", site.path("backup"));
     let said = messages(prune.args(["--keep-for", "1d", "--confirm"]), 0);
     assert!(said.contains("is not pruned") && said.contains("recovered/2"), "{said}");

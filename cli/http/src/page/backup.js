@@ -63,6 +63,7 @@ function panelOf(log, backup) {
         element("h3", {}, `Log ${log} `, element("span", { class: `badge ${TONES[state] ?? ""}` }, state)),
         element("dl", { class: "facts" }, ...facts),
         ...(backup.forks ?? []).map(describeFork),
+        ...(backup.older_folders ?? []).map(describeOlderFolder),
         ...faultsOf(backup).map((fault) => element("p", { class: "bad" }, plainText(fault))),
     );
 }
@@ -84,6 +85,12 @@ function describeFork({ lineage_id, end_lsn, complete_until_ms }) {
     const flag = element("span", { class: "name" }, `--lineage ${plainText(lineage_id)}`);
     const end = timeOf(complete_until_ms, "–");
     return element("p", { class: "fork" }, "A recovery has undone a history that ends at ", end, ` (LSN ${number(end_lsn)}). Restore it with `, flag, ".");
+}
+
+/** @param {string} url */
+function describeOlderFolder(url) {
+    const flag = element("span", { class: "name" }, `--from ${plainText(url)}`);
+    return element("p", { class: "fork" }, "An older folder has a history from before a recovery. Restore it with ", flag, ".");
 }
 
 /**

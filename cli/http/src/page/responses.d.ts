@@ -84,6 +84,7 @@ export interface Backup {
     restorable: { first_lsn: number; first_ms: number | null; end_lsn: number; last_ms: number | null } | null;
     gaps: { first_lsn: number; end_lsn: number }[];
     forks?: { lineage_id: string; end_lsn: number; complete_until_ms: number }[];
+    older_folders?: string[];
     age_ms: number | null;
     error: string | null;
     damage: string | null;

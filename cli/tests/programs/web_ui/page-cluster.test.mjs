@@ -151,8 +151,9 @@ await step("the backup view has the period that can be restored, and each fault 
     await page.getByText("No backup is running.").waitFor();
     const restorable = { first_lsn: 7000, first_ms: 1000, end_lsn: 9000, last_ms: 2000 };
     const forks = [{ lineage_id: "0a", end_lsn: 9500, complete_until_ms: 2500 }];
+    const older_folders = ["/backup/recovered/0"];
     const backups = [
-        { state: "restorable", restorable, age_ms: 0, error: "the disk is full", gaps: [{ first_lsn: 5, end_lsn: 25 }], forks },
+        { state: "restorable", restorable, age_ms: 0, error: "the disk is full", gaps: [{ first_lsn: 5, end_lsn: 25 }], forks, older_folders },
         { state: "broken", state_because: "x is missing", damage: "x is missing", age_ms: 0 },
     ];
     await page.route("**/page/api/cluster*", async (route) => {
@@ -162,7 +163,7 @@ await step("the backup view has the period that can be restored, and each fault 
     });
     await waitForTexts("#backup .badge", ["restorable", "broken"]);
     await waitForTexts("#backup dd small", ["LSN 7,000", "LSN 9,000"]);
-    await waitForTexts("#backup p.fork .name", ["--lineage 0a"]);
+    await waitForTexts("#backup p.fork .name", ["--lineage 0a", "--from /backup/recovered/0"]);
     const gap = "The backup lacks 20 records from LSN 5 on, which the log has deleted.";
     await waitForTexts("#backup p.bad", ["the disk is full", gap, "x is missing"]);
     await tab("Cluster").click();

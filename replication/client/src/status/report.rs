@@ -161,6 +161,10 @@ pub struct BackupStatus {
     /// The histories that recoveries have undone, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forks: Vec<BackupFork>,
+    /// The URLs of the histories that recoveries by version 0.1.5 have left, newest first. Only the
+    /// status of log 1 has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub older_folders: Vec<String>,
     /// The pause between two copies, in milliseconds.
     pub interval_ms: u64,
     /// The backup has the records below this LSN.

@@ -20,6 +20,7 @@ pub(super) struct Location {
     pub(super) older_folders: Vec<BackupUrl>,
     /// Set if readers get a newer folder.
     hidden_because: Option<String>,
+    points: RestorePoints,
 }
 
 impl Location {
@@ -37,7 +38,7 @@ impl Location {
                  `backup_to` on all nodes",
                 points.url()
             ));
-            return Ok(Location { folder, older_folders, hidden_because });
+            return Ok(Location { folder, older_folders, hidden_because, points });
         }
 
         // An empty folder is reserved for the lineage that the list names.
@@ -46,7 +47,13 @@ impl Location {
         {
             return Err(BackupError::AnotherLineage);
         }
-        Ok(Location { folder: points.url().clone(), older_folders, hidden_because: None })
+        Ok(Location { folder: points.url().clone(), older_folders, hidden_because: None, points })
+    }
+
+    /// The URLs of the older folders that `backup list` shows, newest first.
+    pub(super) fn remaining_folders(&self) -> Result<Vec<String>, BackupError> {
+        let histories = self.points.remaining_folders()?;
+        Ok(histories.iter().map(|history| history.url.to_string()).collect())
     }
 }
 

@@ -35,6 +35,7 @@ impl ServerBackup {
             restorable: assessment.period,
             gaps: state.observations.gaps(),
             forks: state.observations.forks(),
+            older_folders: state.observations.older_folders.clone(),
             interval_ms: in_ms(self.context.config.backup_interval),
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),

@@ -22,6 +22,8 @@ pub(super) struct Observations {
     pub(super) broken_because: Option<String>,
     /// Set while a restore would use another folder than the one that this cluster writes.
     pub(super) hidden_because: Option<String>,
+    /// The URLs of the older folders that the last probe has found, newest first.
+    pub(super) older_folders: Vec<String>,
     /// Why the store cannot be read, until a probe succeeds.
     unreachable_because: Option<String>,
 }

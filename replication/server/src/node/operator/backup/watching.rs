@@ -183,8 +183,13 @@ impl BackupThread {
     fn probe(&mut self, lineage_id: u128, leads: bool) -> Result<Findings, BackupError> {
         let store = self.copier.as_ref().ok_or(BackupError::Missing)?.store();
         // A restore finds its folder through the list of folders, which may have changed.
-        if self.locate()?.folder != self.folder {
+        let location = self.locate()?;
+        if location.folder != self.folder {
             return Err(BackupError::AnotherLineage);
+        }
+        if self.log_number == 1 {
+            let folders = location.remaining_folders()?;
+            self.source.required_log()?.backup.state.lock().observations.older_folders = folders;
         }
         let findings = self.watcher.probe.run(&*store, lineage_id)?;
         // A node that leads knows the results of the scrub better than the store.
