@@ -247,6 +247,11 @@ impl EpochHistory {
         self.entries.back()
     }
 
+    /// The serial of the newest epoch that has one.
+    pub(crate) fn newest_serial(&self) -> Option<u32> {
+        self.entries.iter().rev().find_map(|entry| entry.start.serial())
+    }
+
     /// All known epochs, oldest first.
     pub(crate) fn list(&self) -> Vec<EpochEntry> {
         self.entries.iter().copied().collect()

@@ -26,6 +26,7 @@ pub mod packed;
 pub mod parity;
 pub mod scrub;
 pub mod segment;
+pub mod serial;
 pub mod sparse_frame;
 pub mod stream_runs;
 pub mod superblock;

@@ -10,6 +10,7 @@
 use super::{Promise, PromiseError, Replica, stored_promise};
 use crate::error::{AppendError, ChangeError};
 use crate::format::batch::Lost;
+use crate::format::serial::next_serial;
 use crate::format::version::Fault;
 use crate::format::{EpochStart, to_usize};
 use crate::log::append::no_segment_error;
@@ -85,7 +86,9 @@ impl Replica {
         if end_lsn < horizon_lsn {
             return Err(PromiseError::CatchingUp { end_lsn, horizon_lsn });
         }
-        Ok(self.begin_epoch(promise.epoch, start)?)
+        let previous_serial = shared.epochs.lock().newest_serial();
+        let serial = next_serial(previous_serial, shared.clock.now_ms());
+        Ok(self.begin_epoch(promise.epoch, start.with_serial(serial))?)
     }
 
     /// Appends the batch that starts an epoch. Records may be appended after that batch.

@@ -29,6 +29,9 @@ struct MarkedEpoch {
     first_lsn: Lsn,
     /// `None` for the first epoch of a lineage, before that epoch has begun.
     mark: Option<u32>,
+    /// See `cairnlog_format::serial`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    serial: Option<u32>,
 }
 
 impl Marks {
@@ -38,6 +41,7 @@ impl Marks {
             epoch: entry.epoch.get(),
             first_lsn: entry.lsn,
             mark: Some(lineage_digest(entry.start.nonce.wrapping_add(entry.epoch.get().into()))),
+            serial: entry.start.serial(),
         };
         Marks { epochs: newest.iter().map(marked).collect(), ..Marks::default() }
     }
@@ -49,12 +53,30 @@ impl Marks {
     /// Ends the newest epoch, because a new lineage begins at `first_lsn`.
     pub(super) fn end_at(&mut self, first_lsn: Lsn) {
         if !self.is_empty() {
-            self.epochs.push(MarkedEpoch { epoch: Epoch::NONE.get(), first_lsn, mark: None });
+            let epoch = Epoch::NONE.get();
+            self.epochs.push(MarkedEpoch { epoch, first_lsn, mark: None, serial: None });
         }
     }
 
     pub(super) fn newest_epoch(&self) -> Epoch {
         self.epochs.last().map_or(Epoch::NONE, |newest| Epoch::new(newest.epoch))
+    }
+
+    pub(super) fn newest_serial(&self) -> Option<u32> {
+        self.epochs.last()?.serial
+    }
+
+    pub(super) fn index_of_serial(&self, serial: u32) -> Option<usize> {
+        self.epochs.iter().rposition(|listed| listed.serial == Some(serial))
+    }
+
+    /// See [`History::end_of_serial`](super::History::end_of_serial).
+    pub(super) fn end_of_serial(&self, serial: u32) -> Option<Lsn> {
+        if let Some(index) = self.index_of_serial(serial) {
+            return Some(self.epochs.get(index + 1).map_or(Lsn::MAX, |next| next.first_lsn));
+        }
+        let oldest = self.epochs.iter().find(|listed| listed.serial.is_some())?;
+        (Some(serial) < oldest.serial).then_some(oldest.first_lsn)
     }
 
     /// The epoch of the record before `next_lsn`. `None` before the oldest listed epoch.

@@ -137,3 +137,23 @@ fn a_reader_needs_the_epoch_of_each_record() {
     assert!(seen.accepts_committed(Lsn::new(15), Epoch::new(2)));
     assert!(History::default().accepts_committed(Lsn::new(15), Epoch::new(2)));
 }
+
+#[test]
+fn a_serial_ends_where_the_next_epoch_begins() {
+    let entry = |number: u64, serial: Option<u32>| {
+        let plain = EpochStart { lineage_id: 5, incarnation: 1, nonce: 1000 };
+        let start = serial.map_or(plain, |serial| plain.with_serial(serial));
+        EpochEntry::new(Epoch::new(number), Lsn::new(10 * number), (1, 0), start)
+    };
+    let epochs = [entry(1, None), entry(2, Some(200)), entry(3, None), entry(4, Some(400))];
+    let log = History::of_epochs(&epochs);
+    assert_eq!(log.newest_serial(), Some(400));
+    let ends = [100, 200, 300, 400, 500].map(|serial| log.end_of_serial(serial));
+    assert_eq!(ends, [Some(Lsn::new(20)), Some(Lsn::new(30)), None, Some(Lsn::MAX), None]);
+
+    let mut earlier = History::of_epochs(&epochs[..2]);
+    earlier.set_commit_lsn(Lsn::new(30));
+    assert!(log.continues(&earlier));
+    earlier.set_commit_lsn(Lsn::new(31));
+    assert!(!log.continues(&earlier));
+}

@@ -30,9 +30,9 @@ use super::route::{Need, Route, local_log, route, with_time_limit};
 
 /// Creates the positions in one part of a log.
 pub(super) struct Positions {
-    history: Arc<History>,
+    pub(super) history: Arc<History>,
     /// False below format level 10, and if `history` may lack an epoch of that part.
-    has_marks: bool,
+    pub(super) has_marks: bool,
 }
 
 impl Positions {
@@ -212,7 +212,7 @@ impl LogHandle {
     }
 
     /// `None` unless the replica of this node has the epochs of all records before `next_lsn`.
-    fn positions_of_replica(&self, next_lsn: Lsn) -> Option<Positions> {
+    pub(super) fn positions_of_replica(&self, next_lsn: Lsn) -> Option<Positions> {
         let node = self.node_even_if_stopping().ok()?;
         let as_leader =
             || local_log(&node, Need::Leadership).filter(|log| next_lsn <= log.engine().end_lsn());
@@ -223,7 +223,7 @@ impl LogHandle {
 
     /// Asks the leader for the stream's first offset at or after `divergence_lsn`. A reader whose
     /// history diverges there must resume at that offset.
-    async fn resume_offset(
+    pub(super) async fn resume_offset(
         &self,
         info: &StreamInfo,
         divergence_lsn: Lsn,
@@ -261,7 +261,7 @@ impl LogHandle {
     }
 
     /// Asks the leader, and remembers its response.
-    async fn history_of_leader(&self) -> Result<Arc<History>, ClientError> {
+    pub(super) async fn history_of_leader(&self) -> Result<Arc<History>, ClientError> {
         let node = self.node()?;
         let history = with_time_limit(async {
             match route(&node, Need::Leadership) {
@@ -270,7 +270,11 @@ impl LogHandle {
             }
         });
         let history = Arc::new(history.await?);
-        *self.leader_history.lock() = Some(LeaderHistory {
+        let mut remembered = self.leader_history.lock();
+        let continued = remembered.take().filter(|earlier| history.continues(&earlier.history));
+        let unbroken_since = continued.and_then(|earlier| earlier.unbroken_since);
+        *remembered = Some(LeaderHistory {
+            unbroken_since: unbroken_since.or(history.newest_serial()),
             history: Arc::clone(&history),
             // The request itself may have revealed the leader's lineage.
             lineage_changes: self.client.lineage_changes(),

@@ -47,6 +47,7 @@ mod read_index;
 mod receipt;
 mod route;
 mod scope;
+mod serials;
 mod session;
 mod state;
 mod tls;
@@ -79,6 +80,7 @@ pub use cairnlog_client::transport::{
 };
 pub use cairnlog_datadir::dates_ahead::is_dated_ahead;
 pub use cairnlog_datadir::wall_clock::now_ms;
+pub use cairnlog_format::serial::SERIAL_BASE;
 pub use cairnlog_protocol::history::HistoryPosition;
 pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
@@ -106,6 +108,7 @@ pub use ranking::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
 pub use read::{ReadCursor, ReadProgress, RecordView};
 pub use receipt::{PartReceipt, Receipt, Tail};
 pub use scope::{GroupAccess, NameSet, Operation, OperationGroups, ROOT_BASIN, Scope};
+pub use serials::Serials;
 pub use session::{Delivered, ReadSession, SessionLimits, SessionStep};
 pub use state::ReplicatedState;
 pub use tls::accept_tls;

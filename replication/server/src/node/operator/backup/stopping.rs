@@ -155,7 +155,7 @@ impl ServerBackup {
             .log()
             .epochs()
             .last()
-            .is_some_and(|newest| newest.start.nonce == nonce)
+            .is_some_and(|newest| newest.start.is_of_process(nonce))
     }
 
     /// Syncs the records that were acknowledged before they were durable. On the only voter, that
