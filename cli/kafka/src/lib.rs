@@ -20,6 +20,7 @@
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `transactions` | coordinates transactions, and lists them |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
+//! | `epochs` | leader epochs, by which consumers notice lost records |
 //! | `partitions`, `topics` | how topics are stored in streams |
 //! | `removal` | counts the records that a change deletes |
 //! | `keys`, `guards`, `skew`, `configs`, `config_names` | the settings and notes of partitions |
@@ -40,6 +41,7 @@ mod cluster;
 mod config_names;
 mod configs;
 mod connection;
+mod epochs;
 mod fetch;
 mod groups;
 mod guards;

@@ -4,7 +4,7 @@
 //! that has its stream. Metadata also creates a missing topic, if the client and the server allow
 //! that.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::ClientError;
 use cairnlog_server::frontend::{Permission, StreamUse};
@@ -13,6 +13,7 @@ use tokio::sync::OnceCell;
 use super::broker::Client;
 use super::cluster::View;
 use super::configs::Configs;
+use super::epochs::epoch_for_metadata;
 use super::names::{stream_of_partition, stream_of_topic};
 use super::refusal::Refusal;
 use super::restoring::restoring_refusal;
@@ -64,15 +65,18 @@ pub(super) async fn metadata(
     let later_streams: Vec<_> = later_streams.map(Ok).collect();
     let logs =
         topics::summarize_each(client, &later_streams, StreamUse::Look, |info| info.log).await;
-    let mut logs = logs.into_iter();
 
     let mut view = client.view_with_leader().await;
+    let first_logs = found.iter().flat_map(|(_, topic)| topic).map(|topic| topic.log);
+    let numbers = first_logs.chain(logs.iter().flatten().copied()).collect();
+    let epochs = epochs_of(client, numbers).await;
+    let mut logs = logs.into_iter();
     if client.permissions.is_err() {
         view.brokers.retain(|id, _| *id == view.own_id);
     }
     for (name, topic) in found {
         let described = match topic {
-            Ok(topic) => describe_topic(client, &view, &topic, &mut logs).await,
+            Ok(topic) => describe_topic(client, &view, &epochs, &topic, &mut logs).await,
             Err(refusal) => Err(refusal),
         };
         let described = described.unwrap_or_else(|refusal| MetadataResponseTopic {
@@ -94,6 +98,15 @@ pub(super) async fn metadata(
         topics,
         ..Default::default()
     })
+}
+
+/// The leader epoch of each of these logs.
+async fn epochs_of(client: &Client, logs: BTreeSet<u32>) -> BTreeMap<u32, i32> {
+    let mut epochs = BTreeMap::new();
+    for log in logs {
+        epochs.insert(log, epoch_for_metadata(client, log).await);
+    }
+    epochs
 }
 
 pub(super) async fn describe_cluster(client: &Client) -> DescribeClusterResponse {
@@ -264,6 +277,7 @@ fn code_for_metadata(refusal: &Refusal) -> ErrorCode {
 async fn describe_topic(
     client: &Client,
     view: &View,
+    epochs: &BTreeMap<u32, i32>,
     topic: &Topic,
     logs: &mut impl Iterator<Item = Result<u32, Refusal>>,
 ) -> Result<MetadataResponseTopic, Refusal> {
@@ -275,13 +289,14 @@ async fn describe_topic(
             return Err(Refusal::new(ErrorCode::LEADER_NOT_AVAILABLE, "the topic was replaced"));
         }
     }
-    let partitions = partitions_of(client, view, topic, logs);
+    let partitions = partitions_of(client, view, epochs, topic, logs);
     Ok(MetadataResponseTopic { topic_id: topic.id, partitions, ..Default::default() })
 }
 
 fn partitions_of(
     client: &Client,
     view: &View,
+    epochs: &BTreeMap<u32, i32>,
     topic: &Topic,
     logs: Vec<Result<u32, Refusal>>,
 ) -> Vec<MetadataResponsePartition> {
@@ -291,6 +306,7 @@ fn partitions_of(
         let replica_nodes = view.replicas_of(topic.log);
         let is_up = |id: &i32| view.brokers.contains_key(id);
         let (isr_nodes, offline_replicas) = replica_nodes.iter().copied().partition(is_up);
+        let leader_epoch = epochs[log.as_ref().unwrap_or(&topic.log)];
         let (error_code, leader_id) = match log {
             Ok(log) => (ErrorCode::NONE, view.broker_for(log)),
             Err(refusal) if is_unconfirmed(&refusal) => {
@@ -311,7 +327,7 @@ fn partitions_of(
             error_code,
             partition_index,
             leader_id,
-            leader_epoch: -1,
+            leader_epoch,
             replica_nodes,
             isr_nodes,
             offline_replicas,

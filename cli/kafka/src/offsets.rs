@@ -7,6 +7,7 @@ use cairnlog_replication::{Ack, StreamAppend, StreamInfo};
 use cairnlog_server::frontend::{Permission, StreamUse};
 
 use super::broker::Client;
+use super::epochs::{EpochQuery, NO_EPOCH};
 use super::names::{signed, stream_of};
 use super::partitions::{Partitions, if_present};
 use super::refusal::Refusal;
@@ -51,14 +52,19 @@ pub(super) async fn list_offsets(
             }));
         }
     }
-    let mut infos = look_up(client, &streams, StreamUse::Look).await.into_iter();
+    let infos = look_up(client, &streams, StreamUse::Look).await;
+    let epochs = EpochQuery::of(infos.iter().flatten()).run(client).await;
 
+    let mut infos = infos.into_iter();
     let mut topics = Vec::new();
     for topic in request.topics {
         let mut partitions = Vec::new();
         for (partition, info) in topic.partitions.iter().zip(&mut infos) {
+            let mut leader_epoch = NO_EPOCH;
             let found = async {
                 let mut info = unless_restoring(info?)?;
+                let epoch = epochs.newest(&info);
+                leader_epoch = epoch.map_err(|code| Refusal::new(code, "the log has no leader"))?;
                 if request.isolation_level == READ_COMMITTED {
                     info = info.stable_part().into_owned();
                 }
@@ -73,7 +79,7 @@ pub(super) async fn list_offsets(
                 error_code,
                 timestamp,
                 offset,
-                leader_epoch: -1,
+                leader_epoch: if offset < 0 { NO_EPOCH } else { leader_epoch },
             });
         }
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });

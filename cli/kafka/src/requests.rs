@@ -23,7 +23,7 @@ use super::wire::{
     ErrorCode, Request, RequestHeader, Response, ResponseFrame, decode_request,
     decode_request_within, decode_start_of_produce, encode_response, supported_versions,
 };
-use super::{acls, admin, metadata, offsets, transactions};
+use super::{acls, admin, epochs, metadata, offsets, transactions};
 
 /// The most array elements in a request of a client that has not logged in. This keeps its
 /// responses small.
@@ -395,6 +395,9 @@ async fn administer(
         }
         Request::CreatePartitions(request) => {
             reply(header, &admin::create_partitions(client, request).await)
+        }
+        Request::OffsetForLeaderEpoch(request) => {
+            reply(header, &epochs::offset_for_leader_epoch(client, request).await)
         }
         Request::DeleteRecords(request) => {
             reply(header, &offsets::delete_records(client, request).await)

@@ -69,6 +69,7 @@ requests! {
     LeaveGroup: LeaveGroupRequest, LeaveGroupResponse;
     DescribeGroups: DescribeGroupsRequest, DescribeGroupsResponse;
     DeleteRecords: DeleteRecordsRequest, DeleteRecordsResponse;
+    OffsetForLeaderEpoch: OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse;
     DescribeConfigs: DescribeConfigsRequest, DescribeConfigsResponse;
     AlterConfigs: AlterConfigsRequest, AlterConfigsResponse;
     OffsetDelete: OffsetDeleteRequest, OffsetDeleteResponse;

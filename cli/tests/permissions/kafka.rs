@@ -16,12 +16,13 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, JoinGroupResponse,
     LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest, ListTransactionsRequest,
     MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
-    SyncGroupRequest, alter_configs_request, create_partitions_request, create_topics_request,
-    delete_records_request, delete_topics_request, describe_configs_request,
-    describe_groups_response, describe_log_dirs_request, describe_producers_request,
-    incremental_alter_configs_request, join_group_request, leave_group_request,
-    list_offsets_request, metadata_request, offset_commit_request, offset_delete_request,
-    offset_fetch_request,
+    OffsetForLeaderEpochRequest, SyncGroupRequest, alter_configs_request,
+    create_partitions_request, create_topics_request, delete_records_request,
+    delete_topics_request, describe_configs_request, describe_groups_response,
+    describe_log_dirs_request, describe_producers_request, incremental_alter_configs_request,
+    join_group_request, leave_group_request, list_offsets_request, metadata_request,
+    offset_commit_request, offset_delete_request, offset_fetch_request,
+    offset_for_leader_epoch_request,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -94,6 +95,7 @@ const CASES: &[Case] = &[
     case(ApiKey::AddOffsetsToTxn, Rule::Needs(&[Transactions, Group]), add_group),
     case(ApiKey::TxnOffsetCommit, Rule::Needs(&[Transactions, Group, Read]), stage_offset),
     case(ApiKey::ListTransactions, Rule::NeedsLogin, list_transactions),
+    case(ApiKey::OffsetForLeaderEpoch, Rule::Needs(&[Read]), end_of_epoch),
     case(ApiKey::DescribeProducers, Rule::Needs(&[Read]), describe_producers),
     case(ApiKey::EndTxn, Rule::Needs(&[Transactions]), end_transaction),
     case(ApiKey::InitProducerId, Rule::Needs(&[Transactions]), init_transactions),
@@ -322,6 +324,15 @@ fn list_offsets(client: &mut Client) -> i16 {
         .with_name(topic(TOPIC))
         .with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default().with_topics(vec![wanted]);
+    client.call(request).topics[0].partitions[0].error_code
+}
+
+fn end_of_epoch(client: &mut Client) -> i16 {
+    let partition = offset_for_leader_epoch_request::OffsetForLeaderPartition::default();
+    let wanted = offset_for_leader_epoch_request::OffsetForLeaderTopic::default()
+        .with_topic(topic(TOPIC))
+        .with_partitions(vec![partition]);
+    let request = OffsetForLeaderEpochRequest::default().with_topics(vec![wanted]);
     client.call(request).topics[0].partitions[0].error_code
 }
 

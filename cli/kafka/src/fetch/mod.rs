@@ -39,12 +39,13 @@ use self::spans::Spans;
 use self::subscription::{Description, Subscription, TopicSlots, may_read_all};
 use self::zones::Location;
 use super::broker::Client;
+use super::epochs::{EpochQuery, Epochs, NO_EPOCH};
 use super::names::signed;
 use super::refusal::Refusal;
 use super::topic_ids::{NO_ID, TopicId, parse_id};
 use super::topic_names::resolve;
 use super::wire::ErrorCode;
-use super::wire::batch::Codec;
+use super::wire::batch::{Codec, set_leader_epoch};
 use super::wire::messages::{
     FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData, READ_COMMITTED,
 };
@@ -102,6 +103,8 @@ struct Wanted<'a> {
     /// The broker that the response names instead of sending records.
     preferred_replica: Option<i32>,
     reads_committed: bool,
+    /// The epoch for its batches.
+    leader_epoch: i32,
 }
 
 impl Wanted<'_> {
@@ -134,8 +137,8 @@ pub(super) async fn fetch(
     let Fetches { subscription, filler, spans } = fetches;
     let slots = subscription.begin_request(client, &request, &names);
     let location = Location::of(client, &request.rack_id);
-    wait_for_records(client, &request, &slots, &location, subscription).await;
-    let mut wanted = describe(&request, &slots, &location, &subscription.descriptions);
+    let epochs = wait_for_records(client, &request, &slots, &location, subscription).await;
+    let mut wanted = describe(&request, &slots, &location, &subscription.descriptions, &epochs);
     let read = read(client, version, &wanted, request.max_bytes, filler, spans).await;
     let has_read = read.is_ok();
     let (records, reservation) = match read {
@@ -182,10 +185,11 @@ fn partition_data(partition_index: i32, wanted: &Wanted<'_>, records: Batches) -
     // An offset out of range gets no bounds, as in Kafka. With them, librdkafka 2.0 would repeat a
     // seek relative to the end for ever.
     let info = wanted.position().ok().map(|(info, _)| info);
-    let (error_code, records) = match wanted.position().and(records) {
+    let (error_code, mut records) = match wanted.position().and(records) {
         Ok(records) => (ErrorCode::NONE, records),
         Err(code) => (code, Vec::new()),
     };
+    set_leader_epoch(&mut records, wanted.leader_epoch);
     let preferred_replica = wanted.preferred_replica.filter(|_| error_code == ErrorCode::NONE);
     PartitionData {
         partition_index,
@@ -200,33 +204,52 @@ fn partition_data(partition_index: i32, wanted: &Wanted<'_>, records: Batches) -
 }
 
 /// Waits until the partitions have enough records, one has an error or belongs to another broker,
-/// or the time is over.
+/// or the time is over. Returns the epochs that go with the last descriptions.
 async fn wait_for_records(
     client: &Client,
     request: &FetchRequest,
     slots: &[TopicSlots],
     location: &Location,
     subscription: &mut Subscription,
-) {
+) -> Epochs {
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let deadline = Instant::now() + wait.min(WAIT_MAX);
     let mut bytes_at_start = None;
     loop {
         subscription.refresh(client, location).await;
-        let wanted = describe(request, slots, location, &subscription.descriptions);
+        let epochs = epoch_query(request, slots, &subscription.descriptions).run(client).await;
+        let wanted = describe(request, slots, location, &subscription.descriptions, &epochs);
         let bytes = stored_bytes(&wanted);
         let new_bytes = bytes.saturating_sub(*bytes_at_start.get_or_insert(bytes));
         if is_ready(&wanted, new_bytes, request.min_bytes) || Instant::now() >= deadline {
-            return;
+            return epochs;
         }
         drop(wanted);
         // There is a stream to watch, because a request without a readable partition is ready.
         tokio::select! {
             () = subscription.changed(client) => {}
-            () = sleep_until(deadline) => return,
-            () = client.broker.stopped() => return,
+            () = sleep_until(deadline) => return epochs,
+            () = client.broker.stopped() => return epochs,
         }
     }
+}
+
+fn epoch_query(
+    request: &FetchRequest,
+    slots: &[TopicSlots],
+    descriptions: &[Result<Description, ErrorCode>],
+) -> EpochQuery {
+    let mut query = EpochQuery::default();
+    for (topic, slots) in request.topics.iter().zip(slots) {
+        for (partition, slot) in topic.partitions.iter().zip(&slots.partitions) {
+            if let Ok(slot) = slot
+                && let Ok(description) = &descriptions[*slot]
+            {
+                query.add(&description.info, partition.current_leader_epoch);
+            }
+        }
+    }
+    query
 }
 
 /// The compression codec of a topic. `first` describes its partition 0, which has the codec and the
@@ -250,6 +273,7 @@ fn describe<'a>(
     slots: &[TopicSlots],
     location: &Location,
     descriptions: &'a [Result<Description, ErrorCode>],
+    epochs: &Epochs,
 ) -> Vec<Wanted<'a>> {
     let mut wanted = Vec::with_capacity(descriptions.len());
     for (topic, slots) in request.topics.iter().zip(slots) {
@@ -259,6 +283,8 @@ fn describe<'a>(
                 Ok(description) => Ok(&description.info),
                 Err(code) => Err(*code),
             });
+            let epoch = info.and_then(|info| epochs.check(info, partition.current_leader_epoch));
+            let info = epoch.and(info);
             let preferred_replica =
                 info.ok().and_then(|info| location.replica_for(info, partition.partition));
             wanted.push(Wanted {
@@ -268,6 +294,7 @@ fn describe<'a>(
                 codec: checked.unwrap_or_default(),
                 preferred_replica,
                 reads_committed: request.isolation_level == READ_COMMITTED,
+                leader_epoch: epoch.unwrap_or(NO_EPOCH),
             });
         }
     }

@@ -13,6 +13,8 @@
 //!      because the next one may have given its partitions away.
 //!  COMMITS-3. An offset that is negative or beyond the end does not move the position, so a native
 //!      consumer skips nothing. Test: `any_offset_comes_back` in tests/kafka.
+//!  COMMITS-6. An offset from before a possible loss of records keeps its leader epoch, so that the
+//!      next consumer checks it. Test: `epochs_end_where_records_were_lost` in tests/kafka.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +28,7 @@ use super::positions::{Partition, code_for_group, partitions_of};
 use super::{Groups, code_of_result, markers};
 use crate::broker::Client;
 use crate::coordinator::{self, MemberRef, TopicName};
+use crate::epochs::{EpochQuery, Epochs};
 use crate::producers::permitted_transaction;
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
@@ -68,6 +71,7 @@ fn position_for<'a>(
     wanted: &OffsetCommitRequestPartition,
     is_new_evictable: bool,
     only_markers_follow: &BTreeSet<(&str, u64)>,
+    epochs: &Epochs,
 ) -> Result<NewPosition<'a>, ErrorCode> {
     let metadata = wanted.committed_metadata.as_deref().unwrap_or_default();
     if metadata.len() > METADATA_BYTES_MAX {
@@ -84,7 +88,14 @@ fn position_for<'a>(
         _ => unmoved,
     };
     let is_evictable = position.map_or(is_new_evictable, |one| Committed::of(one).is_evictable);
-    let metadata = Committed { offset, metadata, is_evictable }.encode(next);
+    // COMMITS-6.
+    let doubtful_epoch = match epochs.check(&partition.info, wanted.committed_leader_epoch) {
+        Err(ErrorCode::FENCED_LEADER_EPOCH) => Some(wanted.committed_leader_epoch),
+        // A later epoch than the log's is from another cluster.
+        Ok(_) | Err(ErrorCode::UNKNOWN_LEADER_EPOCH) => None,
+        Err(_) => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+    };
+    let metadata = Committed { offset, metadata, is_evictable, doubtful_epoch }.encode(next);
 
     let rewrite_ms = if is_evictable { REWRITE_EVICTABLE_MS } else { REWRITE_MS };
     let is_stored = position.is_some_and(|position| {
@@ -140,6 +151,8 @@ async fn store_offsets(
     allowed: Allowed<'_>,
 ) -> Attempt {
     let only_markers_follow = offsets_before_markers(client, topic, found, allowed).await;
+    let epochs = EpochQuery::of(found.iter().flatten().map(|one| &one.info));
+    let epochs = epochs.run(client).await;
 
     // Of several offsets for one partition, the last one counts.
     let mut positions = BTreeMap::new();
@@ -147,7 +160,7 @@ async fn store_offsets(
     for (wanted, partition) in topic.partitions.iter().zip(found) {
         let position = match partition {
             Ok(partition) => {
-                position_for(partition, wanted, is_new_evictable, &only_markers_follow)
+                position_for(partition, wanted, is_new_evictable, &only_markers_follow, &epochs)
             }
             Err(code) => Err(*code),
         };
@@ -339,6 +352,7 @@ fn plain_topic(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     let partitions = topic.partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
         partition_index: partition.partition_index,
         committed_offset: partition.committed_offset,
+        committed_leader_epoch: partition.committed_leader_epoch,
         committed_metadata: partition.committed_metadata,
         ..Default::default()
     });

@@ -14,6 +14,8 @@ use super::label::Committed;
 use super::positions::{GroupStreams, Partition, is_listed, partitions_of, topic_partition};
 use super::{Groups, code_of_result};
 use crate::broker::Client;
+use crate::epochs::{EpochQuery, Epochs, NO_EPOCH};
+use crate::names::signed;
 use crate::refusal::Refusal;
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
@@ -84,13 +86,19 @@ impl Groups {
                 Ok(()) => partitions_of(client, group, &name, &indices).await,
                 Err(code) => indices.iter().map(|_| Err(code)).collect(),
             };
+            let epochs = EpochQuery::of(found.iter().flatten().map(|one| &one.info));
+            let epochs = epochs.run(client).await;
             let found = found.into_iter().map(|found| match found {
                 Ok(partition) if requires_stable && is_pending(&partition.info, group) => {
                     Err(ErrorCode::UNSTABLE_OFFSET_COMMIT)
                 }
                 found => found,
             });
-            let partitions: Vec<_> = indices.into_iter().zip(found).map(offset_of).collect();
+            let partitions: Vec<_> = indices
+                .into_iter()
+                .zip(found)
+                .map(|(index, found)| offset_of(index, found, &epochs))
+                .collect();
             // Clients retry only if the whole request has such an error (COMMITS-2).
             if partitions.iter().any(|one| one.error_code == RETRY_OFFSET_FETCH) {
                 status = Err(RETRY_OFFSET_FETCH);
@@ -117,15 +125,17 @@ async fn all_offsets(
     let mut unlisted = 0;
     let mut pages = GroupStreams::find(client, group).await?;
     while let Some(page) = pages.next_page().await? {
+        let epochs = EpochQuery::of(&page).run(client).await;
         for info in page {
             let Some((topic, index)) = topic_partition(&info.name) else { continue };
             let is_listed = is_listed(&info);
             unlisted += usize::from(!is_listed);
             if is_listed || unlisted <= UNLISTED_MAX {
                 let offset = if requires_stable && is_pending(&info, group) {
-                    fetched(index, None, ErrorCode::UNSTABLE_OFFSET_COMMIT)
+                    without_offset(index, ErrorCode::UNSTABLE_OFFSET_COMMIT)
                 } else {
-                    fetched(index, info.consumers.first(), ErrorCode::NONE)
+                    let found = fetched(index, &info, info.consumers.first(), &epochs);
+                    found.map_err(|code| Refusal::new(code, "the log has no leader"))?
                 };
                 topics.entry(topic).or_default().push(offset);
             }
@@ -137,28 +147,46 @@ async fn all_offsets(
 
 /// The response for one partition. One that does not exist gets no offset, and no error.
 fn offset_of(
-    (partition_index, found): (i32, Result<Partition, ErrorCode>),
+    index: i32,
+    found: Result<Partition, ErrorCode>,
+    epochs: &Epochs,
 ) -> OffsetFetchResponsePartition {
-    let (error_code, position) = match found {
-        Ok(partition) => (ErrorCode::NONE, partition.position),
-        Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => (ErrorCode::NONE, None),
-        Err(ErrorCode::COORDINATOR_NOT_AVAILABLE) => (RETRY_OFFSET_FETCH, None),
-        Err(code) => (code, None),
-    };
-    fetched(partition_index, position.as_ref(), error_code)
+    match found {
+        Ok(Partition { info, position }) => fetched(index, &info, position.as_ref(), epochs)
+            .unwrap_or_else(|_| without_offset(index, RETRY_OFFSET_FETCH)),
+        Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => without_offset(index, ErrorCode::NONE),
+        Err(ErrorCode::COORDINATOR_NOT_AVAILABLE) => without_offset(index, RETRY_OFFSET_FETCH),
+        Err(code) => without_offset(index, code),
+    }
 }
 
 fn fetched(
     partition_index: i32,
+    info: &StreamInfo,
     position: Option<&ConsumerInfo>,
-    error_code: ErrorCode,
-) -> OffsetFetchResponsePartition {
-    let committed = position.map(Committed::of);
+    epochs: &Epochs,
+) -> Result<OffsetFetchResponsePartition, ErrorCode> {
+    let Some(committed) = position.map(Committed::of) else {
+        return Ok(without_offset(partition_index, ErrorCode::NONE));
+    };
+    // The position is in the log of its records, so it has lost what they have lost.
+    let is_in_log = (0..=signed(info.sequences.end)).contains(&committed.offset);
+    let epoch = if is_in_log { epochs.newest(info)? } else { NO_EPOCH };
+    Ok(OffsetFetchResponsePartition {
+        partition_index,
+        committed_offset: committed.offset,
+        committed_leader_epoch: committed.doubtful_epoch.unwrap_or(epoch),
+        metadata: Some(committed.metadata.to_owned()),
+        error_code: ErrorCode::NONE,
+    })
+}
+
+fn without_offset(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponsePartition {
     OffsetFetchResponsePartition {
         partition_index,
-        committed_offset: committed.map_or(-1, |committed| committed.offset),
-        committed_leader_epoch: -1,
-        metadata: Some(committed.map_or("", |committed| committed.metadata).to_owned()),
+        committed_offset: -1,
+        committed_leader_epoch: NO_EPOCH,
+        metadata: Some(String::new()),
         error_code,
     }
 }

@@ -10,6 +10,7 @@ use cairnlog_server::frontend::KAFKA_LABEL;
 use crate::names::signed;
 
 const EVICTABLE: &str = " evictable";
+const EPOCH: &str = " epoch=";
 const OFFSET: &str = " offset=";
 
 /// The commit of a group in one partition.
@@ -20,6 +21,8 @@ pub(crate) struct Committed<'a> {
     /// A Kafka client has added the consumer to a crowded partition, and no other kind of client
     /// has committed since.
     pub(super) is_evictable: bool,
+    /// The leader epoch of the offset, if records may have been lost between it and the commit.
+    pub(super) doubtful_epoch: Option<i32>,
 }
 
 impl<'a> Committed<'a> {
@@ -28,17 +31,31 @@ impl<'a> Committed<'a> {
     }
 
     fn decode(next: u64, text: &'a str) -> Committed<'a> {
-        let plain = Committed { offset: signed(next), metadata: text, is_evictable: false };
+        let plain = Committed {
+            offset: signed(next),
+            metadata: text,
+            is_evictable: false,
+            doubtful_epoch: None,
+        };
         Committed::decode_label(next, text).unwrap_or(plain)
     }
 
     fn decode_label(next: u64, text: &'a str) -> Option<Committed<'a>> {
         let (label, metadata) = text.strip_prefix(KAFKA_LABEL)?.split_once(']')?;
+        let (label, doubtful_epoch) = match label.split_once(EPOCH) {
+            Some((start, epoch)) => (start, Some(epoch.parse().ok()?)),
+            None => (label, None),
+        };
         let offset = match label.strip_prefix(EVICTABLE).unwrap_or(label) {
             "" => signed(next),
             rest => rest.strip_prefix(OFFSET)?.parse().ok()?,
         };
-        Some(Committed { offset, metadata, is_evictable: label.starts_with(EVICTABLE) })
+        Some(Committed {
+            offset,
+            metadata,
+            is_evictable: label.starts_with(EVICTABLE),
+            doubtful_epoch,
+        })
     }
 
     /// The metadata to store with the position `next`.
@@ -49,6 +66,9 @@ impl<'a> Committed<'a> {
         }
         if self.offset != signed(next) {
             label += &format!("{OFFSET}{}", self.offset);
+        }
+        if let Some(epoch) = self.doubtful_epoch {
+            label += &format!("{EPOCH}{epoch}");
         }
         if label.is_empty() && !self.metadata.starts_with(KAFKA_LABEL) {
             return self.metadata.to_owned();
@@ -66,13 +86,18 @@ mod tests {
         for offset in [i64::MIN, -2, 0, 5, i64::MAX] {
             for metadata in ["", "a]b", "[cairnlog.kafka evictable offset=9]"] {
                 for is_evictable in [false, true] {
-                    let committed = Committed { offset, metadata, is_evictable };
+                    let committed =
+                        Committed { offset, metadata, is_evictable, doubtful_epoch: None };
                     let text = committed.encode(5);
                     assert_eq!(Committed::decode(5, &text), committed);
                     assert!(text.len() <= metadata.len() + 64, "{text}");
+                    let doubtful = Committed { doubtful_epoch: Some(7), ..committed };
+                    assert_eq!(Committed::decode(5, &doubtful.encode(5)), doubtful);
                 }
             }
         }
-        assert_eq!(Committed { offset: 5, metadata: "m", is_evictable: false }.encode(5), "m");
+        let plain =
+            Committed { offset: 5, metadata: "m", is_evictable: false, doubtful_epoch: None };
+        assert_eq!(plain.encode(5), "m");
     }
 }

@@ -102,6 +102,8 @@ apis! {
     DeleteTopics = 20, 1..=6, Some(4), DeleteTopicsRequest, DeleteTopicsResponse;
     DeleteRecords = 21, 0..=2, Some(2), DeleteRecordsRequest, DeleteRecordsResponse;
     InitProducerId = 22, 0..=4, Some(2), InitProducerIdRequest, InitProducerIdResponse;
+    OffsetForLeaderEpoch = 23, 2..=4, Some(4),
+        OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse;
     AddPartitionsToTxn = 24, 0..=3, Some(3), AddPartitionsToTxnRequest, AddPartitionsToTxnResponse;
     AddOffsetsToTxn = 25, 0..=3, Some(3), AddOffsetsToTxnRequest, AddOffsetsToTxnResponse;
     EndTxn = 26, 0..=3, Some(3), EndTxnRequest, EndTxnResponse;
@@ -128,8 +130,7 @@ apis! {
 }
 
 /// The requests that clients may send although they are not offered.
-const MISSING_APIS: [(i16, &str); 20] = [
-    (23, "OffsetForLeaderEpoch"),
+const MISSING_APIS: [(i16, &str); 19] = [
     (27, "WriteTxnMarkers"),
     (34, "AlterReplicaLogDirs"),
     (38, "CreateDelegationToken"),

@@ -53,6 +53,8 @@ impl ErrorCode {
     pub(crate) const NON_EMPTY_GROUP: Self = Self(68);
     pub(crate) const GROUP_ID_NOT_FOUND: Self = Self(69);
     pub(crate) const FETCH_SESSION_ID_NOT_FOUND: Self = Self(70);
+    pub(crate) const FENCED_LEADER_EPOCH: Self = Self(74);
+    pub(crate) const UNKNOWN_LEADER_EPOCH: Self = Self(75);
     pub(crate) const UNSUPPORTED_COMPRESSION_TYPE: Self = Self(76);
     pub(crate) const MEMBER_ID_REQUIRED: Self = Self(79);
     pub(crate) const GROUP_MAX_SIZE_REACHED: Self = Self(81);

@@ -19,6 +19,7 @@ pub(super) mod theirs {
         AlterConfigsResource as IncrementalAlterConfigsResource,
         AlterableConfig as IncrementalAlterableConfig, IncrementalAlterConfigsRequest,
     };
+    pub(crate) use kafka_protocol::messages::offset_for_leader_epoch_response::EpochEndOffset;
     pub(crate) use kafka_protocol::messages::{
         ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
         ConsumerGroupHeartbeatResponse, add_offsets_to_txn_request::*,
@@ -42,7 +43,8 @@ pub(super) mod theirs {
         list_transactions_request::*, list_transactions_response::*, metadata_request::*,
         metadata_response::*, offset_commit_request::*, offset_commit_response::*,
         offset_delete_request::*, offset_delete_response::*, offset_fetch_request::*,
-        offset_fetch_response::*, produce_request::*, produce_response::*,
+        offset_fetch_response::*, offset_for_leader_epoch_request::*,
+        offset_for_leader_epoch_response::*, produce_request::*, produce_response::*,
         sasl_authenticate_request::*, sasl_authenticate_response::*, sasl_handshake_request::*,
         sasl_handshake_response::*, sync_group_request::*, sync_group_response::*,
         txn_offset_commit_request::*, txn_offset_commit_response::*,

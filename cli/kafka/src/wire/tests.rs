@@ -110,6 +110,7 @@ compare! {
     delete_topics: DeleteTopics, DeleteTopicsResponse;
     delete_records: DeleteRecords, DeleteRecordsResponse;
     init_producer_id: InitProducerId, InitProducerIdResponse;
+    offset_for_leader_epoch: OffsetForLeaderEpoch, OffsetForLeaderEpochResponse;
     add_partitions_to_txn: AddPartitionsToTxn, AddPartitionsToTxnResponse;
     add_offsets_to_txn: AddOffsetsToTxn, AddOffsetsToTxnResponse;
     end_txn: EndTxn, EndTxnResponse;
@@ -204,7 +205,7 @@ fn the_end_of_the_frame_selects_the_layout_of_alter_configs() {
 
 #[test]
 fn only_api_versions_gets_a_response_above_our_versions() {
-    assert_eq!(supported_versions().len(), 39);
+    assert_eq!(supported_versions().len(), 40);
     let expected = (header(18, 0), Request::UnsupportedApiVersions);
     assert_eq!(decode_request(frame(18, 5, &[])), Ok(expected));
     let error = |key, version| decode_request(frame(key, version, &[])).unwrap_err().to_string();

@@ -23,8 +23,8 @@ use bytes::Bytes;
 
 pub(crate) use self::compression::Codec;
 pub use self::record::{Headers, Record, Records};
-pub(crate) use self::writer::compress_batches;
 pub use self::writer::{BatchWriter, FetchedRecord};
+pub(crate) use self::writer::{compress_batches, set_leader_epoch};
 use super::ErrorCode;
 
 /// The most bytes to which one batch may unpack.

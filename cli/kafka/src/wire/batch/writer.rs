@@ -3,7 +3,7 @@
 use super::super::encode::put_varint;
 use super::{
     ATTRIBUTES_AT, CHECKSUM_AT, CONTROL, Codec, HEAD_BYTES, LENGTH_AT, LENGTH_END, LOG_APPEND_TIME,
-    MAGIC, RECORDS_MAX, TRANSACTIONAL,
+    MAGIC, MAGIC_AT, RECORDS_MAX, TRANSACTIONAL,
 };
 
 /// A batch of this length takes no further record.
@@ -239,6 +239,15 @@ pub(crate) fn compress_batches(mut batches: &[u8], codec: Codec) -> Option<Vec<u
     }
     output.shrink_to_fit();
     Some(output)
+}
+
+/// Sets the leader epoch of finished batches. Their checksums do not cover it.
+pub(crate) fn set_leader_epoch(mut batches: &mut [u8], epoch: i32) {
+    while let Some(length) = batches.get(LENGTH_AT..).and_then(<[u8]>::first_chunk) {
+        let end = LENGTH_END + u32::from_be_bytes(*length) as usize;
+        batches[LENGTH_END..MAGIC_AT].copy_from_slice(&epoch.to_be_bytes());
+        batches = &mut batches[end..];
+    }
 }
 
 fn put_checksum(batch: &mut [u8]) {

@@ -145,6 +145,39 @@ responses! {
 }
 
 requests! {
+    OffsetForLeaderEpochRequest {
+        replica_id: i32 [3..] = -2,
+        topics: Vec<OffsetForLeaderTopic>,
+    }
+    OffsetForLeaderTopic {
+        topic: String,
+        partitions: Vec<OffsetForLeaderPartition>,
+    }
+    OffsetForLeaderPartition {
+        partition: i32,
+        current_leader_epoch: i32 = -1,
+        leader_epoch: i32,
+    }
+}
+
+responses! {
+    OffsetForLeaderEpochResponse {
+        throttle_time_ms: i32,
+        topics: Vec<OffsetForLeaderTopicResult>,
+    }
+    OffsetForLeaderTopicResult {
+        topic: String,
+        partitions: Vec<EpochEndOffset>,
+    }
+    EpochEndOffset {
+        error_code: ErrorCode,
+        partition: i32,
+        leader_epoch: i32 = -1,
+        end_offset: i64 = -1,
+    }
+}
+
+requests! {
     DeleteRecordsRequest {
         topics: Vec<DeleteRecordsTopic>,
         timeout_ms: i32,
