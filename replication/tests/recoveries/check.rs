@@ -53,6 +53,17 @@ impl World {
         }
     }
 
+    /// RECOVERIES-7. Reads only the heads, so it can run after each turn of a job.
+    pub(crate) fn check_histories_stay(&self) {
+        let heads = Heads::read(&*self.bucket.store()).unwrap();
+        for lineage in self.bucket.owners() {
+            let ledger = &self.ledgers[&lineage];
+            let is_owed = ledger.logs[&1].backed_up_lsn > Lsn::NONE && !ledger.may_be_deleted;
+            let is_kept = heads.has_history(lineage.id_of(1));
+            assert!(is_kept || !is_owed, "RECOVERIES-7: the backup has lost {lineage:?}");
+        }
+    }
+
     /// Restores the end of each log of a lineage, and one of its other points.
     fn check_lineage(&mut self, lineage: Lineage) {
         self.bucket.trace(|| format!("checks {lineage:?}"));
@@ -60,12 +71,7 @@ impl World {
         let heads = Heads::read(&*self.bucket.store()).unwrap();
         let listed = self.points().histories().unwrap();
         let store = match listed.into_iter().find(|history| history.lineage_id == Some(id)) {
-            _ if !heads.has_history(id) => {
-                let ledger = &self.ledgers[&lineage];
-                let is_owed = ledger.logs[&1].backed_up_lsn > Lsn::NONE && !ledger.may_be_deleted;
-                assert!(!is_owed, "RECOVERIES-7: the backup has lost {lineage:?}");
-                return;
-            }
+            _ if !heads.has_history(id) => return self.check_histories_stay(),
             Some(history) => history.store,
             // It is not listed if a later history has all its records.
             None => open_history(self.bucket.store(), &heads, id).unwrap(),

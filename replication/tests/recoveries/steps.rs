@@ -113,7 +113,10 @@ impl World {
                 let cluster = self.cluster(leader.lineage);
                 cluster.follower = cluster.copy_of_disks();
             }
-            (Step::Disaster, Some(leader)) => self.strike(leader.lineage),
+            (Step::Disaster, Some(leader)) => {
+                self.outrun_backup(leader);
+                self.strike(leader.lineage);
+            }
             (Step::Recover, _) => self.recover(),
             (Step::Start, _) => self.start_any(),
             (Step::Promote, _) => self.promote(),
@@ -202,7 +205,11 @@ impl World {
         }
         let mut job = self.server_job("prune", leader.lineage);
         let clock_ms = self.bucket.now_ms().saturating_add_signed(job.skew_ms);
-        let since_ms = clock_ms - self.random.pick(&KEEP_FOR_MS);
+        let mut since_ms = clock_ms - self.random.pick(&KEEP_FOR_MS);
+        if self.random.per_mille(500) {
+            // The newest fork is about to expire, so only that fork holds the prune back.
+            since_ms = clock_ms.min(self.ledgers[&leader.lineage].since_ms - 1);
+        }
         job.deletes_forks_until_ms = Some(since_ms);
         self.begin(job, move |link| leader.prune(link, since_ms));
     }
@@ -266,6 +273,14 @@ impl World {
         if !choices.is_empty() {
             let lineage = self.random.pick_weighted(&choices);
             self.start(lineage);
+        }
+    }
+
+    /// Often gives a log records and a checkpoint that the backup lacks.
+    fn outrun_backup(&mut self, leader: Leader) {
+        if self.random.per_mille(700) {
+            self.append(leader);
+            self.log(leader).run_upkeep();
         }
     }
 

@@ -213,6 +213,7 @@ impl World {
                 self.pending.push(pending);
             }
         }
+        self.check_histories_stay();
     }
 
     /// Notes which forks a job may delete: those of the owners before its own.
