@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_backup::{
-    BackupErasure, BackupError, Copied, Copier, Kept, LogStore, OwnedStore, Store, delete_forks,
-    erase_copied, prune, prune_before,
+    BackupErasure, BackupError, Copied, Copier, Kept, LogStore, OwnedStore, Source, Store,
+    delete_forks, erase_copied, prune, prune_before,
 };
 use cairnlog_engine::Lsn;
 use cairnlog_protocol::lineages::Lineages;
@@ -97,7 +97,13 @@ impl Leader {
         if kind == CopyKind::Last {
             copier.prepare_stop();
         }
-        copier.copy(&mut source, true, &mut |_| ())
+        let end_lsn = source.state()?.end_lsn;
+        match copier.copy(&mut source, true, &mut |_| ()) {
+            // A later copy has overtaken this one. It has listed objects that were compacted by a
+            // checkpoint from after the snapshot, which a server would find in its log.
+            Err(BackupError::NoCheckpoint(lsn)) if lsn >= end_lsn => Err(BackupError::Busy),
+            result => result,
+        }
     }
 
     pub(crate) fn copy(self, link: &Arc<Link>, source: Snapshot, kind: CopyKind) -> JobResult {
