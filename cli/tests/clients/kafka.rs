@@ -105,6 +105,16 @@ fn a_consumer_with_a_rack_reads_in_its_zone() {
     assert!(passes(&mut cluster_driver(&programs, "zones.py", &scratch)));
 }
 
+/// KAFKAEPOCHS-1.
+#[test]
+#[ignore = "needs outside clients"]
+fn consumers_skip_nothing_after_a_loss() {
+    let programs = needs::clients();
+    let _lock = take_processors();
+    let scratch = Scratch::new();
+    assert!(passes(cluster_driver(&programs, "losses.py", &scratch).arg("confluent")));
+}
+
 fn check_history(programs: &Path, arguments: &[&str]) {
     let _lock = take_processors();
     let scratch = Scratch::new();

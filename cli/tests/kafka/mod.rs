@@ -9,6 +9,7 @@ pub(crate) mod client;
 mod clients;
 mod cluster;
 mod consumers;
+mod epochs;
 mod fetching;
 mod full_disk;
 mod groups;

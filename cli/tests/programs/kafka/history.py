@@ -86,14 +86,14 @@ def get(node, path, timeout=TIMEOUT):
         return json.load(got)
 
 
-def status(node):
+def status(node: int) -> Any:
     try:
         return get(node, "/status", timeout=2)
     except OSError:
         return {}
 
 
-def log_status(node, log):
+def log_status(node: int, log: int) -> Any:
     now = status(node)
     if log == 1:
         return now
