@@ -11,9 +11,9 @@ use crate::output::print_message;
 /// Tells the operator to restart the clients that cannot notice the new history by themselves.
 pub(super) fn advise_client_restart() {
     print_message(
-        "restart Kafka's clients, except the consumers of Java and librdkafka, and programs that \
-         use S2's SDKs before the log gets new records: they cannot tell that its history has \
-         changed, and would skip records",
+        "restart Kafka's clients and programs that use S2's SDKs before the log gets new records, \
+         or they can skip records. Java's consumers need no restart, nor those of librdkafka that \
+         have processed all that they have fetched",
     );
 }
 
