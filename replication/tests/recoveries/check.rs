@@ -117,21 +117,53 @@ impl World {
         );
     }
 
-    /// Restores a random time. Without clock skew, it has the records before that time.
+    /// Restores a time whose later records an unfinished copy has listed. A random time rarely is
+    /// one: the other log must be complete beyond it.
+    pub(crate) fn check_unfinished_copies(&mut self) {
+        // Otherwise the ledgers do not tell which records precede a time.
+        if self.has_skew {
+            return;
+        }
+        let heads = Heads::read(&*self.bucket.store()).unwrap();
+        let newest_ms = heads.logs.values().map(|head| head.complete_ms).max().unwrap_or(0);
+        for (log, head) in &heads.logs {
+            let ledger = &self.ledgers[&Lineage::of_id(head.owner().id)];
+            let Some(history) = ledger.logs.get(log) else { continue };
+            let has_later_records = history
+                .entries
+                .iter()
+                .any(|entry| entry.end_lsn <= head.end_lsn && entry.time_ms > head.complete_ms);
+            let time_ms = head.complete_ms + 1;
+            if has_later_records && head.complete_ms > 0 && time_ms <= newest_ms {
+                let restored_lsn = self.check_log_at(*log, time_ms);
+                let is_inside = restored_lsn.is_some_and(|lsn| lsn < head.end_lsn);
+                self.report.times_in_unfinished_copies += u64::from(is_inside);
+            }
+        }
+    }
+
+    /// Restores a random time.
     fn check_time(&mut self) {
         let first_ms = self.ledgers[&Lineage(1)].since_ms;
         let time_ms = first_ms + self.random.below(self.bucket.now_ms() - first_ms + 1);
         let log = self.random.pick(&[1, 2]);
+        self.check_log_at(log, time_ms);
+    }
+
+    /// Without clock skew, a restore to a time has the records before that time. Returns its end,
+    /// if the backup has that point.
+    fn check_log_at(&mut self, log: u32, time_ms: u64) -> Option<Lsn> {
+        let first_ms = self.ledgers[&Lineage(1)].since_ms;
         self.bucket.trace(|| format!("checks log {log} at the time {}", time_ms - first_ms));
         let selected = match self.points().select(Choice::Time(time_ms)) {
             Ok(history) => history,
             Err(SelectError::Backup(error)) => panic!("cannot select the time {time_ms}: {error}"),
-            Err(_) => return,
+            Err(_) => return None,
         };
         let lineage = Lineage::of_id(selected.lineage_id.expect("the backup has an owner"));
-        let Some(history) = self.ledgers[&lineage].logs.get(&log) else { return };
+        let history = self.ledgers[&lineage].logs.get(&log)?;
         if !logs_in(&*selected.store).unwrap().iter().any(|(found, _)| *found == log) {
-            return;
+            return None;
         }
 
         let expected = if self.has_skew { history.clone() } else { history.before_time(time_ms) };
@@ -141,9 +173,10 @@ impl World {
                     self.check_owner_of_time(time_ms, log, &expected.before(end_lsn));
                 }
                 self.report.restored_times += 1;
+                Some(end_lsn)
             }
             // The time is pruned, compacted, or after the last copy.
-            Err(RestoreError::Unavailable(_) | RestoreError::TooEarly { .. }) => {}
+            Err(RestoreError::Unavailable(_) | RestoreError::TooEarly { .. }) => None,
             Err(error) => panic!("RECOVERIES-1: log {log} at the time {time_ms}: {error}"),
         }
     }

@@ -21,6 +21,8 @@ pub(crate) struct Report {
     pub(crate) erasures: u64,
     pub(crate) restored_forks: u64,
     pub(crate) restored_times: u64,
+    /// Restores to a time that have left out the later records of an unfinished copy.
+    pub(crate) times_in_unfinished_copies: u64,
 }
 
 impl Report {
@@ -38,6 +40,7 @@ impl Report {
         self.erasures += other.erasures;
         self.restored_forks += other.restored_forks;
         self.restored_times += other.restored_times;
+        self.times_in_unfinished_copies += other.times_in_unfinished_copies;
     }
 
     /// The count of the rarest event.
@@ -55,6 +58,7 @@ impl Report {
             self.erasures,
             self.restored_forks,
             self.restored_times,
+            self.times_in_unfinished_copies,
         ];
         counts.into_iter().min().unwrap_or(0)
     }

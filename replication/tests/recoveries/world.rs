@@ -214,6 +214,7 @@ impl World {
             }
         }
         self.check_histories_stay();
+        self.check_unfinished_copies();
     }
 
     /// Notes which forks a job may delete: those of the owners before its own.
