@@ -29,7 +29,7 @@ use super::topics::look_up;
 use super::wire::ErrorCode;
 use super::wire::messages::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
-    OffsetForLeaderTopicResult,
+    OffsetForLeaderPartition, OffsetForLeaderTopicResult,
 };
 
 /// Stands for no epoch on the wire.
@@ -113,8 +113,8 @@ async fn serials_for(
     }
     if matches!(&found, Ok(Some(serials)) if is_behind(serials)) {
         client.broker.warn(format!(
-            "the Kafka client at {} knows a later leader epoch than log {log} has, and gets no \
-             records: restart it. It comes from another cluster, or a node's clock was wrong",
+            "the Kafka client at {} knows a later leader epoch than log {log} has: restart it \
+             if it gets no records. The epoch is from another log, or a node's clock was wrong",
             client.peer
         ));
     }
@@ -151,15 +151,18 @@ impl Epochs {
         }
     }
 
-    /// The offset up to which a position with this epoch is valid (KAFKAEPOCHS-2).
+    /// The offset up to which a position with the wanted epoch is valid (KAFKAEPOCHS-2). A later
+    /// epoch than the log's counts as lost: the topic may have been in another log.
     async fn end_offset(
         &self,
         client: &Client,
         info: &StreamInfo,
-        epoch: i32,
+        wanted: &OffsetForLeaderPartition,
     ) -> Result<u64, ErrorCode> {
-        let Some(serial) = serial_of(epoch) else { return Ok(info.sequences.end) };
-        let serials = self.serials(info)?.filter(|serials| serial <= serials.newest());
+        let Some(serial) = serial_of(wanted.leader_epoch) else { return Ok(info.sequences.end) };
+        let is_current =
+            |serials: &&Serials| epoch_of(serials.newest()) >= wanted.current_leader_epoch;
+        let serials = self.serials(info)?.filter(is_current);
         let serials = serials.ok_or(ErrorCode::UNKNOWN_LEADER_EPOCH)?;
         if serials.has_lost(serial) {
             client.broker.warn(format!(
@@ -193,7 +196,7 @@ pub(super) async fn offset_for_leader_epoch(
     let mut query = EpochQuery::default();
     for (wanted, info) in request.topics.iter().flat_map(|topic| &topic.partitions).zip(&infos) {
         if let Ok(info) = info {
-            query.add(info, wanted.leader_epoch);
+            query.add(info, wanted.leader_epoch.max(wanted.current_leader_epoch));
         }
     }
     let epochs = query.run(client).await;
@@ -204,7 +207,7 @@ pub(super) async fn offset_for_leader_epoch(
         let mut partitions = Vec::new();
         for (wanted, info) in topic.partitions.iter().zip(&mut infos) {
             let found = match info.and_then(unless_restoring) {
-                Ok(info) => epochs.end_offset(client, &info, wanted.leader_epoch).await,
+                Ok(info) => epochs.end_offset(client, &info, wanted).await,
                 Err(refusal) => Err(refusal.code),
             };
             let unknown = EpochEndOffset { partition: wanted.partition, ..Default::default() };

@@ -36,7 +36,10 @@ fn fetch_in(kafka: &mut Connection, epoch: i32) -> Result<i32, i16> {
 }
 
 fn end_of(kafka: &mut Connection, epoch: i32) -> Result<i64, i16> {
-    let partition = OffsetForLeaderPartition::default().with_leader_epoch(epoch);
+    ask_for_end(kafka, OffsetForLeaderPartition::default().with_leader_epoch(epoch))
+}
+
+fn ask_for_end(kafka: &mut Connection, partition: OffsetForLeaderPartition) -> Result<i64, i16> {
     let wanted = OffsetForLeaderTopic::default().with_topic(topic("a"));
     let request = OffsetForLeaderEpochRequest::default()
         .with_topics(vec![wanted.with_partitions(vec![partition])]);
@@ -100,7 +103,9 @@ fn epochs_end_where_records_were_lost() {
     let fetched = epochs.map(|epoch| fetch_in(&mut kafka, epoch));
     assert_eq!(fetched, [Ok(new), Ok(new), Err(fenced), Ok(new), Err(unknown)]);
     let ends = epochs.map(|epoch| end_of(&mut kafka, epoch));
-    assert_eq!(ends, [Ok(8), Ok(8), Ok(3), Ok(8), Err(unknown)]);
+    assert_eq!(ends, [Ok(8), Ok(8), Ok(3), Ok(8), Ok(0)]);
+    let of_old = OffsetForLeaderPartition::default().with_leader_epoch(old);
+    assert_eq!(ask_for_end(&mut kafka, of_old.with_current_leader_epoch(new + 1)), Err(unknown));
     assert_eq!(epochs.map(|epoch| commit_in(&mut kafka, epoch)), [new, new, old, new, new]);
     node.stop();
 }
