@@ -15,13 +15,14 @@
 //!      stop checking its position.
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_replication::{Lsn, StreamInfo};
 use cairnlog_server::frontend::{Permission, SERIAL_BASE, Serials, StreamUse};
 use tokio::time::timeout;
 
-use super::broker::Client;
+use super::broker::{Broker, Client};
 use super::names::{signed, stream_of};
 use super::refusal::Refusal;
 use super::restoring::unless_restoring;
@@ -48,13 +49,23 @@ fn epoch_of(serial: u32) -> i32 {
 
 /// The epoch of a log for Metadata. If no leader responds, it is an earlier one (KAFKAEPOCHS-3).
 pub(super) async fn epoch_for_metadata(client: &Client, log: u32) -> i32 {
-    match timeout(METADATA_WAIT, client.streams().serials(log, Lsn::MAX)).await {
-        Ok(Ok(Some(serials))) => epoch_of(serials.newest()),
-        Ok(Ok(None)) => NO_EPOCH,
-        Ok(Err(_)) | Err(_) => {
-            epoch_of(client.streams().last_known_serial(log).unwrap_or(SERIAL_BASE))
-        }
+    // The request outlives the wait. Otherwise this node would never learn the epoch of a slow
+    // leader, which would refuse the earlier one in each Fetch.
+    let request = tokio::spawn(request_epoch(Arc::clone(&client.broker), log));
+    match timeout(METADATA_WAIT, request).await {
+        Ok(Ok(Some(epoch))) => epoch,
+        _ => epoch_of(client.streams().last_known_serial(log).unwrap_or(SERIAL_BASE)),
     }
+}
+
+/// Asks the leader of a log for its epoch. `None` if no leader responds, or this node stops.
+async fn request_epoch(broker: Arc<Broker>, log: u32) -> Option<i32> {
+    let serials = tokio::select! {
+        biased;
+        found = broker.streams.serials(log, Lsn::MAX) => found.ok()?,
+        () = broker.stopped() => return None,
+    };
+    Some(serials.map_or(NO_EPOCH, |serials| epoch_of(serials.newest())))
 }
 
 /// What a request needs to know about the epochs of each log.

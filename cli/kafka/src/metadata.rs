@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::ClientError;
 use cairnlog_server::frontend::{Permission, StreamUse};
+use futures_util::future::join_all;
 use tokio::sync::OnceCell;
 
 use super::broker::Client;
@@ -102,11 +103,8 @@ pub(super) async fn metadata(
 
 /// The leader epoch of each of these logs.
 async fn epochs_of(client: &Client, logs: BTreeSet<u32>) -> BTreeMap<u32, i32> {
-    let mut epochs = BTreeMap::new();
-    for log in logs {
-        epochs.insert(log, epoch_for_metadata(client, log).await);
-    }
-    epochs
+    let epochs = join_all(logs.iter().map(|log| epoch_for_metadata(client, *log))).await;
+    logs.into_iter().zip(epochs).collect()
 }
 
 pub(super) async fn describe_cluster(client: &Client) -> DescribeClusterResponse {
