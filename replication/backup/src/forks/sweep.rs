@@ -26,12 +26,13 @@ use crate::manifest::{
     CHECKPOINTS, FORKS, Fork, MANIFEST_COPY, Manifest, SEGMENTS, number_in, tag_in,
 };
 use crate::outline::Outline;
-use crate::owner::{OwnedStore, find_head};
+use crate::owner::{Heads, OwnedStore, find_head};
 use crate::pages::PageCache;
 use crate::store::{Store, list_if_allowed};
 
 /// Deletes the forks that were replaced at or before a time, in all logs of a backup, including the
-/// dropped ones. `owner_id` is the lineage of log 1. An erasure passes `u64::MAX`.
+/// dropped ones. `owner_id` is the lineage of log 1. An erasure passes `u64::MAX`, which also
+/// deletes the uploads of interrupted recoveries.
 ///
 /// # Errors
 /// [`BackupError::Replaced`] or [`BackupError::AnotherLineage`] if that lineage is not the owner.
@@ -42,8 +43,8 @@ pub fn delete_forks(
     replaced_until_ms: u64,
 ) -> Result<(), BackupError> {
     let Some((head, _)) = find_head(store)? else { return Ok(()) };
-    let Some(owner) = head.recent.owners.last() else { return Ok(()) };
-    for log in &owner.logs {
+    let swapped_logs = head.recent.owners.last().map_or(&[][..], |owner| &owner.logs);
+    for log in swapped_logs {
         let log_store = LogStore::new(store, *log);
         let store = OwnedStore::new(&log_store, owner_id);
         let result = if replaced_until_ms == u64::MAX {
@@ -55,6 +56,25 @@ pub fn delete_forks(
             // The backup of this log was removed, with its forks.
             Err(BackupError::Missing) if has_no_objects(&log_store)? => {}
             result => result?,
+        }
+    }
+    if replaced_until_ms == u64::MAX {
+        erase_in_unswapped_logs(store, owner_id, swapped_logs)?;
+    }
+    Ok(())
+}
+
+/// A log that no swap has reached has no forks. But a recovery that was killed before its swap may
+/// have uploaded the records of another history there.
+fn erase_in_unswapped_logs(
+    store: &dyn Store,
+    owner_id: u128,
+    swapped_logs: &[u32],
+) -> Result<(), BackupError> {
+    for (log, head) in Heads::read(store)?.logs {
+        if !swapped_logs.contains(&log) && head.owner().id == owner_id {
+            // The manifest of such a log may lack the lineage of log 1.
+            erase_forks(&OwnedStore::new(&LogStore::new(store, log), head.lineage_id))?;
         }
     }
     Ok(())

@@ -543,6 +543,22 @@ fn a_killed_swap_leaves_the_previous_owner_and_can_be_repeated() {
     assert!(has_disagreed);
 }
 
+/// ERASE-2.
+#[test]
+fn an_erasure_deletes_the_uploads_of_a_killed_first_recovery_in_all_logs() {
+    let TwoLogs { store, old, mut replicas } = two_logs();
+    for node in &mut replicas {
+        node.fill("staged", 1);
+    }
+    let mut killed = prepare(store.clone(), &replicas.each_ref(), 2).unwrap();
+    assert_eq!(objects_with(&store, "staged ").len(), 2);
+
+    delete_forks(&*store, 1, u64::MAX).unwrap();
+    assert_eq!(objects_with(&store, "staged "), [""; 0]);
+    assert!(matches!(killed.commit_first_log(), Err(BackupError::Busy)));
+    assert_cluster(&store, 1, &old);
+}
+
 #[test]
 fn the_folder_of_a_further_log_can_be_pruned_right_after_a_swap() {
     let TwoLogs { store, replicas, .. } = two_logs();
