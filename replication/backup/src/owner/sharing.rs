@@ -7,6 +7,9 @@
 //!  OWNER-3. An object that was compacted by a checkpoint after the divergence is not shared: its
 //!           dead records may live in the recovered log.
 //!           Test: `objects_compacted_after_the_divergence_are_not_shared` in owner/tests.rs.
+//!  OWNER-4. A position among records that the log has compacted away proves nothing: its checksum
+//!           is gone, and two lineages can have the same epoch.
+//!           Test: `a_position_in_a_gap_of_another_history_is_not_shared` in owner/tests.rs.
 //!
 //! Bounds: one small read of the log for each object after the divergence.
 
@@ -14,7 +17,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
 
 use crate::BackupError;
-use crate::elements::disk_order;
+use crate::elements::{ElementCursor, disk_order};
 use crate::fetch::read_manifest;
 use crate::manifest::{Base, Manifest, Span};
 use crate::source::{Source, SourceStart, SourceState};
@@ -85,9 +88,17 @@ fn last_shared_end(
             let is_behind_gap = newer_count == 0 && history.lineage_id == state.lineage_id;
             return Ok(is_behind_gap.then_some(end));
         }
-        if end.lsn <= state.commit_lsn && source.read(end, 1)?.is_some() {
+        if end.lsn <= state.commit_lsn && has_batch_end(source, end)? {
             return Ok(Some(end));
         }
     }
     Ok(None)
+}
+
+/// Whether a batch of the source is known to end at this position (OWNER-4). A read from within a
+/// gap begins with a compacted batch, and one from the end of a segment never does.
+fn has_batch_end(source: &mut dyn Source, position: LogPosition) -> Result<bool, BackupError> {
+    let Some(content) = source.read(position, 1)? else { return Ok(false) };
+    let first = ElementCursor::new(&content, position).next()?;
+    Ok(first.and_then(|first| first.batch).is_none_or(|batch| !batch.is_compacted()))
 }

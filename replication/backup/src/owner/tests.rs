@@ -210,6 +210,27 @@ fn objects_compacted_after_the_divergence_are_not_shared() {
     assert_eq!(old.assert_restored(&store, 1), old.end_lsn());
 }
 
+/// OWNER-4.
+#[test]
+fn a_position_in_a_gap_of_another_history_is_not_shared() {
+    let store = Arc::new(MemoryStore::default());
+    let mut old = Node::new(1, 1);
+    old.grow(&store, "kept", 1);
+    old.grow(&store, "dead", 1);
+    // Both open the log again, so that they continue at the same position and in the same epoch.
+    let [mut old, mut replica] = [old.replica(), old.compacting_replica()];
+    old.grow(&store, "kept", 1);
+    replica.fill("dead", 3);
+    replica.delete("dead");
+    replica.erase_on_disk();
+    let old_end = read_manifest(&*store).unwrap().end_place().unwrap();
+    assert!(replica.source().read(old_end, 1).unwrap().is_some(), "{old_end:?} is in no gap");
+
+    let new = recover(&store, replica, 2);
+    assert_eq!(new.assert_restored(&store, 2), new.end_lsn());
+    assert_eq!(old.assert_restored(&store, 1), old.end_lsn());
+}
+
 /// BACKUPFORK-2.
 #[test]
 fn a_fork_holds_back_the_prune_until_it_expires() {

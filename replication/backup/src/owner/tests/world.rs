@@ -63,8 +63,8 @@ impl Source for Promoted {
     }
 }
 
-/// Short segments let a prune cut a short log. The disk keeps its dead records until an erasure, so
-/// that the backup has something to compact.
+/// Short segments let a prune cut a short log. The disk does not compact, so that the backup has
+/// something to compact.
 fn config() -> Config {
     let mut config = Config::with_segment_bytes(64 << 10);
     config.fork_reserve_bytes = 0;
@@ -92,6 +92,16 @@ impl Node {
     pub(super) fn replica(&self) -> Node {
         let disk = self.disk.after(PowerCut::KeepingAll);
         Node::on(disk, self.number, self.lineage_id, self.now_ms, self.steps.clone())
+    }
+
+    /// Like [`Node::replica`], but its disk gives up dead records in an erasure.
+    pub(super) fn compacting_replica(&self) -> Node {
+        let disk = self.disk.after(PowerCut::KeepingAll);
+        disk.set_now_ms(self.now_ms);
+        let mut config = config();
+        config.compact = Some(true);
+        let log = StreamLog::open_on(Arc::new(disk.clone()), config).unwrap();
+        Node { disk, log, steps: self.steps.clone(), ..*self }
     }
 
     pub(super) fn at_level_10(self) -> Node {
