@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use crate::disk::{Access, Disk, DiskFile};
 use crate::format::epoch::EPOCHS_MAX;
+use crate::format::serial::next_serial;
 use crate::format::{BatchHeader, Cut, EpochStart, SegmentHeader, to_usize};
 use crate::segment::batches::Window;
 use crate::segment::parity::{Parity, rebuilt};
@@ -247,9 +248,17 @@ impl EpochHistory {
         self.entries.back()
     }
 
-    /// The serial of the newest epoch that has one.
-    pub(crate) fn newest_serial(&self) -> Option<u32> {
-        self.entries.iter().rev().find_map(|entry| entry.start.serial())
+    /// The serial for the next epoch of a lineage. It is that of the last epoch, if this process
+    /// has seen that epoch's leader at work, and otherwise a new one.
+    pub(crate) fn serial_after(&self, witnessed: Epoch, lineage_id: u128, now_ms: u64) -> u32 {
+        if let Some(last) = self.entries.back()
+            && last.epoch == witnessed
+            && last.start.lineage_id == lineage_id
+            && let Some(serial) = last.start.serial()
+        {
+            return serial;
+        }
+        next_serial(self.entries.iter().rev().find_map(|entry| entry.start.serial()), now_ms)
     }
 
     /// All known epochs, oldest first.

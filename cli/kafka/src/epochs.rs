@@ -1,9 +1,10 @@
 //! Gives partitions their leader epochs, by which a consumer notices that the log has lost records
 //! that it has read (KIP-320), and serves OffsetForLeaderEpoch.
 //!
-//! The leader epoch of a partition is the serial of its log's newest epoch. A batch or an offset
-//! gets the epoch in which it is sent, not that in which it was stored. When the epoch has changed,
-//! a consumer asks where the epoch of its position ends, and goes back if it is beyond that offset.
+//! The leader epoch of a partition is the serial of its log's newest epoch. Unlike in Kafka, a
+//! failover keeps it, so that no client pauses. A batch or an offset gets the epoch in which it is
+//! sent, not that in which it was stored. When the epoch has changed, a consumer asks where the
+//! epoch of its position ends, and goes back if it is beyond that offset.
 //!
 //! Invariants
 //!  KAFKAEPOCHS-1. A Fetch is refused if records may have been lost since the epoch that it names.
@@ -149,15 +150,12 @@ impl Epochs {
         Ok(self.serials(info)?.map_or(NO_EPOCH, |serials| epoch_of(serials.newest())))
     }
 
-    /// Like [`Epochs::newest`], for a client that knows `named_epoch` (KAFKAEPOCHS-1). Unlike
-    /// Kafka, this accepts an earlier epoch after a mere failover, so that no client pauses.
+    /// Like [`Epochs::newest`], for a client that knows `named_epoch` (KAFKAEPOCHS-1).
     pub(super) fn check(&self, info: &StreamInfo, named_epoch: i32) -> Result<i32, ErrorCode> {
         let Some(serials) = self.serials(info)? else { return Ok(NO_EPOCH) };
         match serial_of(named_epoch) {
             Some(serial) if serial > serials.newest() => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
-            Some(serial) if !serials.is_unbroken_since(serial) => {
-                Err(ErrorCode::FENCED_LEADER_EPOCH)
-            }
+            Some(serial) if serial < serials.newest() => Err(ErrorCode::FENCED_LEADER_EPOCH),
             Some(_) | None => Ok(epoch_of(serials.newest())),
         }
     }

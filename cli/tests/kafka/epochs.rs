@@ -1,4 +1,4 @@
-//! Leader epochs, before and after a server returns to a copy of its directory.
+//! Leader epochs, through failovers and a return to a copy of the directory.
 
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -13,6 +13,7 @@ use rustix::process::Signal;
 
 use super::*;
 use crate::common::releases::HELD;
+use crate::common::replicas::{Cluster, Loopback};
 
 fn epoch_in_metadata(kafka: &mut Connection) -> i32 {
     kafka.metadata(Some("a")).topics[0].partitions[0].leader_epoch
@@ -108,4 +109,33 @@ fn epochs_end_where_records_were_lost() {
     assert_eq!(ask_for_end(&mut kafka, of_old.with_current_leader_epoch(new + 1)), Err(unknown));
     assert_eq!(epochs.map(|epoch| commit_in(&mut kafka, epoch)), [new, new, old, new, new]);
     node.stop();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restarted_follower_keeps_the_epoch_when_it_leads() {
+    let mut cluster = Cluster::automatic(Loopback, &KAFKA);
+    let leader = cluster.leader();
+    let mut kafka = Connection::to(&cluster.nodes[&leader]);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    produce(&mut kafka, 1);
+    let epoch = eventually("level 10", || match epoch_in_metadata(&mut kafka) {
+        epoch if epoch > 1 << 20 => Ok(epoch),
+        epoch => Err(epoch.to_string()),
+    });
+    for follower in (1..=3).filter(|number| *number != leader) {
+        cluster.kill(follower);
+        cluster.start(follower);
+        eventually("an append", || {
+            match Connection::to(&cluster.nodes[&cluster.leader()]).produce("a", 0, &record("x")) {
+                (0, _) => Ok(()),
+                (code, _) => Err(code.to_string()),
+            }
+        });
+        cluster.wait_until_equal(cluster.leader());
+    }
+    cluster.kill(cluster.leader());
+    let mut kafka = Connection::to(&cluster.nodes[&cluster.leader()]);
+    let fetched = eventually("a fetch", || fetch_in(&mut kafka, -1).map_err(|e| e.to_string()));
+    assert_eq!(fetched, epoch);
 }

@@ -1,7 +1,9 @@
-//! The serial of an epoch: a number of 31 bits that rises with each epoch of a replicated log.
+//! The serial of an epoch: a number of 31 bits that rises whenever a replicated log may have lost
+//! committed records. Kafka's clients need that.
 //!
-//! The number of an epoch repeats after a restore or a return to a disk snapshot. Its serial does
-//! not, because it is at least the time of its start in seconds. Kafka's clients need that.
+//! A leader that has seen the previous one at work keeps its serial. Any other leader may have been
+//! started on a disk snapshot or a restored log, and takes a new one. That is at least the time in
+//! seconds, so it also exceeds the lost serials, unless a clock was wrong.
 //!
 //! The serial replaces the upper half of the nonce in the epoch start, after a fixed tag. So it is
 //! in every list of epochs, and release 0.1.5, which only compares nonces, keeps it.
@@ -22,7 +24,7 @@ const SERIAL_SHIFT: u32 = 64;
 /// The bits that remain of the nonce of the process.
 const PROCESS_BITS: u128 = (1 << SERIAL_SHIFT) - 1;
 
-/// The serial of an epoch that starts at `now_ms`, in a log whose newest serial is `previous`.
+/// A new serial for an epoch that starts at `now_ms`, in a log whose newest serial is `previous`.
 #[must_use]
 pub fn next_serial(previous: Option<u32>, now_ms: u64) -> u32 {
     let seconds = (now_ms / 1000).saturating_sub(ORIGIN_SECONDS);

@@ -10,7 +10,6 @@
 use super::{Promise, PromiseError, Replica, stored_promise};
 use crate::error::{AppendError, ChangeError};
 use crate::format::batch::Lost;
-use crate::format::serial::next_serial;
 use crate::format::version::Fault;
 use crate::format::{EpochStart, to_usize};
 use crate::log::append::no_segment_error;
@@ -71,6 +70,15 @@ impl Replica {
     /// last opened, or if its epoch was already started. [`PromiseError::CatchingUp`] if the log
     /// has not reached its horizon.
     pub fn lead(&self) -> Result<Ticket, PromiseError> {
+        self.lead_after(Epoch::NONE)
+    }
+
+    /// Like [`Replica::lead`], for a process that has led or followed in the epoch `witnessed`. If
+    /// the log ends in that epoch, it is no older copy, and the new epoch keeps the serial.
+    ///
+    /// # Errors
+    /// As for [`Replica::lead`].
+    pub fn lead_after(&self, witnessed: Epoch) -> Result<Ticket, PromiseError> {
         let shared = self.shared();
         let maintenance = shared.maintenance.lock();
         let start = maintenance.superblock.current().epoch_start(shared.nonce);
@@ -86,8 +94,8 @@ impl Replica {
         if end_lsn < horizon_lsn {
             return Err(PromiseError::CatchingUp { end_lsn, horizon_lsn });
         }
-        let previous_serial = shared.epochs.lock().newest_serial();
-        let serial = next_serial(previous_serial, shared.clock.now_ms());
+        let now_ms = shared.clock.now_ms();
+        let serial = shared.epochs.lock().serial_after(witnessed, start.lineage_id, now_ms);
         Ok(self.begin_epoch(promise.epoch, start.with_serial(serial))?)
     }
 

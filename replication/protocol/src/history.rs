@@ -155,26 +155,15 @@ impl History {
         self.marks.newest_epoch()
     }
 
-    /// The serial of the last epoch: a number that, unlike the epoch's own, never repeats.
+    /// The serial of the last epoch: a number that rises when the log may have lost records.
     pub fn newest_serial(&self) -> Option<u32> {
         self.marks.newest_serial()
     }
 
-    /// Whether a listed epoch has this serial.
-    pub fn has_serial(&self, serial: u32) -> bool {
-        self.marks.index_of_serial(serial).is_some()
-    }
-
-    /// Where the epoch with this serial ends: [`Lsn::MAX`] for the newest one. One that is older
-    /// than the listed serials ends where they begin. `None` if the log has lost the whole epoch.
+    /// Where the epochs with this serial end: [`Lsn::MAX`] for the newest one. One that is older
+    /// than the listed serials ends where they begin. `None` if the log has lost all these epochs.
     pub fn end_of_serial(&self, serial: u32) -> Option<Lsn> {
         self.marks.end_of_serial(serial)
-    }
-
-    /// Whether this log has all that was committed in `earlier`, and is in the same lineage.
-    pub fn continues(&self, earlier: &History) -> bool {
-        self.newest_lineage() == earlier.newest_lineage()
-            && self.divergence_from(earlier, earlier.commit_lsn()).is_none()
     }
 
     /// The LSN from which on the history is known.

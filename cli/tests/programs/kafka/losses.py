@@ -101,14 +101,11 @@ def check_loss(
 ) -> None:
     name = lose.__name__
     say(name)
-    log = cluster.logs[-1]
-    epoch = history.log_status(cluster.leader(log), log)["epoch"]
     kept = produce(f"kept-{name}", 10)
     take_snapshots(cluster)
     lost = produce(f"lost-{name}", 10)
     for reader in [*readers, strict]:
         reader.wait_for(kept + lost)
-    has_same_epoch = history.log_status(cluster.leader(log), log)["epoch"] == epoch
 
     # The topic must be longer than before when the consumers return.
     with paused([reader.process for reader in [*readers, strict]]):
@@ -119,8 +116,7 @@ def check_loss(
         new = produce(f"new-{name}", 30)
     for reader in readers:
         reader.wait_for(new)
-    if has_same_epoch:
-        assert readers[0].values()[-50:] == kept + lost + new, readers[0].values()
+    assert readers[0].values()[-50:] == kept + lost + new, readers[0].values()
     strict.wait_for(["truncated"])
     assert strict.values()[-2] == lost[-1], strict.values()
 

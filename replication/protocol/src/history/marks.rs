@@ -66,13 +66,9 @@ impl Marks {
         self.epochs.last()?.serial
     }
 
-    pub(super) fn index_of_serial(&self, serial: u32) -> Option<usize> {
-        self.epochs.iter().rposition(|listed| listed.serial == Some(serial))
-    }
-
     /// See [`History::end_of_serial`](super::History::end_of_serial).
     pub(super) fn end_of_serial(&self, serial: u32) -> Option<Lsn> {
-        if let Some(index) = self.index_of_serial(serial) {
+        if let Some(index) = self.epochs.iter().rposition(|listed| listed.serial == Some(serial)) {
             return Some(self.epochs.get(index + 1).map_or(Lsn::MAX, |next| next.first_lsn));
         }
         let oldest = self.epochs.iter().find(|listed| listed.serial.is_some())?;

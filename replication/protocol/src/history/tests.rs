@@ -151,9 +151,6 @@ fn a_serial_ends_where_the_next_epoch_begins() {
     let ends = [100, 200, 300, 400, 500].map(|serial| log.end_of_serial(serial));
     assert_eq!(ends, [Some(Lsn::new(20)), Some(Lsn::new(30)), None, Some(Lsn::MAX), None]);
 
-    let mut earlier = History::of_epochs(&epochs[..2]);
-    earlier.set_commit_lsn(Lsn::new(30));
-    assert!(log.continues(&earlier));
-    earlier.set_commit_lsn(Lsn::new(31));
-    assert!(!log.continues(&earlier));
+    let failed_over = [entry(1, Some(200)), entry(2, Some(200)), entry(3, Some(400))];
+    assert_eq!(History::of_epochs(&failed_over).end_of_serial(200), Some(Lsn::new(30)));
 }

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use cairnlog_backup::{SentCheckpoints, ServedLog};
 use cairnlog_datadir::cluster_state;
 use cairnlog_datadir::storage_error::StorageError;
-use cairnlog_engine::answers::{CheckpointReader, Truncated};
+use cairnlog_engine::answers::{CheckpointReader, Epoch, Truncated};
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::replica::{Identity, LogPosition, Missing, Promise, Replica, TransferWriter};
 use cairnlog_engine::{Lsn, LsnRange};
@@ -125,6 +125,8 @@ pub(crate) struct Storage {
     /// The promise under which the last flow to this node started. While that promise holds, this
     /// log has not diverged from that of the sender.
     flow_promise: Mutex<Option<Promise>>,
+    /// The last epoch in which this process has led, or has followed the leader.
+    witnessed_epoch: Mutex<Epoch>,
     /// The promise under which the log last refused a sender that would have truncated committed
     /// records. See `note_first_conflict`.
     conflict_promise: Mutex<Option<Promise>>,
@@ -175,6 +177,7 @@ impl Storage {
             discarded: Mutex::default(),
             refused: Mutex::default(),
             flow_promise: Mutex::new(None),
+            witnessed_epoch: Mutex::new(Epoch::NONE),
             conflict_promise: Mutex::new(None),
             waiting: Arc::default(),
             backup_segment: AtomicU64::new(u64::MAX),

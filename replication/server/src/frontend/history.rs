@@ -254,7 +254,7 @@ impl LogHandle {
 
     /// The history that a leader reported last, unless this node has learned of a new lineage
     /// since.
-    fn remembered_history(&self) -> Option<Arc<History>> {
+    pub(super) fn remembered_history(&self) -> Option<Arc<History>> {
         let remembered = self.leader_history.lock().clone()?;
         let is_current = remembered.lineage_changes == self.client.lineage_changes();
         is_current.then_some(remembered.history)
@@ -270,11 +270,7 @@ impl LogHandle {
             }
         });
         let history = Arc::new(history.await?);
-        let mut remembered = self.leader_history.lock();
-        let continued = remembered.take().filter(|earlier| history.continues(&earlier.history));
-        let unbroken_since = continued.and_then(|earlier| earlier.unbroken_since);
-        *remembered = Some(LeaderHistory {
-            unbroken_since: unbroken_since.or(history.newest_serial()),
+        *self.leader_history.lock() = Some(LeaderHistory {
             history: Arc::clone(&history),
             // The request itself may have revealed the leader's lineage.
             lineage_changes: self.client.lineage_changes(),

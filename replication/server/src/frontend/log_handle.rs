@@ -92,8 +92,6 @@ pub(super) struct LeaderHistory {
     pub(super) history: Arc<History>,
     /// [`Client::lineage_changes`] at that time.
     pub(super) lineage_changes: u64,
-    /// The newest serial of the first report that this one continues without a loss.
-    pub(super) unbroken_since: Option<u32>,
 }
 
 /// How far a follower has caught up with its leader.

@@ -1,8 +1,8 @@
 //! Tells a front end the serials of a log's epochs, for clients whose positions can carry only a
 //! rising number of 31 bits, and no mark.
 //!
-//! A position with a serial says that its reader has seen only records from before the end of that
-//! epoch. Serials are revealed from format level 10 on, at which all nodes know them.
+//! A position with a serial says that its reader has seen only records from before the next
+//! serial. Serials are revealed from format level 10 on, at which all nodes know them.
 //!
 //! Invariant SERIALS-1. Only a serial from a leader's history is revealed. The newest epoch of a
 //! replica may be one that a failover removes, which would invalidate the positions with it.
@@ -15,32 +15,28 @@ use cairnlog_engine::streams::StreamInfo;
 use cairnlog_protocol::history::History;
 
 use super::NodeStreams;
-use super::log_handle::LogHandle;
 
 /// The serials of one log.
 #[derive(Clone, Debug)]
 pub struct Serials {
     history: Arc<History>,
     newest: u32,
-    /// See `LeaderHistory::unbroken_since`.
-    unbroken_since: u32,
 }
 
 impl Serials {
+    /// `None` below format level 10.
+    fn of(history: Arc<History>) -> Option<Serials> {
+        let newest = history.newest_serial().filter(|_| history.has_level_10())?;
+        Some(Serials { history, newest })
+    }
+
     /// The serial of the newest epoch.
     #[must_use]
     pub fn newest(&self) -> u32 {
         self.newest
     }
 
-    /// Whether this process has seen the log keep all committed records since the epoch with this
-    /// serial. If so, every position with that serial or a later one is valid.
-    #[must_use]
-    pub fn is_unbroken_since(&self, serial: u32) -> bool {
-        serial >= self.unbroken_since && self.history.has_serial(serial)
-    }
-
-    /// Whether the log has lost the whole epoch with this serial.
+    /// Whether the log has lost all epochs with this serial.
     #[must_use]
     pub fn has_lost(&self, serial: u32) -> bool {
         self.history.end_of_serial(serial).is_none()
@@ -49,7 +45,7 @@ impl Serials {
 
 impl NodeStreams {
     /// The serials of a log, up to an epoch that ends at or after `next_lsn`. `None` below format
-    /// level 10. This asks the leader once after each election, and always for [`Lsn::MAX`].
+    /// level 10. This asks the leader once for each serial, and always for [`Lsn::MAX`].
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -63,17 +59,16 @@ impl NodeStreams {
             Some(replica) => replica.history.newest_serial() == Some(serials.newest),
             None => serials.history.commit_lsn() >= next_lsn,
         };
-        if let Some(serials) = log.remembered_serials().filter(is_current) {
+        if let Some(serials) = log.remembered_history().and_then(Serials::of).filter(is_current) {
             return Ok(Some(serials));
         }
-        Box::pin(log.history_of_leader()).await?;
-        Ok(log.remembered_serials())
+        Ok(Serials::of(Box::pin(log.history_of_leader()).await?))
     }
 
     /// The newest serial that a leader has reported for a log, without a request.
     #[must_use]
     pub fn last_known_serial(&self, log: u32) -> Option<u32> {
-        Some(self.log(log).ok()?.remembered_serials()?.newest)
+        Some(Serials::of(self.log(log).ok()?.remembered_history()?)?.newest)
     }
 
     /// The offset up to which a position with this serial is valid in the stream of `info`. A
@@ -87,9 +82,6 @@ impl NodeStreams {
         serials: &Serials,
         serial: u32,
     ) -> Result<u64, ClientError> {
-        if serials.is_unbroken_since(serial) {
-            return Ok(info.sequences.end);
-        }
         // Nothing shows where a lost epoch has branched off.
         let Some(end_lsn) = serials.history.end_of_serial(serial) else {
             return Ok(info.sequences.start);
@@ -98,20 +90,5 @@ impl NodeStreams {
             return Ok(info.sequences.end);
         }
         Box::pin(self.log(info.log)?.resume_offset(info, end_lsn)).await
-    }
-}
-
-impl LogHandle {
-    /// The serials that a leader has reported last. `None` below format level 10.
-    fn remembered_serials(&self) -> Option<Serials> {
-        let remembered = self.leader_history.lock().clone()?;
-        if !remembered.history.has_level_10() {
-            return None;
-        }
-        Some(Serials {
-            newest: remembered.history.newest_serial()?,
-            unbroken_since: remembered.unbroken_since?,
-            history: remembered.history,
-        })
     }
 }

@@ -86,6 +86,10 @@ impl Storage {
     fn record_flow_start(&self) {
         let promised = self.metadata.lock().promised;
         *self.flow_promise.lock() = Some(promised);
+        // A candidate's flow comes from a voter, and not from a leader.
+        if promised.leader.incarnation != self.identity.incarnation {
+            *self.witnessed_epoch.lock() = promised.epoch;
+        }
     }
 
     /// Whether a flow has started under the current promise.
@@ -135,9 +139,13 @@ impl Storage {
         if self.replica.promised() != promise {
             return Ok(Done::NotBegun);
         }
-        match self.replica.lead() {
+        let witnessed_epoch = *self.witnessed_epoch.lock();
+        match self.replica.lead_after(witnessed_epoch) {
             Ok(ticket) => match ticket.wait() {
-                Ok(_) => Ok(Done::Began(promise, self.replica.durable_place())),
+                Ok(_) => {
+                    *self.witnessed_epoch.lock() = promise.epoch;
+                    Ok(Done::Began(promise, self.replica.durable_place()))
+                }
                 Err(error) if is_final(&error) => Err(error.into()),
                 Err(_) => Ok(Done::NotBegun),
             },

@@ -373,3 +373,39 @@ fn a_partial_checkpoint_is_continued_after_a_restart() {
     write(&storage, offset..content.len());
     assert_eq!(transfers(&disk), ["00000000000000000060.transfer"]);
 }
+
+/// Lets the node lead in an epoch, and returns the serial of that epoch.
+fn serial_of_own_epoch(storage: &Storage, epoch: u64) -> Option<u32> {
+    let identity = storage.replica().identity();
+    let leader = LeaderId { node: 1, incarnation: identity.incarnation, nonce: identity.nonce };
+    let promise = Promise { epoch: Epoch::new(epoch), leader };
+    storage.run(Operation::Promise(promise)).unwrap();
+    assert!(matches!(storage.run(Operation::Begin(promise)).unwrap(), Done::Began(..)));
+    storage.replica().log().epochs().last().unwrap().start.serial()
+}
+
+#[test]
+fn only_a_leader_that_has_seen_the_last_epoch_keeps_its_serial() {
+    let disk = Arc::new(SimDisk::new(1));
+    let open = || {
+        let config = Config::with_segment_bytes(64 << 10);
+        Storage::new(Replica::open_on(disk.clone(), config).unwrap().0)
+    };
+    let storage = open();
+    let first = serial_of_own_epoch(&storage, 1);
+    assert!(first.is_some());
+    assert_eq!(serial_of_own_epoch(&storage, 2), first, "it has led");
+    drop(storage);
+
+    let storage = open();
+    let after_start = serial_of_own_epoch(&storage, 3);
+    assert!(after_start > first, "the directory may be an older copy");
+    drop(storage);
+
+    let storage = open();
+    let leader = LeaderId { node: 2, incarnation: 2, nonce: 2 };
+    storage.run(Operation::Promise(Promise { epoch: Epoch::new(4), leader })).unwrap();
+    storage.run(Operation::Truncate { number: 1, at: storage.replica().durable_place() }).unwrap();
+    let after_gap = serial_of_own_epoch(&storage, 5);
+    assert!(after_gap > after_start, "it lacks the epoch that it has followed");
+}
