@@ -39,6 +39,7 @@ use crate::format::{EpochStart, Superblock};
 use crate::log::Truncated;
 use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
+use crate::log::truncate::LastSegment;
 use crate::sync::Arc;
 use crate::{Config, Epoch, Log, Lsn, RecoveryReport, layout};
 
@@ -519,7 +520,7 @@ impl Replica {
     /// # Errors
     /// As for [`Log::truncate`]; [`ChangeError::NoSuchPlace`] if no batch of this log ends there.
     pub fn truncate_to(&self, position: LogPosition) -> Result<Truncated, ChangeError> {
-        self.shared().truncate_to(position)
+        self.shared().truncate_to(position, LastSegment::Keep)
     }
 }
 

@@ -16,9 +16,10 @@
 //!      `a_power_cut_at_every_operation_of_a_truncation`.
 //!  TRUNCATE-3. A reader positioned after the cut gets an error. Test:
 //!      `readers_after_the_cut_get_an_error`.
-//!  TRUNCATE-4. If the log of a replica ends with a sealed segment, that segment is reopened for
-//!      writing: the new leader may never have started the next segment, and may still append to
-//!      this one. Test: `a_leader_appends_to_a_segment_sealed_elsewhere`.
+//!  TRUNCATE-4. If the log of a replica ends with a sealed segment, that segment is reopened when
+//!      a batch for it arrives: a new leader may never have started the next one. It is not
+//!      reopened earlier, because a compacted file would get its full length again. Tests:
+//!      `a_leader_appends_to_a_segment_sealed_elsewhere`, `a_full_follower_frees_its_last_segment`.
 //!  TRUNCATE-5. No reader sees a half-truncated log. Test:
 //!      `kept_records_stay_readable_during_a_truncation`.
 //!  TRUNCATE-6. An append to streams is kept or removed atomically. Test:
@@ -86,6 +87,14 @@ pub(crate) enum SplitBatch {
     Allow,
     /// The truncation fails with [`ChangeError::NoSuchPlace`].
     Refuse,
+}
+
+/// What a truncation at the end of the log does with the last segment (TRUNCATE-4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LastSegment {
+    Keep,
+    /// The segment is unpacked, and loses its footer, so that it accepts batches again.
+    Reopen,
 }
 
 /// What limits how far a log can go back. A truncation and its dry run check the same.
@@ -211,6 +220,7 @@ impl LogShared {
     pub(crate) fn truncate_to(
         self: &Arc<LogShared>,
         kept: LogPosition,
+        last_segment: LastSegment,
     ) -> Result<Truncated, ChangeError> {
         let _changes_stopped = self.stop_changes()?;
         self.health.check_changes_allowed()?;
@@ -219,10 +229,7 @@ impl LogShared {
         let leads = state.writer.leads();
         drop(state);
 
-        // Even with nothing to remove, a follower does not return early if the last segment is
-        // sealed, because it must reopen that segment (TRUNCATE-4).
-        let is_sealed = self.reads.segments().last().is_some_and(|last| last.is_sealed());
-        if kept == end && (leads || !is_sealed) {
+        if kept == end && (leads || last_segment == LastSegment::Keep) {
             return Ok(Truncated::nothing(kept.lsn));
         }
 
@@ -252,13 +259,7 @@ impl LogShared {
             epoch,
             maintenance.superblock.current(),
         );
-        match self.cut_at(maintenance, &cut_point, lsn, LostSectors::Accept, |_| ()) {
-            // The only purpose was to reopen the sealed segment, and it is unreadable. That is not
-            // an error yet: if the leader has started the next segment, this one is never written
-            // again.
-            Err(ChangeError::Unreadable(_)) if kept == end => Ok(Truncated::nothing(lsn)),
-            result => result,
-        }
+        self.cut_at(maintenance, &cut_point, lsn, LostSectors::Accept, |_| ())
     }
 
     /// Discards the application state that was installed from a snapshot, and applies `change` in

@@ -313,6 +313,10 @@ impl Records {
     /// The batch that contains the next record; `None` if it is not durable yet.
     fn fetch(&mut self) -> Result<Option<BatchRecords>, ReadError> {
         if self.next >= self.view.end_lsn() {
+            if matches!(&self.view, View::Live(shared) if shared.space.is_full()) {
+                // A full follower may compact its last segment, and an open file keeps its space.
+                self.cursor = None;
+            }
             self.view.check_end()?;
             return Ok(None);
         }

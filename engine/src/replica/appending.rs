@@ -7,14 +7,17 @@
 //! Threads: one thread appends writes. Writes from several threads do no harm, because those that
 //! do not continue the log are refused.
 
+use std::io;
+
 use super::{Promise, PromiseError, Replica, stored_promise};
 use crate::error::{AppendError, ChangeError};
 use crate::format::batch::Lost;
 use crate::format::version::Fault;
-use crate::format::{EpochStart, to_usize};
+use crate::format::{EpochStart, file_name, to_usize};
 use crate::log::append::no_segment_error;
 use crate::log::commit_thread::should_wake_commit_thread;
 use crate::log::state::StateGuard;
+use crate::log::truncate::LastSegment;
 use crate::segment::rewriter::lost_range;
 use crate::segment_lengths::segment_bytes_reaching;
 use crate::sync::Arc;
@@ -23,7 +26,7 @@ use crate::wal::commit::Commit;
 use crate::wal::raw::{RawWrite, greatest_horizon_lsn, parse};
 use crate::wal::scan::{Chain, LogPosition};
 use crate::wal::writer::RawPush;
-use crate::{Epoch, Lsn, Ticket};
+use crate::{Epoch, IoFailure, Lsn, Ticket};
 
 /// Why bytes of another replica's log were not appended.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -196,6 +199,7 @@ impl Replica {
     pub fn append_raw(&self, bytes: &[u8]) -> Result<(), RawError> {
         let shared = self.shared();
         let writes = self.parse_raw(bytes)?;
+        self.reopen_segment_for(&writes)?;
         let _guard = shared.health.poison_on_panic();
         let _guard = shared.lock_calls();
         let (state, ticket) = self.push_all(&writes)?;
@@ -209,6 +213,7 @@ impl Replica {
     pub fn submit_raw(&self, bytes: &[u8]) -> Result<Ticket, RawError> {
         let shared = self.shared();
         let writes = self.parse_raw(bytes)?;
+        self.reopen_segment_for(&writes)?;
         let _guard = shared.health.poison_on_panic();
         let _guard = shared.lock_calls();
         let (state, ticket) = self.push_all(&writes)?;
@@ -247,6 +252,35 @@ impl Replica {
         // From now on, versions that do not support these writes must not open the log.
         shared.raise_level(needed_level).map_err(to_raw_error)?;
         Ok(writes)
+    }
+
+    /// Reopens the last segment if it is sealed, and `writes` continue it (TRUNCATE-4).
+    fn reopen_segment_for(&self, writes: &[RawWrite]) -> Result<(), RawError> {
+        let Some(RawWrite::Batches(headers, _)) = writes.first() else { return Ok(()) };
+        let shared = self.shared();
+        let state = shared.state.lock();
+        if state.writer.has_active_segment() {
+            return Ok(());
+        }
+        let end = state.writer.durable_end();
+        drop(state);
+
+        let continues_segment = headers.first().is_some_and(|first| {
+            first.segment == end.segment && first.offset == end.offset && first.base_lsn == end.lsn
+        });
+        if !continues_segment || shared.reads.segments().get(end.segment).is_none() {
+            return Ok(());
+        }
+        shared.truncate_to(end, LastSegment::Reopen).map(drop).map_err(|error| match error {
+            ChangeError::NotTruncated(failure) => no_segment_error(failure).into(),
+            ChangeError::Full(_) | ChangeError::Poisoned(_) | ChangeError::Closed => {
+                to_raw_error(error)
+            }
+            other => {
+                let name = file_name(end.segment);
+                no_segment_error(IoFailure::new("reopen", &name, io::Error::other(other))).into()
+            }
+        })
     }
 
     /// Queues writes. Returns the locked state, and one ticket for all of them.
@@ -385,7 +419,7 @@ impl Replica {
     }
 }
 
-/// The error for writes whose format level could not be stored in the superblock.
+/// The error for writes that need a change of the superblock, which has failed.
 fn to_raw_error(error: ChangeError) -> RawError {
     RawError::Append(match error {
         ChangeError::Full(failure) => AppendError::Full(failure),

@@ -262,7 +262,7 @@ impl Writer {
         self.next_segment.take()
     }
 
-    /// Drops all file handles, before a new writer replaces this one.
+    /// Drops all file handles.
     pub(crate) fn release(&mut self) {
         self.segment = None;
         self.next_segment = None;

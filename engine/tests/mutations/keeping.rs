@@ -347,7 +347,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[
             (
                 "log/checkpoints/needed.rs",
-                "first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn)",
+                "first_lsn_for_restore(maintenance).min(self.pending_lsn())",
                 "first_lsn_for_restore(maintenance)",
             ),
             ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),

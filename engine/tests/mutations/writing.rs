@@ -62,8 +62,8 @@ pub(super) const WRITING: &[Mutation] = &[
         what: "a segment is sealed while it is written",
         edits: &[(
             "log/maintenance/seal.rs",
-            "if number < unfinished && self.reads.segments().get(number + 1).is_some() {",
-            "if number <= unfinished {",
+            "if (number < unfinished && has_successor) ||",
+            "if (number <= unfinished || has_successor) ||",
         )],
         test: "all::explorer::",
     },

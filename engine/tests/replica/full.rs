@@ -8,6 +8,7 @@ use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::segment::{Trailer, file_name};
 
 use super::gaps::{commit_and_checkpoint, copy, kept_records, streams_of, submit};
 use crate::common::config_of;
@@ -19,9 +20,12 @@ const ROUNDS: usize = 80;
 const FULL_ROUND: usize = 45;
 /// No sealed segment of the follower has records from this round on.
 const LATE_ROUND: usize = 53;
+/// The rounds of a [`SmallFollower`], which reach into a third segment.
+const SMALL_ROUNDS: usize = 24;
+const SEGMENT_BYTES: u64 = 512 << 10;
 
 fn open(number: u64, disk: SimDisk) -> Node {
-    let mut config: Config = config_of(512 << 10);
+    let mut config: Config = config_of(SEGMENT_BYTES);
     config.log_id = Some(LOG);
     config.lineage_id = Some(LOG + 1);
     config.undo_seconds = Some(86_400);
@@ -212,5 +216,158 @@ fn a_full_follower_loses_power_while_it_compacts() {
         follow(&node, &leader);
         assert_eq!(node.place(), leader.place(), "step {step}");
         assert_eq!(kept_records(&node), ROUNDS, "step {step}");
+    }
+}
+
+/// A leader with segments of mostly dead records, and an empty follower whose disk holds one of
+/// them, the reserve and a bit more.
+struct SmallFollower {
+    leader: Node,
+    follower: Node,
+}
+
+impl SmallFollower {
+    const FREE_BYTES: u64 = SEGMENT_BYTES / 4 * 3;
+
+    /// The follower has filled its only segment. Only the leader has the appends in `last`.
+    fn new(last: Vec<StreamAppend<'_>>) -> SmallFollower {
+        let [leader, follower] = [1, 2].map(|number| open(number, SimDisk::new(number)));
+        leader.lead(1);
+        follower.promise_to(&leader);
+        ReplicaStreams::switch_on(&leader.replica).unwrap();
+        let streams = streams_of(&leader);
+        streams.lead(Epoch::new(1)).unwrap();
+        let to = |name| StreamAppend::to(name).creating(StreamSettings::default());
+        for round in 0..SMALL_ROUNDS {
+            submit(&leader, &streams, to("kept").record(&round.to_string()));
+            for _ in 0..3 {
+                submit(&leader, &streams, to("doomed").record(&[5; 16_000]));
+            }
+        }
+        for append in last {
+            submit(&leader, &streams, append);
+        }
+        commit_and_checkpoint(&leader);
+
+        // The open has prepared the first segment.
+        follower.disk.set_free_bytes(Some(SmallFollower::FREE_BYTES));
+        follower.disk.report_space();
+        let mut reader = leader.replica.read_raw(follower.place()).unwrap().unwrap();
+        while follower.replica.append_raw(&reader.next(1).unwrap().unwrap().bytes).is_ok() {}
+        follow(&follower, &leader);
+        assert!(!follower.replica.has_room());
+        assert_eq!(follower.place().segment, 1);
+        SmallFollower { leader, follower }
+    }
+
+    /// One attempt of the follower to free its disk, and the start of a new flow.
+    fn free_and_follow(&self) {
+        let SmallFollower { leader, follower } = self;
+        let streams = supply(follower, leader);
+        let _ = follower.replica.has_room();
+        let _ = streams.drop_dead();
+        let _ = follower.replica.truncate_to(follower.place());
+        follow(follower, leader);
+    }
+
+    fn assert_catches_up(&self, context: &str) {
+        for _ in 0..2 * self.leader.place().segment {
+            self.free_and_follow();
+        }
+        assert_eq!(self.follower.place(), self.leader.place(), "{context}");
+        assert_eq!(kept_records(&self.follower), SMALL_ROUNDS, "{context}");
+        self.follower.log().scrub().unwrap();
+        assert_eq!(self.follower.log().damage(), [], "{context}");
+    }
+
+    fn has_sealed_its_segment(&self) -> bool {
+        let _ = self.follower.replica.has_room();
+        let file = self.follower.disk.read_file(&file_name(1));
+        let last_block = file.rchunks(512).next().unwrap();
+        Trailer::decode(last_block).is_ok()
+    }
+}
+
+/// SEAL-3, TRUNCATE-4.
+#[test]
+fn a_full_follower_frees_its_last_segment() {
+    SmallFollower::new(vec![deletion(), compaction()]).assert_catches_up("without a fault");
+}
+
+#[test]
+fn a_follower_keeps_its_last_segment_although_it_is_dead() {
+    let last = vec![deletion(), StreamAppend::to("kept").deleting(), compaction()];
+    let SmallFollower { leader, follower } = SmallFollower::new(last);
+    follower.replica.set_commit_lsn(leader.replica.commit_lsn());
+    let streams = supply(&follower, &leader);
+    for _ in 0..2 {
+        let _ = follower.replica.has_room();
+        let _ = streams.drop_dead();
+    }
+    assert_eq!(follower.replica.first_segment(), 1);
+    assert!(follower.replica.has_room());
+}
+
+/// SEAL-3.
+#[test]
+fn a_follower_seals_nothing_that_a_leader_may_continue() {
+    let cluster = SmallFollower::new(vec![deletion()]);
+    assert!(!cluster.has_sealed_its_segment(), "the next segment may be uncommitted");
+    send_checkpoint(&cluster.follower, &cluster.leader);
+    assert!(cluster.has_sealed_its_segment());
+}
+
+/// A forced promotion can give up the committed records after the sealed segment.
+#[test]
+fn a_segment_without_a_successor_can_be_continued() {
+    let cluster = SmallFollower::new(vec![deletion()]);
+    let other = open(3, cluster.follower.disk.after(PowerCut::KeepingAll));
+    send_checkpoint(&cluster.follower, &cluster.leader);
+    assert!(cluster.has_sealed_its_segment());
+
+    other.disk.set_free_bytes(None);
+    other.lead(2);
+    assert_eq!(other.place().segment, 1);
+    cluster.follower.promise_to(&other);
+    copy(&cluster.follower, &other, Lsn::MAX).unwrap();
+    assert_eq!(cluster.follower.place(), other.place());
+}
+
+/// The follower seals and compacts its last segment, and begins the next one. Its disk never grows.
+#[test]
+#[ignore = "slow"]
+fn a_power_cut_at_every_operation_while_the_last_segment_is_freed() {
+    let SmallFollower { mut leader, follower: start } =
+        SmallFollower::new(vec![deletion(), compaction()]);
+    let full_node = |leader: &Node| {
+        let node = open(2, start.disk.after(PowerCut::KeepingAll));
+        follow(&node, leader);
+        node
+    };
+    // Errors are expected after the cut, so the streams are opened before it.
+    let free = |node: &Node, streams: &ReplicaStreams, leader: &Node| {
+        let _ = node.replica.has_room();
+        let _ = streams.drop_dead();
+        let _ = copy(node, leader, start.place().lsn.next());
+    };
+    let uncut = full_node(&leader);
+    let streams = supply(&uncut, &leader);
+    let before = uncut.disk.operations();
+    free(&uncut, &streams, &leader);
+    assert!(uncut.place().segment > 1);
+    let operations = uncut.disk.operations() - before;
+
+    for cut in 1..=operations {
+        let node = full_node(&leader);
+        let streams = supply(&node, &leader);
+        node.disk.cut_at(node.disk.operations() + cut);
+        free(&node, &streams, &leader);
+        for outcome in [PowerCut::LosingAll, PowerCut::KeepingAll, PowerCut::Seeded(cut)] {
+            let follower = open(2, node.disk.after(outcome));
+            assert!(follower.place().lsn >= start.place().lsn, "cut {cut}, {outcome:?}");
+            let cluster = SmallFollower { leader, follower };
+            cluster.assert_catches_up(&format!("cut {cut} of {operations}, {outcome:?}"));
+            leader = cluster.leader;
+        }
     }
 }

@@ -356,7 +356,6 @@ fn cut_power_during_catch_up(cluster: &Cluster, start: &SimDisk, step: usize) {
             node.replica.begin_lineage(NEW, &[]).unwrap();
             cluster.assert_is_back(&reopened(cluster, node));
         } else {
-            // As at the start of a flow, this reopens a sealed last segment.
             node.replica.truncate_to(node.place()).unwrap();
             cluster.assert_catches_up(&node);
         }

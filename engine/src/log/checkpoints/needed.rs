@@ -126,7 +126,12 @@ impl Checkpoints {
             return Lsn::NONE;
         }
 
-        let pending_checkpoint_lsn = self.pending_lsn();
-        self.first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
+        // A full follower seals its last segment, and may know of commits beyond it. It stays, so
+        // that the log has an end.
+        let sealed_last = self.reads.segments().last().filter(|last| last.is_sealed());
+        let kept_lsn = sealed_last.map_or(Lsn::MAX, |last| last.header.base_lsn);
+
+        let restore_lsn = self.first_lsn_for_restore(maintenance).min(self.pending_lsn());
+        restore_lsn.min(committed_lsn).min(kept_lsn)
     }
 }

@@ -6,6 +6,10 @@
 //!  SEAL-2. A segment is sealed only after the header of the next one is durable. Otherwise a crash
 //!          could lose that header, and the log would have to continue in the sealed segment. Test:
 //!      `a_segment_is_sealed_after_the_next_header_is_durable`.
+//!  SEAL-3. The exception is a follower without space for the next segment, in which its leader has
+//!      committed records. No leader continues the last segment then, and only a sealed one can be
+//!      compacted. Tests: `a_full_follower_frees_its_last_segment`,
+//!      `a_follower_seals_nothing_that_a_leader_may_continue`.
 
 use std::io;
 
@@ -31,7 +35,8 @@ impl LogShared {
         for segment in self.reads.segments().unsealed() {
             let number = segment.number();
             // A segment is in the list once its header is durable (SEAL-2).
-            if number < unfinished && self.reads.segments().get(number + 1).is_some() {
+            let has_successor = self.reads.segments().get(number + 1).is_some();
+            if (number < unfinished && has_successor) || end_if_stuck(self, maintenance, &segment) {
                 let sealed = self.seal(&segment);
                 sealed.map_err(|error| IoFailure::new("seal", &file_name(number), error))?;
                 self.pool.prepare_segment_if_missing(maintenance);
@@ -69,6 +74,24 @@ impl LogShared {
         event!(DEBUG, self.disk, "sealed a segment", segment = segment.number());
         Ok(())
     }
+}
+
+/// Takes `segment` from the writer of a follower that has no space for the next one (SEAL-3).
+/// Returns whether the segment can be sealed.
+fn end_if_stuck(log: &LogShared, maintenance: &Maintenance, segment: &Segment) -> bool {
+    // The leader's log has all committed records, and has begun the next segment at the end of this
+    // log. So a checkpoint of more records proves that every later leader has that segment too.
+    let is_continued_elsewhere = || {
+        log.later_checkpoints.usable(log).is_some()
+            || log.reads.progress().durable_lsn() < log.horizon.lsn()
+    };
+    if !log.space.is_full() || !is_continued_elsewhere() {
+        return false;
+    }
+    let end_offset = segment.extent().end_offset;
+    let mut state = log.state.lock();
+    log.pool.awaited_segment(maintenance, &state.writer).is_some()
+        && state.writer.leave_segment(segment.number(), end_offset)
 }
 
 /// Writes everything after the last batch: zeros, and then `footer_bytes`, which are the index and

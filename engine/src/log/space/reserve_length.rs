@@ -76,9 +76,9 @@ pub(super) fn may_shrink(config: &Config, log: LogShape) -> bool {
 /// The shortest reserve that a log which `may_shrink` keeps when it creates a segment of
 /// `segment_bytes`.
 ///
-/// Only a sealed segment can be freed, and sealing it needs a next one. So the reserve is as long
-/// as the new segment, up to `Config::fork_reserve_bytes`: 5/8 for rewriting that segment, and 3/8
-/// for its successor.
+/// Only a sealed segment can be freed, and a leader seals it by beginning the next one. So the
+/// reserve is as long as the new segment, up to `Config::fork_reserve_bytes`: 5/8 for rewriting
+/// that segment, and 3/8 for its successor.
 pub(super) fn least_bytes(config: &Config, longest_file_bytes: u64, segment_bytes: u64) -> u64 {
     let for_rewrite_bytes = config.fork_reserve_bytes.min(longest_file_bytes) / 8 * 5;
     let bytes = for_rewrite_bytes.max(config.fork_reserve_bytes.min(segment_bytes));

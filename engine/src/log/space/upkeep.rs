@@ -130,9 +130,8 @@ impl SpaceManager {
     /// The shortest reserve that the log keeps beside a new segment; `None` if its reserve may not
     /// shrink. See [`reserve_length::least_bytes`].
     ///
-    /// A follower does not choose the length of a segment that the leader has begun, and cannot
-    /// free its active segment without that one. So it keeps only enough to rewrite a sealed
-    /// segment, or an eighth of the active one if that is more.
+    /// A follower does not choose the length of a segment that the leader has begun. So it keeps
+    /// only enough to rewrite a sealed segment, or an eighth of the last one if that is more.
     fn least_reserve_bytes(&self, purpose: Purpose, segment_bytes: u64) -> Option<u64> {
         if !reserve_length::may_shrink(&self.config, self.log_shape()) {
             return None;
@@ -142,7 +141,8 @@ impl SpaceManager {
         let segments = self.reads.segments().all();
         let (active, sealed) = segments.split_last()?;
         let sealed_bytes = sealed.iter().map(|segment| segment.file_bytes()).max().unwrap_or(0);
-        let active_bytes = active.file_bytes();
+        // The file is shorter if a full follower has compacted it.
+        let active_bytes = active.header.segment_bytes;
         let least = |longest, bytes| reserve_length::least_bytes(&self.config, longest, bytes);
         Some(match purpose {
             Purpose::CatchUp => {

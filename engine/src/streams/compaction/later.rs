@@ -60,7 +60,7 @@ impl Compactor {
             && shared.reads.commit_lsn() >= shared.reads.progress().durable_lsn()
             && shared.config.compact != Some(false)
             && shared.health.check_changes_allowed().is_ok();
-        let end_segment = shared.reads.segments().unsealed().first()?.number();
+        let end_segment = shared.reads.segments().sealed_end();
         let scope = LaterScope { lsn: checkpoint.lsn, end_segment };
         is_allowed.then_some(LaterRound { checkpoint, scope })
     }

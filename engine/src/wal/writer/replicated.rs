@@ -60,6 +60,24 @@ impl Writer {
         RawPush::Pushed
     }
 
+    /// Closes the active segment of a follower that has no file for the next one, if the log is
+    /// durable and ends at this position. Returns whether nothing more is written to that segment.
+    pub(crate) fn leave_segment(&mut self, number: u64, end_offset: u64) -> bool {
+        let is_idle = self.in_flight.is_empty() && !self.has_pending() && !self.is_poisoned();
+        let ends_there = self.end.segment == number && self.end.offset == end_offset;
+        if self.leads || !is_idle || !ends_there || self.has_prepared_segment() {
+            return false;
+        }
+        // An open file keeps its space.
+        self.release();
+        true
+    }
+
+    /// Whether the segment in which the log ends is open for more batches.
+    pub(crate) fn has_active_segment(&self) -> bool {
+        self.segment.is_some()
+    }
+
     /// Checks that the segment with this header continues the log.
     fn check_segment_header(&self, header: &SegmentHeader) -> Result<(), Fault> {
         if header.log_id != self.log_id {
