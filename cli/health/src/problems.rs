@@ -335,7 +335,11 @@ impl Checker<'_> {
             return;
         }
 
-        let advice = if status.streams.is_some() && status.has_streams != Some(false) {
+        // A full follower compacts by itself. If it refuses records, its reason has the advice.
+        let is_full_follower = free_bytes == 0 && !status.is_leader();
+        let advice = if is_full_follower && (compacts || status.refuses_because.is_some()) {
+            "this follower needs a larger disk, or fewer live records"
+        } else if status.streams.is_some() && status.has_streams != Some(false) {
             "`cairnlog compact --server ADDR` frees the space of deleted records"
         } else {
             "retain_bytes limits the log"
@@ -531,6 +535,19 @@ mod tests {
         assert!(!is_low(24, 1, false));
         assert!(!is_low(5, 70, true));
         assert!(is_low(4, 70, true));
+    }
+
+    #[test]
+    fn a_full_follower_is_not_told_to_compact() {
+        for (role, headroom_bytes, advises_compact) in
+            [("follower", 0, false), ("follower", 4, true), ("leader", 0, true)]
+        {
+            let node = json!({"role": role, "headroom_bytes": headroom_bytes, "streams": {},
+                "disk_total_bytes": 100, "log_bytes": 70, "compaction": {"on": true}});
+            let problems = NodeHealth::of(&samples::status(node)).problems;
+            let low = problems.iter().find(|problem| problem.kind == Kind::DiskLow).unwrap();
+            assert_eq!(low.text.contains("cairnlog compact"), advises_compact, "{}", low.text);
+        }
     }
 
     #[test]

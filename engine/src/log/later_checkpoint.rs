@@ -28,6 +28,9 @@ pub(crate) struct LaterCheckpoint {
     pub(crate) needed_lsn: Lsn,
     /// The position of the slowest consumer of the whole log, or [`Lsn::MAX`] if there is none.
     pub(crate) consumed_lsn: Lsn,
+    /// The length of the live records, without compression.
+    pub(crate) live_bytes: u64,
+    pub(crate) is_compaction_on: bool,
     /// The bytes of the checkpoint. `None` unless the replica may compact by it.
     pub(crate) content: Option<Vec<u8>>,
 }

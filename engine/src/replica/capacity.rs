@@ -31,6 +31,19 @@ impl Replica {
         self.shared().space.small_disk().map(|disk| disk.to_string())
     }
 
+    /// What the operator of a full follower can do, if that is known from the checkpoint of another
+    /// replica. Does not wait for the disk.
+    #[must_use]
+    pub fn full_follower_advice(&self) -> Option<String> {
+        let shared = self.shared();
+        let checkpoint = shared.later_checkpoints.usable(shared)?;
+        let size_advice = shared.space.advice_for_live_records(checkpoint.live_bytes);
+        if size_advice.is_some() || checkpoint.is_compaction_on {
+            return size_advice;
+        }
+        Some("To free the space of deleted records, run `cairnlog compact --confirm`".to_owned())
+    }
+
     /// Asks the other logs on the file system to give up their next segments, if `is_wanted` and
     /// this disk has no space for a segment that the leader has begun. The request lasts until the
     /// next call.

@@ -317,6 +317,15 @@ fn a_follower_seals_nothing_that_a_leader_may_continue() {
     assert!(cluster.has_sealed_its_segment());
 }
 
+#[test]
+fn a_follower_reports_a_disk_that_is_too_small_for_the_live_records() {
+    let SmallFollower { leader, follower } = SmallFollower::new(vec![compaction()]);
+    send_checkpoint(&follower, &leader);
+    let advice = follower.replica.full_follower_advice().unwrap();
+    assert!(advice.contains("for 2 MiB of live records"), "{advice}");
+    assert!(!advice.contains("compact"), "{advice}");
+}
+
 /// A forced promotion can give up the committed records after the sealed segment.
 #[test]
 fn a_segment_without_a_successor_can_be_continued() {

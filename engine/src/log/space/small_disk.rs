@@ -1,5 +1,5 @@
-//! Detects that a disk is too small for the log to free it once it is full, and words the advice
-//! for the operator.
+//! Detects that a disk is too small for the log to free it once it is full, or for the live records
+//! of a follower, and words the advice for the operator.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use super::SpaceManager;
 use super::reserve_length::{self, LogShape};
 use crate::Config;
 use crate::directory::file_names::{Name, classify};
-use crate::disk::EntryKind;
+use crate::disk::{DiskSpace, EntryKind};
 use crate::segment_lengths::SegmentLengths;
 
 /// The advice names a length of which this many segments fit. The simulator shows that such a disk
@@ -15,6 +15,10 @@ use crate::segment_lengths::SegmentLengths;
 const PROVEN_SEGMENTS: u64 = 4;
 /// The shortest segment that the advice names.
 const ADVISED_SEGMENT_BYTES_MIN: u64 = 64 << 10;
+/// Files exceed their live records by about this fraction: a full disk compacts a segment only if a
+/// tenth of it can go, and each file has parity.
+const OVERHEAD_DIVISOR: u64 = 8;
+const MIB: u64 = 1 << 20;
 
 /// A file system that cannot hold these files at once. It displays as advice for the operator.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +42,45 @@ impl SpaceManager {
             });
         SmallDisk::find(&self.config, total_bytes, checkpoints.max().unwrap_or(0))
     }
+
+    /// Advice for the operator of a follower whose disk is too small for live records of this
+    /// length. Does not wait for the disk.
+    pub(crate) fn advice_for_live_records(&self, live_bytes: u64) -> Option<String> {
+        let DiskSpace { total_bytes, free_bytes, .. } = self.last_measurement().disk?;
+        let own_bytes = self.reads.segment_file_bytes().saturating_add(self.reserve_bytes());
+        let other_bytes = total_bytes.saturating_sub(free_bytes).saturating_sub(own_bytes);
+        let next_segment = self.reads.segments().last().map_or(0, |last| last.number()) + 1;
+        let log_bytes = follower_bytes(&self.config, next_segment, live_bytes);
+        let needed_bytes = log_bytes.saturating_add(other_bytes);
+        (1..needed_bytes).contains(&total_bytes).then(|| {
+            format!(
+                "Its disk is too small: it has {} MiB, and needs about {} MiB for {} MiB of live \
+                 records (before compression), two segments and its other files. Enlarge the disk, \
+                 or delete records",
+                total_bytes / MIB,
+                needed_bytes.div_ceil(MIB),
+                live_bytes.div_ceil(MIB),
+            )
+        })
+    }
+}
+
+/// The length of the segments and the reserve with which a follower can store live records of this
+/// length. Its last segment and the next one take their full length, however little of them lives.
+fn follower_bytes(config: &Config, next_segment: u64, live_bytes: u64) -> u64 {
+    let stored_bytes = live_bytes.saturating_add(live_bytes / OVERHEAD_DIVISOR);
+    // Short segments double, so the next one is about as long as all before it.
+    let planned_bytes = SegmentLengths::of(config).bytes(next_segment);
+    let segment_bytes = planned_bytes.max(stored_bytes).min(config.segment_bytes);
+    let file_bytes = stored_bytes.saturating_add(2 * segment_bytes);
+    let log = LogShape {
+        has_streams: true,
+        is_compaction_on: true,
+        segment_count: 2,
+        last_segment_bytes: segment_bytes,
+        file_bytes,
+    };
+    file_bytes.saturating_add(reserve_length::reserve_bytes(config, log))
 }
 
 impl SmallDisk {
@@ -92,7 +135,15 @@ impl fmt::Display for SmallDisk {
 mod tests {
     use super::*;
 
-    const MIB: u64 = 1 << 20;
+    #[test]
+    fn a_follower_needs_its_live_records_two_segments_and_the_reserve() {
+        for (next_segment, live_mib, needed_mib) in
+            [(3, 0, 16), (3, 8, 43), (8, 0, 168), (8, 200, 393), (2, 8000, 9168)]
+        {
+            let bytes = follower_bytes(&Config::default(), next_segment, live_mib * MIB);
+            assert_eq!(bytes / MIB, needed_mib, "{next_segment} {live_mib}");
+        }
+    }
 
     #[test]
     fn only_a_disk_below_the_files_that_free_it_is_small() {

@@ -52,6 +52,8 @@ impl ReplicaStreams {
             lsn,
             needed_lsn: needed_lsn.min(live.consumed_lsn),
             consumed_lsn: live.consumed_lsn,
+            live_bytes: live.bytes,
+            is_compaction_on: live.is_compaction_on,
             content: may_compact.then_some(content),
         });
         Ok(())

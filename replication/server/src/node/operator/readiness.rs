@@ -149,9 +149,12 @@ impl<'a> Readiness<'a> {
         }
         if let Some(reason) = &status.refused {
             let directory = self.context.config.directory.display();
+            let advice = self.log.replica().full_follower_advice().unwrap_or_else(|| {
+                format!("Fix the cause, for example by freeing space on the disk of {directory}")
+            });
             let own = format!(
-                "this node cannot store records: {reason}. Fix the cause, for example by freeing \
-                 space on the disk of {directory}: the node then continues without a restart"
+                "this node cannot store records: {reason}. {advice}: the node then continues \
+                 without a restart"
             );
             return Some(match explain_full_followers(status) {
                 Some(followers) => format!("{own}. In addition, {followers}"),
