@@ -60,6 +60,18 @@ fn five_nodes_settle_with_two_full_and_two_replaced() {
     });
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_follower_without_space_for_two_segments_catches_up() {
+    let layout = Layout::GROWN;
+    let capacities = [7, 7, 2].map(|segments| segments * layout.segment_bytes).to_vec();
+    run_seeds(&Disks { layout, capacities }, |world| {
+        world.space_run_mut().load = Load::of_equal_records(32 << 10);
+        world.fill()?;
+        world.free()
+    });
+}
+
 impl World {
     /// The leader then has the only complete log. It restarts, and so needs a first commit.
     fn replace_two_large_disks(&mut self) {
