@@ -117,8 +117,12 @@ pub struct Config {
     /// truncation brings them back. A trim, the settings `retain_*` and a full disk do not wait for
     /// this period. Default: `None`, which stands for a day in a log that
     /// [compacts](Config::compact), and on a node that runs a `ReplicatedState`. Any other log then
-    /// drops no segment for this reason.
+    /// drops no segment for this reason. On a node whose backup restores the last day, `None`
+    /// stands for 30 minutes instead.
     pub undo_seconds: Option<u64>,
+    /// Let an unset [`undo_seconds`](Config::undo_seconds) stand for a day in any log. The command
+    /// `cairnlog serve` sets this.
+    pub uses_default_undo_window: bool,
     /// Write zeros ahead of the end of the log while its writes are small, so that a durable append
     /// changes no metadata of the file system. This about halves the time of a lone append. Large
     /// writes gain nothing from zeros, and get none. Default: true.
@@ -232,6 +236,7 @@ impl Default for Config {
             retain_disk_bytes: None,
             retain_seconds: None,
             undo_seconds: None,
+            uses_default_undo_window: false,
             prewrites_segments: true,
             prewrite_bytes: 512 << 10,
             pack: false,
@@ -269,6 +274,10 @@ impl ConfigError {
 }
 
 impl Config {
+    /// The undo window of a log that removes dead records although
+    /// [`undo_seconds`](Config::undo_seconds) is not set.
+    pub const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
+
     /// Whether old segments are packed, on request or by default.
     pub(crate) fn packs(&self) -> bool {
         self.pack || self.packs_by_default
@@ -300,7 +309,10 @@ impl Config {
     /// Whether a setting depends on the age of records. If so, the time that passes while the log
     /// is closed matters too.
     pub(crate) fn depends_on_record_age(&self) -> bool {
-        let undo_window_ends = self.undo_seconds.is_some_and(|seconds| seconds < u64::MAX);
+        let undo_window_ends = match self.undo_seconds {
+            Some(seconds) => seconds < u64::MAX,
+            None => self.uses_default_undo_window,
+        };
         self.retain_seconds.is_some()
             || undo_window_ends
             || self.compact == Some(true)

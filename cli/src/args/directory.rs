@@ -162,6 +162,9 @@ pub(crate) struct TrimArgs {
 /// The removed records are first saved in a fork file, whatever their size. `cairnlog fork` prints
 /// or restores them. If the command is interrupted, run it again to finish the rollback.
 ///
+/// A server keeps what a rollback needs for a day, or for 30 minutes if it has a good backup. For
+/// an earlier moment, use `cairnlog recover --to-time`.
+///
 /// The log of a server becomes a new cluster with this node as its only member. To roll back a
 /// cluster:
 ///

@@ -214,9 +214,10 @@ pub(crate) struct ServeArgs {
     pub(crate) confirm_retention: bool,
     /// How long deleted and expired records of streams stay on disk, so that `rollback` can bring
     /// them back, for example 7d. --retain-bytes, --retain-disk-bytes, --retain-seconds and a full
-    /// disk can remove them earlier.
-    #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
-    pub(crate) undo_seconds: u64,
+    /// disk can remove them earlier. [default: 1d, or 30m while the backup can restore the last
+    /// day]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX))]
+    pub(crate) undo_seconds: Option<u64>,
     /// Rewrite old segments without the records that have been deleted or expired for
     /// --undo-seconds. With `on`, a leader turns compaction on for good in a log that was created
     /// without it. `off` pauses compaction and erasure on this node. [default: compact if the log

@@ -9,6 +9,7 @@ use std::fs::metadata;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use cairnlog_backup::BackupPlace;
 use cairnlog_datadir::lineage::{
     self, LineageError, RollbackTarget, RolledBack, StoppedLog, TargetError,
 };
@@ -21,6 +22,7 @@ use cairnlog_engine::{LogReader, Lsn, LsnRange};
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
+use super::erase::quoted;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
@@ -30,21 +32,16 @@ use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
 
+/// The settings of a node that runs the Debian package.
+const PACKAGED_SETTINGS: &str = "/etc/cairnlog/serve.toml";
+
 pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<(), Failure> {
     let directory = &*args.directory.path;
     switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let reader = open::log_reader(directory)?;
     let target = target_of(args.target);
-    let first_removed = target.find_in(directory, &reader);
-    let first_removed = first_removed.map_err(|error| match (error, args.target.to_time) {
-        (LineageError::Target(error @ TargetError::TimeIsTrimmed { first_lsn }), Some(time)) => {
-            let oldest =
-                record_time(&reader, first_lsn).map(|time| format!(", appended at {time}"));
-            format!("cannot roll back to {time}: {error}{}", oldest.unwrap_or_default()).into()
-        }
-        (error, _) => rollback_failure(directory, error, 0),
-    })?;
+    let first_removed = find_first_removed(args, target, &reader)?;
     // A stream append is atomic, so the truncation point may move back to the start of that append.
     let (lsn, fork_bytes) = reader.truncated_at(first_removed)?;
     let mut report = json!({
@@ -55,15 +52,14 @@ pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<()
     // Search now, because the rollback deletes the checkpoints that the search needs.
     let lacking = lacking_at(&reader, lsn);
     let removed = if args.dry_run {
-        check_rollback_is_possible(directory, &reader, lsn, fork_bytes)?;
+        check_rollback_is_possible(args, &reader, lsn, fork_bytes)?;
         report["fork_bytes"] = fork_bytes.into();
         report["free_bytes"] = free_bytes(directory).ok().into();
         lsn..reader.range().end
     } else {
         let log = StoppedLog::at(directory).map_err(|error| Failure::open(directory, &error))?;
-        let rolled_back = log
-            .roll_back(target)
-            .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
+        let rolled_back =
+            log.roll_back(target).map_err(|error| rollback_failure(args, error, fork_bytes))?;
         for LsnRange { start, end } in &rolled_back.unsaved {
             completeness.removed(format_args!(
                 "the removed records {start}..{end} were corrupt, so an undo stops before them. \
@@ -80,7 +76,7 @@ pub(crate) fn run(args: &RollbackArgs, completeness: &Completeness) -> Result<()
     if removed.is_empty() {
         print_message("nothing to roll back: the log has no records after that point");
     } else {
-        report_lacking(lacking, &mut report, completeness);
+        report_lacking(args, lacking, &mut report, completeness);
         if !args.dry_run {
             print_paused_expiry(directory, completeness);
             new_history::advise_client_restart();
@@ -101,6 +97,63 @@ fn target_of(flags: args::RollbackTarget) -> RollbackTarget {
             RollbackTarget::Lsn(to_lsn.expect("the parser requires one of the three flags"))
         }
     }
+}
+
+fn find_first_removed(
+    args: &RollbackArgs,
+    target: RollbackTarget,
+    reader: &LogReader,
+) -> Result<Lsn, Failure> {
+    let found = target.find_in(&args.directory.path, reader);
+    found.map_err(|error| match (error, args.target.to_time) {
+        (LineageError::Target(error @ TargetError::TimeIsTrimmed { first_lsn }), Some(time)) => {
+            let oldest = record_time(reader, first_lsn).map(|time| format!(", appended at {time}"));
+            let text = format!("cannot roll back to {time}: {error}{}", oldest.unwrap_or_default());
+            with_backup_advice(args, text.into())
+        }
+        (error, _) => rollback_failure(args, error, 0),
+    })
+}
+
+/// The commands that reach the target through the backup. `None` if no server has backed up this
+/// directory.
+fn backup_advice(args: &RollbackArgs) -> Option<String> {
+    let urls = BackupPlace::all_urls_in(&args.directory.path).ok()?;
+    let first_url = urls.first()?;
+    let url = if urls.len() == 1 { quoted(first_url) } else { "URL".to_owned() };
+    let Some(time) = args.target.to_time else {
+        let lsn = args.target.to_lsn.or(args.target.to_checkpoint)?;
+        return Some(format!(
+            "to go back there with the backup, run `cairnlog restore --from {url} --dir NEW_DIR \
+             --to-lsn {lsn}`"
+        ));
+    };
+    let settings = if Path::new(PACKAGED_SETTINGS).exists() { PACKAGED_SETTINGS } else { "FILE" };
+    Some(format!(
+        "to return all logs to that moment with the backup, run `cairnlog recover --config \
+         {settings} --to-time {time}`. To bring back only a deleted topic, start the nodes, and \
+         run `cairnlog restore --from {url} --topic NAME`"
+    ))
+}
+
+fn with_backup_advice(args: &RollbackArgs, failure: Failure) -> Failure {
+    match backup_advice(args) {
+        Some(advice) => failure.with_note(&advice),
+        None => failure,
+    }
+}
+
+/// Whether the target of a refused rollback is older than what the directory has kept.
+fn is_too_far_back(error: &LineageError) -> bool {
+    matches!(
+        error,
+        LineageError::Target(TargetError::TimeIsTrimmed { .. } | TargetError::BeforeFirst { .. })
+            | LineageError::Change(
+                ChangeError::Trimmed { .. }
+                    | ChangeError::Compacted { .. }
+                    | ChangeError::BeforeCheckpoints { .. }
+            )
+    )
 }
 
 /// The time of a record. `None` if it does not exist or cannot be read.
@@ -129,6 +182,7 @@ fn lacking_at(reader: &LogReader, lsn: Lsn) -> Result<Vec<LackingStream>, Stream
 }
 
 fn report_lacking(
+    args: &RollbackArgs,
     lacking: Result<Vec<LackingStream>, StreamError>,
     report: &mut Value,
     completeness: &Completeness,
@@ -137,10 +191,12 @@ fn report_lacking(
         Ok(streams) if streams.is_empty() => {}
         Ok(streams) => {
             report["lacking_records"] = lacking::count_records(&streams).into();
+            let advice = backup_advice(args).map(|advice| format!(": {advice}"));
             completeness.removed(format_args!(
                 "the log has deleted segments with records of that moment, so a rollback lacks \
-                 {}. A later moment may have them all, or a backup",
-                lacking::describe(&streams)
+                 {}. A later moment may have them all, or a backup{}",
+                lacking::describe(&streams),
+                advice.unwrap_or_default()
             ));
         }
         Err(error) => completeness.incomplete(format_args!(
@@ -151,13 +207,14 @@ fn report_lacking(
 
 /// For `--dry-run`: fails as the rollback would, once the server is stopped.
 fn check_rollback_is_possible(
-    directory: &Path,
+    args: &RollbackArgs,
     reader: &LogReader,
     lsn: Lsn,
     fork_bytes: u64,
 ) -> Result<(), Failure> {
+    let directory = &*args.directory.path;
     lineage::check_roll_back(directory, reader, lsn)
-        .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
+        .map_err(|error| rollback_failure(args, error, fork_bytes))?;
     // On a full disk, the fork uses the space that this file has reserved for it.
     let reserve_bytes = metadata(directory.join("fork.reserve")).map_or(0, |file| file.len());
     if free_bytes(directory).is_ok_and(|free| free.max(reserve_bytes) < fork_bytes) {
@@ -219,7 +276,13 @@ fn next_steps(directory: &Path, rolled_back: &RolledBack) -> Vec<String> {
     steps
 }
 
-fn rollback_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure {
+fn rollback_failure(args: &RollbackArgs, error: LineageError, fork_bytes: u64) -> Failure {
+    let needs_backup = is_too_far_back(&error);
+    let failure = describe_failure(&args.directory.path, error, fork_bytes);
+    if needs_backup { with_backup_advice(args, failure) } else { failure }
+}
+
+fn describe_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure {
     let in_directory = |text: String| Failure::from(format!("{}: {text}", directory.display()));
     match error {
         LineageError::Open(error) => Failure::open(directory, &error),

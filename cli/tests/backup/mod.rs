@@ -12,6 +12,8 @@ mod single_streams;
 mod space;
 mod space_of_voters;
 mod stores;
+#[cfg(target_os = "linux")]
+mod undo_window;
 mod verifying;
 
 use std::ffi::OsStr;

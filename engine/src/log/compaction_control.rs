@@ -14,10 +14,7 @@ use crate::jobs::{Job, Jobs};
 use crate::segment::Segment;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex, Weak};
-use crate::{Config, Log, Lsn};
-
-/// The undo window of a log that removes dead records although `undo_seconds` is not set.
-pub(crate) const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
+use crate::{Config, Log, Lsn, LsnRange};
 
 /// What the replication of a log still needs, so that compaction has to wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,6 +56,8 @@ pub(crate) struct CompactionControl {
     pub(crate) is_on: AtomicBool,
     /// See [`Log::use_default_undo_window`].
     uses_default_undo_window: AtomicBool,
+    /// See [`Log::rely_on_backup`].
+    restorable_lsns: Mutex<Option<LsnRange>>,
     /// The greatest `end_lsn` of a committed erasure.
     pub(crate) erase_lsn: AtomicU64,
     /// Compaction has no work left in the segments before this LSN, so packing need not wait for
@@ -82,6 +81,13 @@ impl Log {
     pub fn use_default_undo_window(&self) {
         self.shared.compaction.uses_default_undo_window.store(true, Ordering::Release);
     }
+
+    /// Reports the end LSNs to which a backup can restore this log, including the end of the range.
+    /// For these points, the undo window is at most 30 minutes. With `None`, the log gives up no
+    /// further point early. Does not wait for the disk.
+    pub fn rely_on_backup(&self, restorable_lsns: Option<LsnRange>) {
+        *self.shared.compaction.restorable_lsns.lock() = restorable_lsns;
+    }
 }
 
 impl CompactionControl {
@@ -93,6 +99,7 @@ impl CompactionControl {
         CompactionControl {
             is_on: AtomicBool::new(false),
             uses_default_undo_window: AtomicBool::new(false),
+            restorable_lsns: Mutex::new(None),
             erase_lsn: AtomicU64::new(0),
             visited_lsn: AtomicU64::new(0),
             erased_lsn: AtomicU64::new(store.compaction().erased_lsn.get()),
@@ -126,8 +133,15 @@ impl CompactionControl {
     pub(crate) fn undo_seconds(&self, config: &Config) -> Option<u64> {
         // A program that pauses compaction may not know the undo window of the log's owner.
         let compacts = self.is_on() && config.compact != Some(false);
-        let has_default = compacts || self.uses_default_undo_window.load(Ordering::Acquire);
-        config.undo_seconds.or(has_default.then_some(UNDO_SECONDS_DEFAULT))
+        let has_default = compacts
+            || config.uses_default_undo_window
+            || self.uses_default_undo_window.load(Ordering::Acquire);
+        config.undo_seconds.or(has_default.then_some(Config::UNDO_SECONDS_DEFAULT))
+    }
+
+    /// The restore points of a backup on which the log may rely.
+    pub(crate) fn restorable_lsns(&self) -> Option<LsnRange> {
+        self.restorable_lsns.lock().clone()
     }
 
     pub(crate) fn set_job(&self, job: Weak<dyn CompactionJob>) {

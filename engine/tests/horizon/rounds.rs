@@ -448,6 +448,51 @@ fn with_new_deletion(config: Config) -> Leader {
     leader
 }
 
+/// A log with the default undo window, whose stream `doomed` was deleted 31 minutes ago. Returns
+/// the LSN of the deletion too.
+fn with_deletion_before_the_short_window() -> (Leader, Lsn) {
+    let mut config = config();
+    config.undo_seconds = None;
+    let leader = with_new_deletion(config);
+    let deletion_lsn = Lsn::new(leader.node.log().durable_lsn().get() - 1);
+    leader.checkpoint();
+    leader.node.disk.pass_ms(30 * 60_000);
+    leader.append(to("kept").record("later"));
+    (leader, deletion_lsn)
+}
+
+/// SHORTWINDOW-1.
+#[test]
+fn a_backup_shortens_the_undo_window_only_over_its_restore_points() {
+    let (leader, deletion_lsn) = with_deletion_before_the_short_window();
+    let end_lsn = leader.node.log().durable_lsn();
+    let new = deletion_lsn..end_lsn;
+    let late = Lsn::FIRST..deletion_lsn;
+    for restorable_lsns in [None, Some(new), Some(late), None] {
+        leader.node.log().rely_on_backup(restorable_lsns.clone());
+        assert_eq!(leader.compact().horizon_lsn, Lsn::NONE, "{restorable_lsns:?}");
+    }
+    leader.node.log().rely_on_backup(Some(Lsn::FIRST..end_lsn));
+    assert_eq!(leader.compact().segments_compacted, 3);
+}
+
+#[test]
+fn a_deletion_stays_for_the_short_window_and_longer_once_the_backup_fails() {
+    let (leader, _) = with_deletion_before_the_short_window();
+    leader.fill("later", 3);
+    leader.append(StreamAppend::to("later").deleting());
+    leader.checkpoint();
+    leader.node.log().rely_on_backup(Some(Lsn::FIRST..leader.node.log().durable_lsn()));
+    let horizon_lsn = leader.compact().horizon_lsn;
+    assert!(horizon_lsn > Lsn::NONE);
+    leader.node.disk.pass_ms(25 * 60_000);
+    assert_eq!(leader.compact().horizon_lsn, horizon_lsn);
+
+    leader.node.log().rely_on_backup(None);
+    leader.pass_undo_window();
+    assert_eq!(leader.compact().horizon_lsn, horizon_lsn);
+}
+
 #[test]
 fn a_request_ends_the_undo_window_only_of_earlier_deletions() {
     let leader = with_new_deletion(config());

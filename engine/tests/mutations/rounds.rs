@@ -4,6 +4,24 @@ use super::Mutation;
 
 pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
+        what: "rounds: the short undo window passes the end of the backup",
+        edits: &[(
+            "streams/retention/short_window.rs",
+            "window_start_lsn.min(restorable.end)",
+            "window_start_lsn",
+        )],
+        test: "all::horizon::rounds::a_backup_shortens_the_undo_window",
+    },
+    Mutation {
+        what: "rounds: a new backup shortens the undo window",
+        edits: &[(
+            "streams/retention/short_window.rs",
+            "(restorable.start <= undo_lsn)",
+            "(restorable.start <= undo_lsn.max(Lsn::MAX))",
+        )],
+        test: "all::horizon::rounds::a_backup_shortens_the_undo_window",
+    },
+    Mutation {
         what: "rounds: a checkpoint with uncommitted records becomes the horizon",
         edits: &[(
             "streams/compaction/planning.rs",

@@ -107,7 +107,8 @@ fn check_kafka(args: &ServeArgs) -> Result<(), &'static str> {
 
 fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {
     let mut config = args.limits.config();
-    config.undo_seconds = Some(args.undo_seconds);
+    config.undo_seconds = args.undo_seconds;
+    config.uses_default_undo_window = true;
     config.compact = args.compact.map(Switch::is_on);
     // Packing compresses old segments.
     config.pack = args.pack == Some(Switch::On);

@@ -13,8 +13,8 @@
 //!
 //! Invariants
 //!  COMPACTION-1. Only what is dead in a checkpoint of committed records is removed.
-//!  COMPACTION-2. A deletion can be undone for `undo_seconds`, unless the disk is nearly full, or
-//!      an operator has requested an erasure or a compaction.
+//!  COMPACTION-2. A deletion can be undone for `undo_seconds`, unless the disk is nearly full, an
+//!      operator has requested an erasure or a compaction, or a backup can undo it.
 //!  COMPACTION-3. A consumer of the whole log misses no record.
 //!
 //! Bounds: the live records of one checkpoint, and a second table while that is checked. Nothing

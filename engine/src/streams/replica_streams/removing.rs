@@ -4,9 +4,7 @@
 //! window (`undo_seconds`). An erasure removes dead records from the files without that wait.
 
 use super::ReplicaStreams;
-use crate::Lsn;
 use crate::error::IoFailure;
-use crate::log::compaction_control::UNDO_SECONDS_DEFAULT;
 use crate::log::space::Level;
 use crate::streams::compaction::{CompactionStatus, Erasure, TableInputs};
 use crate::streams::error::StreamError;
@@ -14,6 +12,7 @@ use crate::streams::retention::expiry::batching::bundle;
 use crate::streams::retention::expiry::{AllDue, DueOperation};
 use crate::streams::table::StreamTable;
 use crate::wal::space_use::SpaceUse;
+use crate::{Config, Lsn};
 
 impl ReplicaStreams {
     /// Finds the next operations that the settings of streams require. A leader appends them with
@@ -104,7 +103,7 @@ impl ReplicaStreams {
             return true;
         }
         let Some(oldest) = shared.reads.segments().first() else { return false };
-        let undo_seconds = shared.config.undo_seconds.unwrap_or(UNDO_SECONDS_DEFAULT);
+        let undo_seconds = shared.config.undo_seconds.unwrap_or(Config::UNDO_SECONDS_DEFAULT);
         let age_ms = shared.clock.now_ms().saturating_sub(oldest.extent().last_time_ms);
         age_ms >= undo_seconds.saturating_mul(1000)
     }

@@ -2,12 +2,14 @@
 //!
 //! `expiry` finds the trims and deletions that the settings of streams demand, as far as it trusts
 //! the `clock`. `reclaim` drops the oldest segments once all their records are dead. `freed`
-//! estimates what an operation frees.
+//! estimates what an operation frees. `short_window` lets dead records go sooner if a backup has
+//! them.
 
 mod clock;
 pub(super) mod expiry;
 pub(super) mod freed;
 pub(super) mod reclaim;
+mod short_window;
 
 use std::sync::Arc;
 

@@ -3,11 +3,12 @@
 //! The work is done in periodic passes. A *plain* record is one that belongs to no stream. A
 //! deletion can be undone for [`Config::undo_seconds`](crate::Config::undo_seconds), so a record
 //! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full, or
-//! about to be with compaction on, the newest checkpoint is used instead. Consumers of the log,
-//! other replicas and the backup keep the records that they need.
+//! about to be with compaction on, the newest checkpoint is used instead. A backup can shorten that
+//! time (`short_window`). Consumers of the log, other replicas and the backup keep the records that
+//! they need.
 //!
 //! Invariants, with tests in tests/streams/dead_front.rs
-//!  RECLAIM-1. A truncation to any moment within `undo_seconds` brings back all streams of that
+//!  RECLAIM-1. A truncation to any moment within the undo window brings back all streams of that
 //!     moment, with their records. Test: `a_rollback_brings_deleted_streams_back`.
 //!  RECLAIM-2. A branch keeps the records that it inherits from a deleted stream.
 //!     Test: `a_branch_keeps_its_source`.
@@ -35,6 +36,7 @@ use std::io::{self, BufReader};
 use std::ops::ControlFlow;
 
 use super::StreamRetention;
+use super::short_window::{SHORT_CHECKPOINT_INTERVAL_MS, SHORT_UNDO_MS, boundary_with_backup};
 use crate::checkpoint::{CheckpointReader, FULL_DISK_PAUSE_MS_MAX};
 use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
@@ -73,7 +75,8 @@ pub(in crate::streams) struct ReclaimState {
     /// Measures `undo_seconds` without the wall clock, which may have been wrong for old records.
     sample: EndSample,
     /// Deletions before this LSN can no longer be undone, whatever their timestamps are: the disk
-    /// was short of space, an operator has asked for space, or a sample has become old enough.
+    /// was short of space, an operator has asked for space, a sample has become old enough, or a
+    /// backup has taken these restore points over.
     irreversible_lsn: Lsn,
     /// Deletions from this LSN on can still be undone, as of the last pass.
     undo_lsn: Lsn,
@@ -121,6 +124,8 @@ struct LastPass {
     made_progress: bool,
     /// The bytes that the log had appended when the pass began.
     batch_bytes: u64,
+    /// Whether the log relied on a backup.
+    had_backup: bool,
 }
 
 impl LastPass {
@@ -168,11 +173,15 @@ impl StreamRetention {
         let shared = self.log.shared();
         let undo_ms = shared.compaction.undo_seconds(&shared.config)?.saturating_mul(1000);
         let is_disk_full = shared.space.is_full();
+        let has_backup = shared.compaction.restorable_lsns().is_some();
+        let usual_interval_ms = (undo_ms / CHECKPOINTS_PER_UNDO_WINDOW).max(INTERVAL_MIN_MS);
         // On a full disk, checkpoint as soon as possible, because only that can free space.
         let checkpoint_interval_ms = if is_disk_full {
             0
+        } else if has_backup {
+            usual_interval_ms.min(SHORT_CHECKPOINT_INTERVAL_MS)
         } else {
-            (undo_ms / CHECKPOINTS_PER_UNDO_WINDOW).max(INTERVAL_MIN_MS)
+            usual_interval_ms
         };
 
         let _guard = shared.health.poison_on_panic();
@@ -182,7 +191,9 @@ impl StreamRetention {
             state.space_check_ms = now_ms + SPACE_CHECK_INTERVAL_MS;
             state.is_nearly_full = self.compactor.check_nearly_full();
         }
-        let fixed_pause_ms = if state.last_pass.made_progress {
+        // Until a pass has moved the boundary, new checkpoints displace those near it.
+        let is_backup_new = has_backup && !state.last_pass.had_backup;
+        let fixed_pause_ms = if state.last_pass.made_progress || is_backup_new {
             0
         } else if state.is_nearly_full || self.compactor.pending_request().is_some() {
             INTERVAL_MIN_MS
@@ -201,6 +212,7 @@ impl StreamRetention {
                 duration_ms: ended_ms - now_ms,
                 made_progress: state.scanned_lsn > scanned_lsn,
                 batch_bytes,
+                had_backup: has_backup,
             };
         }
         let wants_checkpoints = self.wants_checkpoints();
@@ -443,15 +455,23 @@ impl StreamRetention {
         {
             state.irreversible_lsn = state.irreversible_lsn.max(*oldest_lsn);
         }
+        let trusted_ms = Retention::now_ms(shared);
         let window_start_lsn =
-            view.lsn_at_time_or_damage(Retention::now_ms(shared).saturating_sub(pass.undo_ms))?;
+            view.lsn_at_time_or_damage(trusted_ms.saturating_sub(pass.undo_ms))?;
         let is_full_soon = state.is_nearly_full && self.compactor.is_filling_disk(window_start_lsn);
         if (pass.is_disk_full || is_full_soon)
             && let Some(checkpoint_lsn) = newest_checkpoint
         {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
         }
-        let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon.lsn());
+        let mut undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon.lsn());
+        if let Some(restorable) = shared.compaction.restorable_lsns() {
+            let short_lsn = view.lsn_at_time_or_damage(trusted_ms.saturating_sub(SHORT_UNDO_MS))?;
+            if let Some(lsn) = boundary_with_backup(undo_lsn, short_lsn, &restorable) {
+                state.irreversible_lsn = state.irreversible_lsn.max(lsn);
+                undo_lsn = undo_lsn.max(lsn);
+            }
+        }
         state.undo_lsn = undo_lsn;
         shared.checkpoints.set_undo_lsn(undo_lsn);
 

@@ -67,6 +67,8 @@ pub struct Findings {
     pub needed_segment: u64,
     /// An object or a page that the manifest lists, and the store does not have.
     pub missing: Option<String>,
+    /// The server that holds the lease, or has held it last.
+    pub writer: Option<String>,
 }
 
 /// Probes the backup of one log.
@@ -122,8 +124,9 @@ impl Probe {
         let copied = Copied::of(&head.recent);
         let mut forks = head.recent.forks.clone();
         forks.retain(Fork::has_own_records);
+        let writer = head.lease.as_ref().map(|lease| lease.writer.clone());
         let Some(span) = spans.last() else {
-            return Ok(Findings { copied, forks, ..Findings::default() });
+            return Ok(Findings { copied, forks, writer, ..Findings::default() });
         };
 
         let cached = std::mem::take(&mut self.pages);
@@ -157,7 +160,17 @@ impl Probe {
         let needed_segment = first_needed_segment(&objects, span.checkpoints.last());
         let start_lsn = span.start_place().lsn.get();
         let gaps = gaps_in(&head);
-        Ok(Findings { copied, gaps, forks, start_lsn, first, checkpoint, needed_segment, missing })
+        Ok(Findings {
+            copied,
+            gaps,
+            forks,
+            start_lsn,
+            first,
+            checkpoint,
+            needed_segment,
+            missing,
+            writer,
+        })
     }
 
     /// Lists the objects after those of the last probe, and returns the newest one that the store

@@ -193,6 +193,11 @@ impl ScrubState {
         })
     }
 
+    /// Whether an object is known to be damaged, or in cold storage.
+    pub fn has_unreadable_objects(&self) -> bool {
+        self.damage().is_some() || self.cold_objects > 0 || self.cold_pages > 0
+    }
+
     /// Whether another listing would add nothing about this damaged object.
     pub fn knows(&self, name: &str) -> bool {
         self.has_more_damage || self.damaged.contains_key(name)

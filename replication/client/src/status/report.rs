@@ -165,6 +165,10 @@ pub struct BackupStatus {
     /// status of log 1 has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub older_folders: Vec<String>,
+    /// `short` while this node relies on the backup for deletions that are older than 30 minutes,
+    /// or else the name of the reason. Version 0.1.5 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_window: Option<String>,
     /// The pause between two copies, in milliseconds.
     pub interval_ms: u64,
     /// The backup has the records below this LSN.

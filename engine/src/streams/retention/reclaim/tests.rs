@@ -36,7 +36,7 @@ fn appends_end_the_pause_of_a_scan() {
         let streams = log.replica_streams();
         let ended_ms = streams.log.shared().disk.elapsed_ms();
         streams.retention.reclaim.lock().last_pass =
-            LastPass { ended_ms, duration_ms: 3000, made_progress, batch_bytes: 0 };
+            LastPass { ended_ms, duration_ms: 3000, made_progress, ..LastPass::default() };
 
         let has_run_after = |mib| {
             for _ in 0..8 * mib {

@@ -12,7 +12,8 @@
 //! step that hangs, and `stopping` adds a last step to a shutdown. `watching` probes the backup
 //! between the steps, `restorability` concludes what it can restore, and `reporting` tells the
 //! operator. `divergence` keeps a deposed leader from blaming the backup. `ownership` stops a node
-//! whose cluster a recovery has replaced.
+//! whose cluster a recovery has replaced. `coverage` decides whether the log may rely on the backup
+//! to undo deletions.
 //!
 //! Invariants
 //!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at
@@ -28,6 +29,7 @@
 //! Threads: one dedicated thread, which may wait for the disk and the store, and one for each
 //! upload. They end with the server, and do not keep the log open while they wait for the store.
 
+mod coverage;
 mod divergence;
 mod erasing;
 mod ownership;

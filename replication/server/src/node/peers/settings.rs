@@ -182,6 +182,10 @@ impl ServerConfig {
         }
 
         let engine = &self.engine;
+        // Version 0.1.5 reports the default as a number.
+        let default_undo_seconds = engine
+            .uses_default_undo_window
+            .then_some(cairnlog_engine::Config::UNDO_SECONDS_DEFAULT);
         settings.extend([
             ("round_trip_ms", in_ms(self.round_trip).to_string()),
             ("degrade_after_ms", value_or_none(self.degrade_after.map(in_ms))),
@@ -190,7 +194,7 @@ impl ServerConfig {
             ("retain_bytes", value_or_none(engine.retain_bytes)),
             ("retain_disk_bytes", value_or_none(engine.retain_disk_bytes)),
             ("retain_seconds", value_or_none(engine.retain_seconds)),
-            ("undo_seconds", value_or_none(engine.undo_seconds)),
+            ("undo_seconds", value_or_none(engine.undo_seconds.or(default_undo_seconds))),
             ("level_max", value_or_none(engine.level_max)),
             ("backup_to", value_or_none(self.backup.as_ref().map(normalized_url))),
         ]);

@@ -163,6 +163,7 @@ impl Task {
             (Ok(()), Err(error)) => self.health.handle_error(log, error),
             (Ok(()), Ok(())) => self.health.handle_success(log),
         }
+        log.backup.update_undo_window();
         // This removes old segments whose records were all deleted from their streams, and tells
         // compaction what is dead. Both need checkpoints, at the interval that it returns.
         let interval_ms = log.streams.get().and_then(ReplicaStreams::drop_dead);

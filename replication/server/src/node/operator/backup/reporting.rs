@@ -5,9 +5,11 @@ use std::time::Instant;
 use cairnlog_backup::{BackupError, Copied, ScrubState};
 use cairnlog_client::status::report::{BackupStatus, Restorability};
 use cairnlog_datadir::wall_clock::now_ms;
+use cairnlog_engine::LsnRange;
 use cairnlog_engine::replica::{Job, Jobs};
 
 use super::ServerBackup;
+use super::coverage::{Doubt, Evidence, covered_lsns};
 use crate::events::{Event, EventKind};
 use crate::node::config::in_ms;
 
@@ -19,6 +21,7 @@ impl ServerBackup {
         let settings = self.scrub_settings();
         let has_leader = self.has_leader();
         let log_end_lsn = self.storage.replica().log().end_lsn();
+        let undo_window = self.coverage().map_or_else(Doubt::name, |_| "short");
         let state = self.state.lock();
         let scrub = state.scrub.as_ref();
         let Copied { end_lsn, last_ms, .. } = state.copied;
@@ -36,6 +39,7 @@ impl ServerBackup {
             gaps: state.observations.gaps(),
             forks: state.observations.forks(),
             older_folders: state.observations.older_folders.clone(),
+            undo_window: Some(undo_window.to_owned()),
             interval_ms: in_ms(self.context.config.backup_interval),
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),
@@ -50,6 +54,51 @@ impl ServerBackup {
             cold_objects: scrub.map_or(0, |scrub| scrub.cold_objects),
             damage: scrub.filter(|_| leads).and_then(ScrubState::damage),
         })
+    }
+
+    /// Tells the log which of its restore points the backup has. The backup thread cannot do that,
+    /// because it may hang in a request to the store.
+    pub(in crate::node) fn update_undo_window(&self) {
+        if self.context.config.backup.is_some() {
+            self.storage.replica().log().rely_on_backup(self.coverage().ok());
+        }
+    }
+
+    /// Collects the evidence for `covered_lsns`.
+    fn coverage(&self) -> Result<LsnRange, Doubt> {
+        let config = &self.context.config;
+        let is_restorable = self.is_restorable() && self.is_first_log_restorable();
+        let mut writers = self.context.peers.backup_writers();
+        let first_lsn = self.storage.replica().log().first_lsn();
+
+        let state = self.state.lock();
+        writers.push(state.writer.clone());
+        let findings = state.observations.findings.as_ref();
+        let writer = findings.and_then(|findings| findings.writer.as_ref());
+        let scrub = state.scrub.as_ref();
+        covered_lsns(&Evidence {
+            undo_seconds: config.engine.undo_seconds,
+            keep_for: config.backup_keep_for,
+            is_restorable,
+            findings,
+            probe_age: state.observations.intact_at.map(|time| time.elapsed()),
+            is_own_lease: writer.is_some_and(|writer| writers.contains(writer)),
+            has_unreadable_objects: scrub.is_none_or(ScrubState::has_unreadable_objects),
+            first_lsn,
+            now_ms: now_ms(),
+        })
+    }
+
+    fn is_first_log_restorable(&self) -> bool {
+        if self.context.log_number() == 1 {
+            return self.is_restorable();
+        }
+        let Some(first_node) = self.context.sibling(1) else { return false };
+        first_node.log().is_some_and(|log| log.backup.is_restorable())
+    }
+
+    fn is_restorable(&self) -> bool {
+        self.state.lock().assess().state == Some(Restorability::Restorable)
     }
 
     /// The end of what the backup can restore; 0 if nothing. `None` if there was a backup, but this

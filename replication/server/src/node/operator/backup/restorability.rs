@@ -10,6 +10,8 @@
 //!  RESTORABLE-2. An outage does not end a report of a broken backup.
 //!      Test: `a_broken_backup_stays_broken_during_an_outage`.
 
+use std::time::Instant;
+
 use cairnlog_backup::{BackupError, Copied, Findings, Fork, ManifestError, ScrubState};
 use cairnlog_client::status::report::{BackupFork, BackupGap, BackupPeriod, Restorability};
 
@@ -18,6 +20,8 @@ use cairnlog_client::status::report::{BackupFork, BackupGap, BackupPeriod, Resto
 pub(super) struct Observations {
     /// The result of the last probe that has succeeded.
     pub(super) findings: Option<Findings>,
+    /// When that probe ended. `None` if it has missed an object, or if an error has followed.
+    pub(super) intact_at: Option<Instant>,
     /// Why the manifest is of no use, until a probe succeeds.
     pub(super) broken_because: Option<String>,
     /// Set while a restore would use another folder than the one that this cluster writes.
@@ -58,6 +62,7 @@ impl Observations {
 
     /// Takes the error of a probe, or one of a step that no probe follows.
     pub(super) fn record_error(&mut self, error: &BackupError) {
+        self.intact_at = None;
         match error {
             _ if proves_broken(error) => self.broken_because = Some(error.to_string()),
             BackupError::Store(_) | BackupError::Manifest(_) => {

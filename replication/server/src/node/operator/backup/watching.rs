@@ -152,9 +152,10 @@ impl BackupThread {
         let has_backup = self.copier.as_ref().is_some_and(Copier::has_backup);
         match result {
             Ok(mut findings) => {
+                let intact_at = findings.missing.is_none().then(Instant::now);
                 findings.missing.take_if(|_| !trusts_absence);
                 self.watcher.has_led = leads;
-                self.record_findings(&log, findings);
+                self.record_findings(&log, findings, intact_at);
             }
             Err(BackupError::Missing) if has_backup => {
                 log.backup.state.lock().observations.record_error(&BackupError::Gone);
@@ -203,7 +204,7 @@ impl BackupThread {
 
     /// Stores the result of a probe. If an object is missing that the scrub does not know of, a
     /// leader also makes the scrub list the store.
-    fn record_findings(&mut self, log: &Log, findings: Findings) {
+    fn record_findings(&mut self, log: &Log, findings: Findings, intact_at: Option<Instant>) {
         let leads = log.leads();
         let mut state = log.backup.state.lock();
         // If the copy has failed, but has confirmed that the backup is this log's own, take the end
@@ -219,6 +220,7 @@ impl BackupThread {
         let is_news = |name: &str| state.scrub.as_ref().is_none_or(|scrub| !scrub.knows(name));
         let needs_listing = leads && findings.missing.as_deref().is_some_and(is_news);
         state.observations.record_findings(findings);
+        state.observations.intact_at = intact_at;
         drop(state);
         if needs_listing {
             self.verifier.request_listing();
