@@ -5,6 +5,7 @@ mod crashes;
 mod erased_keys;
 mod erasure;
 mod fixture;
+mod footprint;
 mod full_disk;
 mod offline;
 mod reserve;
