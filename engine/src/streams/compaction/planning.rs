@@ -1,10 +1,10 @@
 //! Decides when a round of compaction is due, by which checkpoint it judges, and what holds a
 //! segment back.
 //!
-//! A routine round is due daily, and sooner when the newly dead bytes reach half of the live
-//! ones. So the disk holds about twice the live bytes, and reading the segments again costs a
-//! constant share of the appends. It is also due when they reach a quarter of the free space, and
-//! on request. Bytes that were dropped with their segments do not count (`dead_bytes`).
+//! A routine round is due daily, and sooner when the newly dead bytes reach an eighth of the
+//! live ones. A round leaves up to a third of a file dead, so the disk holds at most about 1.6
+//! times the live bytes. A round is also due when they reach a quarter of the free space, and on
+//! request. Bytes that were dropped with their segments do not count (`dead_bytes`).
 //!
 //! The horizon is the LSN of the checkpoint by which records were last removed; no round uses an
 //! older one. An erasure removes all that was dead at its `end_lsn`. An obstacle is the first
@@ -158,7 +158,7 @@ impl Compactor {
             };
             let appended_bytes = self.bytes_between(history.dead_bytes.checkpoint_lsn(), lsn);
             let dead_bytes = history.dead_bytes.advance(usage, appended_bytes);
-            let due_bytes = (live.bytes / 2).min(self.shared.space.measure().headroom_bytes / 4);
+            let due_bytes = (live.bytes / 8).min(self.shared.space.measure().headroom_bytes / 4);
             if recent.is_none() || dead_bytes >= due_bytes {
                 history.last = Some(LastRound { checkpoint_lsn: lsn, started_ms: now_ms });
                 history.dead_bytes = DeadBytes::none_at(usage);
