@@ -22,6 +22,7 @@ mod crashes;
 mod dead_front;
 mod deadlines;
 mod envelopes;
+mod joint_batches;
 mod key_storage;
 mod levels;
 mod limits;

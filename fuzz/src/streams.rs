@@ -1,10 +1,11 @@
-//! A log with streams whose table, index or next append has arbitrary bytes.
+//! A log with streams whose table, index, last operation or next append has arbitrary bytes.
 //!
 //! Properties
 //!  S1. A table that opens can be used: no call panics, and the log opens again.
 //!  S2. With any index, reads return the records of the stream in order, or an error.
 //!  S3. No description of an append causes a panic, or sequence numbers that do not ascend.
 //!  S4. A new instance of a transactional id leaves none of its records open.
+//!  S5. Each operation that decodes is replayed, and leaves a table that can be used.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,10 +15,12 @@ use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::server::{
     ClientConnection, InTransaction, ProducerEpoch, TransactionRequest,
 };
-use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
+use cairnlog_engine::streams::{
+    ProducerBatch, StreamAppend, StreamLog, StreamSettings, is_operation,
+};
 
 use crate::forge;
-use crate::model::config;
+use crate::model::{BLOCK_BYTES as LOG_BLOCK_BYTES, config};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const RECORDS: u64 = 12;
@@ -30,9 +33,10 @@ const READS_MAX: usize = 16;
 const TRANSACTIONAL_ID: &str = "x";
 const PRODUCER: ProducerEpoch = ProducerEpoch { producer: 7, epoch: 0 };
 
-/// Checks S1, S2, or S3 and S4, as the first byte says.
+/// Checks S1, S2, S5, or S3 and S4, as the first bytes say.
 pub fn check(bytes: &[u8]) {
     match bytes.split_first() {
+        _ if bytes.starts_with(br#"{"operation":"#) => check_operation(bytes),
         Some((0, table)) => check_table(table),
         Some((b'{', _)) => check_append(&String::from_utf8_lossy(bytes)),
         Some((_, edits)) => check_index(edits),
@@ -112,6 +116,42 @@ fn check_table(bytes: &[u8]) {
     log.checkpoint(lsn.next(), save).expect("there is room");
     log.close().expect("nothing fails");
     let Some(log) = open(&disk) else { return };
+    use_and_reopen(log, &disk);
+}
+
+/// Checks S5: the last operation of a log, a long mark, is overwritten with these bytes.
+fn check_operation(bytes: &[u8]) {
+    let mark = "m".repeat(1000);
+    let stored = format!(r#"{{"operation":"mark","stream":"a","mark":"{mark}"}}"#).into_bytes();
+    if bytes.len() > stored.len() {
+        return;
+    }
+    let mut operation = bytes.to_vec();
+    operation.resize(stored.len(), b' ');
+
+    let written = disk_with(|_, _| {});
+    let log = open(&written).expect("nothing is damaged");
+    // A later watermark would have the checksum of the overwritten batch.
+    let watermark = written.read_file("watermark");
+    log.append_all(&[StreamAppend::to("a").marked(&mark)]).expect("there is room");
+    let disk = SimDisk::new(7);
+    for name in written.files().into_iter().filter(|name| name != "fork.reserve") {
+        let mut file = written.read_file(&name);
+        if let Some(at) = file.windows(stored.len()).position(|window| window == stored) {
+            file[at..][..stored.len()].copy_from_slice(&operation);
+            let block_bytes = LOG_BLOCK_BYTES as usize;
+            forge::seal_any(&mut file, at / block_bytes * block_bytes, block_bytes);
+        }
+        disk.write_file(&name, if name == "watermark" { &watermark } else { &file });
+    }
+    let log = open(&disk);
+    assert_eq!(log.is_some(), is_operation(&operation), "S5");
+    if let Some(log) = log {
+        use_and_reopen(log, &disk);
+    }
+}
+
+fn use_and_reopen(log: StreamLog, disk: &SimDisk) {
     let listed = log.list("", None, READS_MAX).unwrap_or_default();
     for (number, stream) in listed.iter().enumerate() {
         let name = &stream.name;
@@ -120,6 +160,8 @@ fn check_table(bytes: &[u8]) {
         }
         let _ = log.sequence_at_time(name, stream.created_ms);
         let _ = log.append(name, &["more"]);
+        let batch = ProducerBatch::new(PRODUCER.producer, 0, 0, 1);
+        let _ = log.append_all(&[StreamAppend::to(name).record("batch").with_batch(batch)]);
         let _ = log.clean(name);
         let _ = log.append_all(&[new_instance()]);
         let _ = log.commit(name, "consumer", stream.sequences.start);
@@ -132,7 +174,7 @@ fn check_table(bytes: &[u8]) {
     let _ = log.create("new", StreamSettings::default());
     let streams = log.stream_count();
     if log.close().is_ok() {
-        let again = open(&disk).expect("S1: it opens again");
+        let again = open(disk).expect("S1: it opens again");
         assert_eq!(again.stream_count(), streams, "S1");
     }
 }

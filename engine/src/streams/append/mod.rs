@@ -50,6 +50,8 @@ use crate::{Epoch, Lsn};
 pub(super) use self::conditions::check_json;
 #[cfg(test)]
 pub(super) use self::plan::Plan;
+#[cfg(test)]
+pub(super) use self::planner::BatchForm;
 pub use self::submit::StreamSubmission;
 pub(super) use self::submit::{Admitted, Attempt, Enqueue, admit_append};
 pub use self::transactional::{ClientConnection, InTransaction, TransactionRequest};

@@ -6,6 +6,7 @@
 //! A part is what the append does to one stream. A command is a record that also trims its stream
 //! or sets its fencing token. A batch, in this file, is that of an idempotent Kafka producer.
 
+mod batches;
 mod commits;
 mod staging;
 mod transactions;
@@ -13,6 +14,7 @@ mod transactions;
 use std::borrow::Cow;
 use std::collections::HashSet;
 
+pub(in crate::streams) use self::batches::BatchForm;
 use self::staging::Staging;
 use super::batches::find_duplicate_batch;
 use super::conditions::{
@@ -20,7 +22,7 @@ use super::conditions::{
     with_branch_name_hint,
 };
 use super::duplicates::find_duplicate;
-use super::overflow::{Saved, save_evicted};
+use super::overflow::Saved;
 use super::plan::{Plan, StreamRef};
 use super::stamping::{Stamped, Stamping};
 use super::{Change, PreparedLsn, StreamAppend, StreamPlace};
@@ -29,6 +31,7 @@ use crate::format::envelope::StreamTime;
 use crate::streams::error::StreamError;
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::Operation;
+use crate::streams::operation::batches::ProduceBatches;
 use crate::streams::operation::options::StreamOptions;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::shared::last_times::LastRecord;
@@ -47,6 +50,7 @@ impl<'a> Plan<'a> {
         table: &StreamTable,
         parts: &'a [StreamAppend<'a>],
         now_ms: u64,
+        batch_form: BatchForm,
         last_time_of: LastTimeOf<'_>,
     ) -> Result<Plan<'a>, StreamError> {
         if parts.iter().any(|part| part.stream.is_some()) {
@@ -72,6 +76,8 @@ impl<'a> Plan<'a> {
             created_streams: 0,
             has_keyed_stream: false,
             saved_producers: Saved::default(),
+            batch_form,
+            joint_batches: Vec::new(),
             staging,
         };
         if let [part] = parts
@@ -91,6 +97,7 @@ impl<'a> Plan<'a> {
                 None => planner.add_log_part(part)?,
             }
         }
+        planner.push_joint_batches();
         if planner.has_keyed_stream && table.expiry_on(table.timeline()) == Expiry::Undecided {
             // Compaction by key runs only on the timeline that `Expire` names, and a rollback
             // starts a new one. With `Expire` in this append, a rollback to any later point pauses
@@ -116,6 +123,9 @@ struct Planner<'a, 't> {
     has_keyed_stream: bool,
     /// The evicted Kafka producers that the plan saves so far (`overflow`).
     saved_producers: Saved,
+    batch_form: BatchForm,
+    /// The operations that will follow the last part.
+    joint_batches: Vec<ProduceBatches>,
     /// Set if the parts belong to a transaction.
     staging: Option<Staging<'a>>,
 }
@@ -241,34 +251,6 @@ impl<'a: 't, 't> Planner<'a, 't> {
         }
         for change in part.changes.iter().filter(|change| !change.precedes_records()) {
             self.add_change(&mut context, change)?;
-        }
-        Ok(())
-    }
-
-    /// Adds the operations for the batches of a part, whose records begin at `first_sequence`.
-    fn add_batches(
-        &mut self,
-        name: &str,
-        target: Target<'_>,
-        part: &StreamAppend<'_>,
-        mut first_sequence: u64,
-    ) -> Result<(), StreamError> {
-        if let Target::Existing(stream) = target
-            && part.batches().next().is_some()
-        {
-            let saved = &mut self.saved_producers;
-            for operation in save_evicted(self.table, stream, part, saved, self.now_ms)? {
-                self.plan.push_operation(operation);
-            }
-        }
-        for batch in part.batches() {
-            self.plan.push_operation(Operation::ProduceBatch {
-                stream: name.to_owned(),
-                batch: *batch,
-                first_sequence,
-                time_ms: self.now_ms,
-            });
-            first_sequence += u64::from(batch.records);
         }
         Ok(())
     }

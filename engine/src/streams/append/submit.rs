@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::plan::Plan;
+use super::planner::BatchForm;
 use super::space_use::space_use_of;
 use super::{StreamAppend, StreamPlace};
 use crate::error::AppendError;
@@ -157,7 +158,7 @@ pub(in crate::streams) fn admit_append<'a>(
 ) -> Result<Attempt<Admitted>, StreamError> {
     let build = |live: &LiveTable| {
         let last_time_of = |record| live.last_times.time_of(record, shared);
-        Plan::build(&live.table, parts, shared.clock.now_ms(), &last_time_of)
+        Plan::build(&live.table, parts, shared.clock.now_ms(), BatchForm::of(shared), &last_time_of)
     };
     let mut plan = build(live)?;
     if plan.is_noop() && live.roll_back_refused(shared) {

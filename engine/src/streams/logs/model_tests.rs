@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::{KnownLogs, LogEntry, LogList};
 use crate::Lsn;
-use crate::streams::append::{Plan, StreamAppend};
+use crate::streams::append::{BatchForm, Plan, StreamAppend};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
 use crate::streams::operation::settings::StreamSettings;
@@ -116,7 +116,9 @@ impl OneLog {
     }
 
     fn append(&mut self, appends: &[StreamAppend<'_>]) -> Result<(), StreamError> {
-        let mut plan = Plan::build(&self.leader, appends, 0, &|_| unreachable!("no timestamps"))?;
+        let mut plan = Plan::build(&self.leader, appends, 0, BatchForm::Joint, &|_| {
+            unreachable!("no timestamps")
+        })?;
         let decode = |record: &crate::wal::payload::WholeRecord<'_>| {
             Operation::decode(&record.body).unwrap()
         };

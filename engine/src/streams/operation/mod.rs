@@ -3,6 +3,7 @@
 //! An operation is one record: a line of JSON, so that plain readers of the log can show it.
 //! Layout: FORMAT.md, "Streams".
 
+pub(super) mod batches;
 pub(super) mod options;
 pub(super) mod remove;
 pub(super) mod settings;
@@ -12,6 +13,7 @@ pub(super) mod transaction;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use self::batches::ProduceBatches;
 use self::options::OptionsChange;
 use self::remove::Remove;
 use self::settings::StreamSettings;
@@ -100,6 +102,8 @@ pub(crate) enum Operation {
     /// The records from `first_sequence` on are this batch of a producer. They are in the same
     /// append as this operation.
     ProduceBatch { stream: String, batch: ProducerBatch, first_sequence: u64, time_ms: u64 },
+    /// Like `ProduceBatch`, for many batches. It needs level 10.
+    ProduceBatches(ProduceBatches),
     /// The next record of a stream without records gets this sequence number.
     Skip { stream: String, next_sequence: u64 },
     /// Removes records from the middle of a stream.
@@ -108,8 +112,9 @@ pub(crate) enum Operation {
     Transaction { id: String, step: TransactionStep },
 }
 
-/// [`Operation::ProduceBatch`], of which a follower decodes one for each partition of each request.
-/// For the enum, serde first collects all fields in a map, which takes longer than the parsing.
+/// [`Operation::ProduceBatch`], of which a follower below level 10 decodes one for each partition
+/// of each request. For the enum, serde first collects all fields in a map, which takes longer than
+/// the parsing.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ProduceBatchFields {
@@ -183,6 +188,9 @@ impl Operation {
     /// # Errors
     /// A message, if the record is not an operation that this version supports.
     pub(crate) fn decode(record: &[u8]) -> Result<Operation, String> {
+        if let Some(batches) = ProduceBatches::decode(record) {
+            return Ok(Operation::ProduceBatches(batches));
+        }
         if record.starts_with(br#"{"operation":"produce_batch""#)
             && let Ok(fields) = serde_json::from_slice(record)
         {

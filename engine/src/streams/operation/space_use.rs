@@ -17,6 +17,7 @@ impl Operation {
             | Operation::Renew { .. }
             | Operation::Fence { .. }
             | Operation::ProduceBatch { .. }
+            | Operation::ProduceBatches(_)
             | Operation::Skip { .. } => SpaceUse::Takes,
 
             Operation::Commit { stream: Some(_), next: Some(_), .. } | Operation::Remove(_) => {
@@ -61,6 +62,7 @@ mod tests {
         r#"{"operation":"renew","stream":"a"}"#,
         r#"{"operation":"fence","stream":"a","token":"t"}"#,
         r#"{"operation":"produce_batch","stream":"a","batch":{"producer":9,"epoch":1,"number":2,"records":3},"first_sequence":4,"time_ms":7}"#,
+        r#"{"operation":"produce_batches","producer":9,"epoch":1,"time_ms":7,"batches":[[5,4,2,3]]}"#,
         r#"{"operation":"skip","stream":"a","next_sequence":4}"#,
     ];
     const POSITIONS: &[&str] = &[

@@ -13,6 +13,7 @@ use super::producers::StoredRequest;
 use super::undo::Undo;
 use super::{Stream, StreamTable};
 use crate::streams::logs::KnownLogs;
+use crate::streams::operation::batches::ProduceBatches;
 use crate::streams::operation::options::OptionsChange;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::{Branch, Operation, ProducerBatch};
@@ -76,8 +77,10 @@ impl StreamTable {
                 self.commit(lsn, consumer, stream.as_deref(), *next, *time_ms, metadata);
             }
             Operation::ProduceBatch { stream, batch, first_sequence, time_ms } => {
-                self.remember_batch(lsn, stream, batch, *first_sequence, *time_ms);
+                let Some(slot) = self.slot_to_change(stream) else { return };
+                self.remember_batch(lsn, slot, batch, *first_sequence, *time_ms);
             }
+            Operation::ProduceBatches(batches) => self.remember_batches(lsn, batches),
             Operation::Produce { stream, producer, epoch, number, records, time_ms } => {
                 let Some(slot) = self.slot_to_change(stream) else { return };
                 // The records of the request precede this operation, so they are the newest records
@@ -241,19 +244,25 @@ impl StreamTable {
         self.push_undo(lsn, Undo::Position { slot, consumer, before });
     }
 
+    fn remember_batches(&mut self, lsn: Lsn, operation: &ProduceBatches) {
+        let &ProduceBatches { producer, epoch, time_ms, .. } = operation;
+        for placed in &operation.batches {
+            let Some(slot) = self.slot_of(placed.stream_id) else { continue };
+            let batch = ProducerBatch::new(producer, epoch, placed.number, placed.records);
+            self.remember_batch(lsn, slot, &batch, placed.first_sequence, time_ms);
+        }
+    }
+
     /// Notes where the batch of a Kafka producer was stored, so that a retry is recognized. This
     /// runs for each of its appends, so the undo log gets only the replaced entry, not a clone.
     fn remember_batch(
         &mut self,
         lsn: Lsn,
-        name: &str,
+        slot: u32,
         batch: &ProducerBatch,
         first_sequence: u64,
         time_ms: u64,
     ) {
-        let Some(slot) = self.slot_to_change(name) else {
-            return;
-        };
         let replaced = self
             .at_mut(slot)
             .change_extras(|extras| extras.batch_producers.insert(batch, first_sequence, time_ms));

@@ -51,6 +51,7 @@ impl StreamTable {
             Operation::Commit { .. }
             | Operation::Expire { .. }
             | Operation::Logs(_)
+            | Operation::ProduceBatches(_)
             | Operation::Transaction { .. }
             | Operation::Erase { .. } => {}
         }

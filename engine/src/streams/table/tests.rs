@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::streams::append::{Plan, StreamAppend};
+use crate::streams::append::{BatchForm, Plan, StreamAppend};
 use crate::streams::operation::Operation;
 use crate::streams::operation::remove::Remove;
 use crate::streams::operation::settings::StreamSettings;
@@ -206,7 +206,7 @@ fn a_stream_with_a_reserved_name_stays_usable() {
     let create = Operation::Create { stream, time_ms: 0, settings: settings.clone(), branch: None };
     let append = [StreamAppend::to("__cairnlog/notes").creating(settings).record("a plum")];
     let refused = |table: &StreamTable| {
-        Plan::build(table, &append, 0, &|_| unreachable!("no timestamps")).err()
+        Plan::build(table, &append, 0, BatchForm::Joint, &|_| unreachable!("no timestamps")).err()
     };
     assert!(matches!(refused(&table), Some(StreamError::Name(_))));
     table.apply_operation(Lsn::FIRST, &create);
@@ -319,7 +319,9 @@ fn a_deletion_of_the_wrong_stream_is_stopped() {
 fn an_outdated_plan_is_stopped() {
     let mut table = table_of(&[0]);
     let append = [StreamAppend::to("s0").record("a plum")];
-    let mut plan = Plan::build(&table, &append, 0, &|_| unreachable!("no timestamps")).unwrap();
+    let mut plan =
+        Plan::build(&table, &append, 0, BatchForm::Joint, &|_| unreachable!("no timestamps"))
+            .unwrap();
     plan.apply(&mut table, Lsn::new(2));
     plan.apply(&mut table, Lsn::new(3));
 }
@@ -345,7 +347,9 @@ fn a_stream_that_begins_with_a_hole_needs_the_log_from_its_first_record() {
     for lsn in [100, 200].map(Lsn::new) {
         table.advance(lsn);
         let append = [StreamAppend::to("s0").leaving_hole(5).record("a plum")];
-        let mut plan = Plan::build(&table, &append, 0, &|_| unreachable!("no timestamps")).unwrap();
+        let mut plan =
+            Plan::build(&table, &append, 0, BatchForm::Joint, &|_| unreachable!("no timestamps"))
+                .unwrap();
         plan.apply(&mut table, lsn);
         assert_eq!(table.find("s0").unwrap().needed_lsn(), Some(Lsn::new(100)));
     }

@@ -3,13 +3,13 @@
 use super::Plan;
 use crate::Lsn;
 use crate::format::envelope::Command;
-use crate::streams::append::StreamAppend;
+use crate::streams::append::{BatchForm, StreamAppend};
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::table::StreamTable;
 use crate::wal::space_use::SpaceUse;
 
 fn plan<'a>(table: &StreamTable, parts: &'a [StreamAppend<'a>]) -> Plan<'a> {
-    Plan::build(table, parts, 0, &|_| unreachable!("no timestamps")).unwrap()
+    Plan::build(table, parts, 0, BatchForm::Joint, &|_| unreachable!("no timestamps")).unwrap()
 }
 
 #[test]
