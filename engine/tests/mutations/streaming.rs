@@ -143,4 +143,22 @@ pub(super) const STREAMING: &[Mutation] = &[
         )],
         test: "all::streams::batches::a_producer_continues_in_the_successor",
     },
+    Mutation {
+        what: "batches: a forgotten producer has to begin at number 0",
+        edits: &[(
+            "streams/append/batches.rs",
+            "batch.producer < forgotten_end",
+            "batch.producer == forgotten_end",
+        )],
+        test: "all::streams::transactions::idle_producers::a_forgotten_producer_continues",
+    },
+    Mutation {
+        what: "batches: a stream forgets its active producers too",
+        edits: &[(
+            "streams/table/batch_producers.rs",
+            "recent.newest.0 < lsn",
+            "recent.newest.0 != lsn",
+        )],
+        test: "all::streams::transactions::idle_producers::only_the_time_of_one_leader_counts",
+    },
 ];

@@ -12,9 +12,11 @@ use std::collections::HashMap;
 use super::overflow::OverflowEntry;
 use super::{Change, StreamAppend, StreamPlace};
 use crate::Lsn;
+use crate::format::version::LEVEL_10;
+use crate::log::shared::LogShared;
 use crate::streams::error::StreamError;
 use crate::streams::operation::ProducerBatch;
-use crate::streams::table::{BatchProducers, StreamTable};
+use crate::streams::table::{BatchProducers, Stream, StreamTable};
 
 impl<'a> StreamAppend<'a> {
     /// Declares that the next `batch.records` records of this part are a batch of an idempotent
@@ -68,6 +70,30 @@ pub(super) fn find_duplicate_batch(
     Ok(None)
 }
 
+/// Refuses to let a stream remember a further producer while the log is at its limit. Below level
+/// 10 there is no such limit, because no producer could be forgotten.
+pub(super) fn check_space_for_producers(
+    table: &StreamTable,
+    parts: &[StreamAppend<'_>],
+    shared: &LogShared,
+) -> Result<(), StreamError> {
+    let producers_max = table.batch_producers_max();
+    if table.batch_producer_count() < producers_max || shared.superblock.level().number() < LEVEL_10
+    {
+        return Ok(());
+    }
+    for part in parts {
+        let stream = part.stream_name().and_then(|name| table.find(name).ok());
+        let producers = stream.and_then(Stream::batch_producers);
+        let is_known =
+            |batch: &ProducerBatch| producers.and_then(|all| all.newest(batch.producer)).is_some();
+        if !part.batches().all(is_known) {
+            return Err(StreamError::TooManyBatchProducers(producers_max));
+        }
+    }
+    Ok(())
+}
+
 /// Like [`find_duplicate_batch`], for one part. Only a part that `is_alone` can be a retry.
 fn check_part(
     table: &StreamTable,
@@ -84,9 +110,10 @@ fn check_part(
     };
     let no_producers = BatchProducers::default();
     let producers = stream.and_then(|stream| stream.batch_producers()).unwrap_or(&no_producers);
-    // Only a full stream has evicted producers.
+    let forgotten_end = stream.map_or(0, Stream::forgotten_end);
+    // Only a stream that was full has evicted producers. It stays full until it forgets some.
     let overflow_of = |batch: &ProducerBatch| {
-        let stream = stream.filter(|_| producers.is_full())?;
+        let stream = stream.filter(|_| producers.is_full() || forgotten_end > 0)?;
         Some(OverflowEntry::of(table, stream.id, batch.producer, now_ms))
     };
     // A producer that was evicted and has returned may retry a batch from before the eviction,
@@ -124,7 +151,8 @@ fn check_part(
         let previous = previous.or_else(|| producers.newest(batch.producer));
         let previous = previous.or_else(|| overflow_of(batch)?.newest());
         if previous.is_none() {
-            let may_be_forgotten = overflow_of(batch).is_some_and(|entry| entry.may_be_forgotten());
+            let may_be_forgotten = batch.producer < forgotten_end
+                || overflow_of(batch).is_some_and(|entry| entry.may_be_forgotten());
             // Accept any sequence number if the stream may have forgotten the producer, or was
             // deleted recently. The producer cannot know that it should start its numbers again.
             if may_be_forgotten || table.was_deleted_recently(name) {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::batches::check_space_for_producers;
 use super::plan::Plan;
 use super::planner::BatchForm;
 use super::space_use::space_use_of;
@@ -183,6 +184,7 @@ pub(in crate::streams) fn admit_append<'a>(
         check_not_torn(live, shared, id)?;
     }
     check_streams_enabled(shared, &plan)?;
+    check_space_for_producers(&live.table, parts, shared)?;
     if plan.erase_lsn() > Lsn::NONE {
         shared.end_segment_before(plan.erase_lsn());
     }

@@ -110,6 +110,8 @@ pub(crate) enum Operation {
     Remove(Remove),
     /// Changes a transactional id, or its open transaction.
     Transaction { id: String, step: TransactionStep },
+    /// The stream forgets the batches of these producers. It needs level 10.
+    ForgetProducers { stream: String, producers: Vec<u64> },
 }
 
 /// [`Operation::ProduceBatch`], of which a follower below level 10 decodes one for each partition
@@ -359,6 +361,12 @@ mod tests {
     #[test]
     fn operations_of_level_8_are_lines_of_json() {
         let text = br#"{"operation":"skip","stream":"a","next_sequence":4}"#;
+        assert_eq!(Operation::decode(text).unwrap().encode(), text);
+    }
+
+    #[test]
+    fn forgetting_producers_is_a_line_of_json() {
+        let text = br#"{"operation":"forget_producers","stream":"a","producers":[9,4]}"#;
         assert_eq!(Operation::decode(text).unwrap().encode(), text);
     }
 

@@ -15,6 +15,7 @@ impl Operation {
             Operation::Create { .. }
             | Operation::Close { .. }
             | Operation::Renew { .. }
+            | Operation::ForgetProducers { .. }
             | Operation::Fence { .. }
             | Operation::ProduceBatch { .. }
             | Operation::ProduceBatches(_)

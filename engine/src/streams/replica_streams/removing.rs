@@ -25,6 +25,7 @@ impl ReplicaStreams {
     pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
         let mut operations = self.retention.due_for_transactions();
         operations.extend(self.retention.due());
+        operations.extend(self.retention.due_for_producers());
         Ok(self.retention.batch_with_backoff(operations))
     }
 

@@ -16,6 +16,7 @@
 //! | `proposal` | lets compaction by key use that check |
 //! | `batching` | lets operations wait on a full disk |
 //! | `overdue` | finds the transactions to abort |
+//! | `idle_producers` | finds the Kafka producers to forget |
 //! | `sparing` | lets trims wait for open transactions |
 //!
 //! Invariants
@@ -33,6 +34,7 @@
 pub(in crate::streams) mod ages;
 pub(in crate::streams) mod batching;
 mod due;
+mod idle_producers;
 mod measurement;
 mod overdue;
 pub(in crate::streams) mod proposal;
@@ -46,7 +48,9 @@ use serde::{Deserialize, Serialize};
 
 use self::ages::{DroppedUses, RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
 use self::batching::Batching;
+use self::due::Decision;
 pub use self::due::DueOperation;
+use self::idle_producers::ProducerAges;
 use self::measurement::Measurement;
 use self::overdue::TransactionTimers;
 pub use self::scan::AllDue;
@@ -94,6 +98,7 @@ pub(in crate::streams) struct ExpiryState {
     /// The operations that wait on a full disk.
     batching: Batching,
     transactions: TransactionTimers,
+    producer_ages: ProducerAges,
     sparing: Sparing,
     /// The streams from which a key is being erased.
     erased_ids: Vec<Weak<Lsn>>,
@@ -136,7 +141,7 @@ impl ExpiryState {
 
     /// Keeps an operation for which the log had no capacity, so that the next scan returns it.
     pub(in crate::streams) fn defer(&mut self, due: &DueOperation) {
-        if due.aborted_transaction().is_some() {
+        if matches!(due.decision, Decision::Abort { .. } | Decision::ForgetProducers { .. }) {
             // The next check finds it again, and it must not hold up the scans.
             return;
         }

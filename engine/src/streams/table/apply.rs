@@ -95,6 +95,9 @@ impl StreamTable {
                 };
                 self.remember_request(lsn, slot, producer, request);
             }
+            Operation::ForgetProducers { stream, producers } => {
+                self.forget_producers(lsn, stream, producers);
+            }
             Operation::Mark { stream, mark } => self.set_mark(lsn, stream, mark),
             Operation::Renew { stream } => {
                 self.change_stream(lsn, stream, |stream| stream.renew(lsn));
@@ -198,6 +201,7 @@ impl StreamTable {
         self.hole_bytes -= stream.limited_hole_bytes();
         self.unregister_branch(&stream);
         self.remove_name(&stream.name);
+        self.batch_producer_count -= stream.batch_producer_count();
         self.update_limited(slot);
 
         if !is_remembered(&stream.name) {
@@ -263,9 +267,10 @@ impl StreamTable {
         first_sequence: u64,
         time_ms: u64,
     ) {
-        let replaced = self
-            .at_mut(slot)
-            .change_extras(|extras| extras.batch_producers.insert(batch, first_sequence, time_ms));
+        let replaced = self.at_mut(slot).change_extras(|extras| {
+            extras.batch_producers.insert(lsn, batch, first_sequence, time_ms)
+        });
+        self.batch_producer_count += replaced.added_count();
         self.push_undo(lsn, Undo::Batch { slot, replaced: Box::new(replaced) });
     }
 
@@ -351,6 +356,8 @@ impl StreamTable {
         self.hole_bytes += self.at(slot).limited_hole_bytes();
         self.hole_bytes -= before.limited_hole_bytes();
         self.update_consumed(slot, &before.consumers);
+        self.batch_producer_count += self.at(slot).batch_producer_count();
+        self.batch_producer_count -= before.batch_producer_count();
         self.update_limited(slot);
         self.push_undo(lsn, Undo::Changed { slot, before });
     }

@@ -9,7 +9,8 @@
 //!     Test: `a_batch_is_stored_once_and_in_order` in tests/streams.
 //!
 //! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts the least recently
-//! active one, which the leader may save: see `append::overflow`.
+//! active one, which the leader may save: see `append::overflow`. `forgetting` has the limit
+//! for all streams together.
 
 mod map;
 
@@ -19,7 +20,8 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use self::map::{ProducerMap, RecentBatches, StoredBatch};
+use self::map::{NewestLsn, ProducerMap, RecentBatches, StoredBatch};
+use crate::Lsn;
 use crate::streams::error::StreamError;
 use crate::streams::operation::ProducerBatch;
 
@@ -75,6 +77,13 @@ pub(super) struct Replaced {
     evicted: Option<(u64, RecentBatches)>,
 }
 
+impl Replaced {
+    /// By how many producers the stream has grown.
+    pub(super) fn added_count(&self) -> usize {
+        usize::from(self.before.is_none() && self.evicted.is_none())
+    }
+}
+
 /// The producers of a stream. Readers copy a stream often, so copies share them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::streams) struct BatchProducers(Option<Arc<ProducerMap>>);
@@ -111,6 +120,24 @@ impl BatchProducers {
         self.get(producer).map(|recent| recent.time_ms)
     }
 
+    /// The producers without a batch from `lsn` on, the least recently active first.
+    pub(in crate::streams) fn idle_since(&self, lsn: Lsn) -> impl Iterator<Item = u64> {
+        let by_time = self.0.iter().flat_map(|map| map.by_time());
+        by_time.map(|activity| activity.producer).filter(move |id| self.is_idle_since(*id, lsn))
+    }
+
+    /// Whether the producer with the earliest or the latest time has no batch from `lsn` on. The
+    /// latest time can be that of a clock which was ahead.
+    pub(in crate::streams) fn shows_idle_since(&self, lsn: Lsn) -> bool {
+        let Some(map) = &self.0 else { return false };
+        let mut ends = map.by_time().front().into_iter().chain(map.by_time().back());
+        ends.any(|activity| self.is_idle_since(activity.producer, lsn))
+    }
+
+    fn is_idle_since(&self, producer: u64, lsn: Lsn) -> bool {
+        self.get(producer).is_some_and(|recent| recent.newest.0 < lsn)
+    }
+
     /// The producers that these batches would evict, in order.
     pub(in crate::streams) fn evicted_by_all<'a>(
         &self,
@@ -133,7 +160,7 @@ impl BatchProducers {
         let mut evicted = Vec::new();
         for batch in batches {
             evicted.extend(copy.evicted_by(batch.producer));
-            copy.insert(batch, first_sequence, time_ms);
+            copy.insert(Lsn::NONE, batch, first_sequence, time_ms);
             first_sequence += u64::from(batch.records);
         }
         evicted
@@ -169,9 +196,11 @@ impl BatchProducers {
         self.0.as_ref()?.by_time().front().map(|activity| activity.producer)
     }
 
-    /// Remembers a batch. At the limit, a new producer evicts the least recently active one.
+    /// Remembers a batch, whose operation is at `lsn`. At the limit, a new producer evicts the
+    /// least recently active one.
     pub(super) fn insert(
         &mut self,
+        lsn: Lsn,
         batch: &ProducerBatch,
         first_sequence: u64,
         time_ms: u64,
@@ -188,7 +217,7 @@ impl BatchProducers {
 
         let map = Arc::make_mut(self.0.get_or_insert_default());
         let evicted = oldest.and_then(|id| Some((id, map.remove(id)?)));
-        let recent = RecentBatches { epoch: batch.epoch, time_ms, batches };
+        let recent = RecentBatches { epoch: batch.epoch, time_ms, batches, newest: NewestLsn(lsn) };
         Replaced { producer: batch.producer, before: map.insert(batch.producer, recent), evicted }
     }
 
@@ -207,7 +236,16 @@ impl BatchProducers {
         }
     }
 
-    fn len(&self) -> usize {
+    /// Removes these producers. Ignores unknown ones.
+    pub(super) fn forget(&mut self, producers: &[u64]) {
+        let Some(map) = self.0.as_mut().map(Arc::make_mut) else { return };
+        map.remove_all(&producers.iter().copied().collect());
+        if map.len() == 0 {
+            self.0 = None;
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |map| map.len())
     }
 
@@ -248,7 +286,7 @@ mod tests {
     fn the_least_recently_active_producer_makes_room() {
         let mut producers = BatchProducers::default();
         for id in 0..1000 {
-            producers.insert(&batch(id, 0, 1), id, 1 + id);
+            producers.insert(Lsn::FIRST, &batch(id, 0, 1), id, 1 + id);
         }
         // The first batch evicts the producer of the second one.
         let evicted = producers.evicted_by_all([batch(5000, 0, 1), batch(0, 1, 1)].iter(), 0, 2000);
@@ -256,7 +294,7 @@ mod tests {
         assert_eq!(evicted, [expected(0), expected(1)]);
 
         let before = producers.clone();
-        let replaced = producers.insert(&batch(5000, 0, 1), 1000, 2000);
+        let replaced = producers.insert(Lsn::FIRST, &batch(5000, 0, 1), 1000, 2000);
         assert_eq!((producers.newest(0), producers.len()), (None, 1000));
         producers.revert(replaced);
         assert_eq!(producers, before);
@@ -266,7 +304,7 @@ mod tests {
     fn only_the_last_batches_are_kept() {
         let mut producers = BatchProducers::default();
         for number in 0..7 {
-            producers.insert(&batch(1, number, 1), (100 + number).into(), 1);
+            producers.insert(Lsn::FIRST, &batch(1, number, 1), (100 + number).into(), 1);
         }
         assert_eq!(producers.find(&batch(1, 1, 1)), None);
         assert_eq!(producers.find(&batch(1, 2, 1)), Some(102..103));
@@ -276,9 +314,9 @@ mod tests {
     #[test]
     fn producers_are_saved_as_arrays_and_also_read_as_objects() {
         let mut producers = BatchProducers::default();
-        producers.insert(&batch(10, 0, 2), 30, 1000);
-        producers.insert(&batch(9, 0, 1), 32, 1001);
-        producers.insert(&batch(10, 2, 4), 33, 1002);
+        producers.insert(Lsn::FIRST, &batch(10, 0, 2), 30, 1000);
+        producers.insert(Lsn::FIRST, &batch(9, 0, 1), 32, 1001);
+        producers.insert(Lsn::FIRST, &batch(10, 2, 4), 33, 1002);
         let arrays = r#"{"9":[0,1001,[[0,1,32]]],"10":[0,1002,[[0,2,30],[2,4,33]]]}"#;
         let objects = r#"{
             "10": {"epoch": 0, "time_ms": 1002, "batches": [

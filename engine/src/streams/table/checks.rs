@@ -50,6 +50,7 @@ impl StreamTable {
             // `check_commit` checks the position of a commit.
             Operation::Commit { .. }
             | Operation::Expire { .. }
+            | Operation::ForgetProducers { .. }
             | Operation::Logs(_)
             | Operation::ProduceBatches(_)
             | Operation::Transaction { .. }

@@ -331,6 +331,7 @@ impl StreamTable {
         self.consumed.insert_all(slot, &stream.consumers);
         self.hole_bytes += stream.limited_hole_bytes();
         self.transactions.add_stream(&stream);
+        self.batch_producer_count += stream.batch_producer_count();
         self.streams.push(stream);
         self.update_topics(slot);
         self.update_limited(slot);

@@ -27,6 +27,7 @@ mod checks;
 mod consumed;
 mod consumers;
 mod encoding;
+mod forgetting;
 pub(super) mod holes;
 mod info;
 mod late_limit;
@@ -139,6 +140,8 @@ pub(crate) struct StreamTable {
     /// See [`StreamTable::hole_bytes`].
     hole_bytes: u64,
     transactions: TransactionIndex,
+    /// See [`StreamTable::batch_producer_count`].
+    batch_producer_count: usize,
     /// Whether a transactional id was removed since the table was loaded. That may not be
     /// committed.
     has_removed_transactional_id: bool,
@@ -183,6 +186,7 @@ impl StreamTable {
             removal_lsn: Lsn::NONE,
             hole_bytes: 0,
             transactions: TransactionIndex::default(),
+            batch_producer_count: 0,
             has_removed_transactional_id: false,
             recent: RecentChanges::default(),
         }

@@ -20,6 +20,7 @@ use super::size_samples::SizeSamples;
 use super::transactions::IdState;
 use crate::Lsn;
 use crate::streams::index::prorate_from;
+use crate::streams::operation::is_zero;
 use crate::streams::operation::options::{OptionsChange, StreamOptions, TimestampMode};
 use crate::streams::operation::settings::StreamSettings;
 
@@ -83,6 +84,9 @@ pub(super) struct Extras {
     pub(super) was_uncapped: bool,
     #[serde(default, skip_serializing_if = "BatchProducers::is_empty")]
     pub(super) batch_producers: BatchProducers,
+    /// See [`Stream::forgotten_end`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) forgotten_end: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) cleaning: Option<Box<Cleaning>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -23,6 +23,8 @@ impl PartialEq for StreamTable {
             assert!(table.limited_from(Lsn::NONE).eq(limited));
             let hole_bytes = streams(table).into_iter().map(|one| one.limited_hole_bytes());
             assert_eq!(table.hole_bytes(), hole_bytes.sum::<u64>());
+            let producers = streams(table).into_iter().map(|one| one.batch_producer_count());
+            assert_eq!(table.batch_producer_count(), producers.sum::<usize>());
             assert_eq!(table.consumed, ConsumedSlots::of(&table.streams));
             let consumed = table.streams.iter().skip(1);
             let consumed = consumed.filter(|one| one.consumers.get("c1").is_some());
@@ -69,6 +71,7 @@ fn apply(table: &mut StreamTable, choice: u8) {
         (4, _) if lsn.get().is_multiple_of(3) => Operation::AcceptLoss { end_lsn: lsn.get() },
         (4, _) if lsn.get() % 3 == 1 => Operation::Expire { timeline: lsn.to_string() },
         (4, _) if lsn.get().is_multiple_of(5) => Operation::Renew { stream },
+        (4, _) if choice > 220 => Operation::ForgetProducers { stream, producers: vec![1, 9] },
         (4, _) if choice > 127 => {
             let batch = ProducerBatch { producer: lsn.get() % 2, epoch: 0, number: 0, records: 1 };
             Operation::ProduceBatch { stream, batch, first_sequence: lsn.get(), time_ms: 7 }

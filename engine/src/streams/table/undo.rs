@@ -128,10 +128,12 @@ impl StreamTable {
             let entry = self.undo_log.pop_front().expect("the undo log has an entry");
             self.forgotten_lsn = self.forgotten_lsn.max(entry.lsn.next());
             // The slot may stay for long. A save in progress has its own clone of the stream.
-            if let Undo::Deleted { slot, .. } = entry.undo
-                && let Some(cleaning) = self.streams[slot as usize].cleaning_mut()
-            {
-                cleaning.holes = Holes::default();
+            if let Undo::Deleted { slot, .. } = entry.undo {
+                let stream = &mut self.streams[slot as usize];
+                stream.drop_producers();
+                if let Some(cleaning) = stream.cleaning_mut() {
+                    cleaning.holes = Holes::default();
+                }
             }
         }
         self.settled_lsn = self.settled_lsn.max(lsn.min(self.end_lsn));
@@ -297,10 +299,13 @@ impl StreamTable {
                 self.hole_bytes += self.at(slot).limited_hole_bytes();
                 self.hole_bytes -= changed.limited_hole_bytes();
                 self.update_consumed(slot, &changed.consumers);
+                self.batch_producer_count += self.at(slot).batch_producer_count();
+                self.batch_producer_count -= changed.batch_producer_count();
                 self.update_topics(slot);
                 self.update_limited(slot);
             }
             Undo::Batch { slot, replaced } => {
+                self.batch_producer_count -= replaced.added_count();
                 self.at_mut(slot).change_extras(|extras| extras.batch_producers.revert(*replaced));
             }
             Undo::Request { slot, replaced } => {
@@ -316,6 +321,7 @@ impl StreamTable {
                 self.hole_bytes += stream.limited_hole_bytes();
                 self.register_branch(&stream);
                 self.insert_name(Arc::clone(&stream.name), slot);
+                self.batch_producer_count += stream.batch_producer_count();
                 self.update_topics(slot);
                 self.update_limited(slot);
 

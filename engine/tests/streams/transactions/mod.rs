@@ -7,6 +7,7 @@ mod crashes;
 mod ending;
 mod fencing;
 pub(crate) mod fixture;
+mod idle_producers;
 mod limits;
 mod model;
 mod retention;

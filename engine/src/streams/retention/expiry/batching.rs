@@ -156,6 +156,8 @@ impl StreamRetention {
                 Decision::EnableExpiry => released.extend(bundle(vec![due], SpaceUse::Trims)),
                 // These are back because they found no space. The next scan finds them again.
                 Decision::Bundle { .. } | Decision::Proposed(_) => {}
+                // It frees no disk space, and a full disk accepts no new producer.
+                Decision::ForgetProducers { .. } => {}
                 Decision::Abort { .. } => released.push(due),
             }
         }

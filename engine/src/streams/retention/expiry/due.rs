@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::ExpiryState;
 use super::ages::Ages;
+use super::idle_producers::forgetting;
 use super::proposal::Proposal;
 use crate::streams::operation::Operation;
 use crate::streams::shared::LiveTable;
@@ -70,6 +71,11 @@ pub(super) enum Decision {
     },
     Delete {
         stream_id: Lsn,
+    },
+    /// Forgets the Kafka producers without a batch from `end_lsn` on.
+    ForgetProducers {
+        stream_id: Lsn,
+        end_lsn: Lsn,
     },
     /// Operations that are appended together, and may use the reserve of a full disk.
     Bundle {
@@ -142,6 +148,9 @@ impl DueOperation {
                 let is_due = expiry == Expiry::Active && self.basis.has_expired(stream, state);
                 let stream = stream.name.to_string();
                 is_due.then_some(Operation::Delete { stream, is_expired: true })
+            }
+            Decision::ForgetProducers { stream_id, end_lsn } => {
+                forgetting(scanned_stream(&live.table, stream_id)?, end_lsn)
             }
             Decision::Trim { stream_id, revision, limit, first_sequence, first_lsn } => {
                 let stream = scanned_stream(&live.table, stream_id)?;

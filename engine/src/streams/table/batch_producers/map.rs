@@ -7,7 +7,7 @@
 //!
 //! Both orders are sorted queues. Ids grow with time, so most changes are near their ends.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
 use arrayvec::ArrayVec;
@@ -15,6 +15,7 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::BATCHES_KEPT;
+use crate::Lsn;
 
 /// A full queue grows by its length divided by this number. Doubling would waste a third.
 const GROWTH_DIVISOR: usize = 8;
@@ -27,7 +28,22 @@ pub(super) struct RecentBatches {
     pub(super) time_ms: u64,
     /// Oldest first.
     pub(super) batches: ArrayVec<StoredBatch, BATCHES_KEPT>,
+    #[serde(skip)]
+    pub(super) newest: NewestLsn,
 }
+
+/// The LSN of the operation for a producer's newest batch, by which a leader finds idle producers.
+/// Checkpoints do not store it, so it is 0 in a loaded table, and all values are equal.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NewestLsn(pub(super) Lsn);
+
+impl PartialEq for NewestLsn {
+    fn eq(&self, _: &NewestLsn) -> bool {
+        true
+    }
+}
+
+impl Eq for NewestLsn {}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -105,6 +121,14 @@ impl ProducerMap {
         let (_, removed) = self.by_id.remove(self.search(producer).ok()?)?;
         self.remove_time(removed.time_ms, producer);
         Some(removed)
+    }
+
+    /// Removes these producers, and frees their memory.
+    pub(super) fn remove_all(&mut self, producers: &BTreeSet<u64>) {
+        self.by_id.retain(|(id, _)| !producers.contains(id));
+        self.by_id.shrink_to_fit();
+        self.by_time.retain(|activity| !producers.contains(&activity.producer));
+        self.by_time.shrink_to_fit();
     }
 
     fn remove_time(&mut self, time_ms: u64, producer: u64) {

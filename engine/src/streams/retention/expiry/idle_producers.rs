@@ -1,0 +1,158 @@
+//! Decides which Kafka producers the streams forget, so that producers which have ended take no
+//! memory. Replicas only apply the leader's operations, so they agree.
+//!
+//! A forgotten producer can continue, but its retry would be stored again. Some clients retry
+//! without a time limit, so the log remembers a producer for as long as it can afford.
+//!
+//! Invariant IDLE-PRODUCERS-1. A stream forgets a producer only after one leader has run for
+//! [`KEPT_MS_MIN`] since its newest batch there. That time comes from the monotonic clock, so
+//! neither an outage nor a wrong date counts. Test: `only_the_time_of_one_leader_counts` in
+//! tests/streams.
+//!
+//! Bounds: one sample for each [`ROUND_INTERVAL_MS`] of [`KEPT_MS_MAX`].
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::due::{Basis, Decision, DueOperation};
+use crate::Lsn;
+use crate::format::to_u64;
+use crate::format::version::LEVEL_10;
+use crate::streams::operation::Operation;
+use crate::streams::retention::StreamRetention;
+use crate::streams::table::Stream;
+
+const ROUND_INTERVAL_MS: u64 = 60_000;
+/// As Kafka's `producer.id.expiration.ms`.
+const KEPT_MS_MAX: u64 = 24 * 3600 * 1000;
+/// Three times the default time for which librdkafka retries. Java retries for 2 minutes.
+const KEPT_MS_MIN: u64 = 15 * 60 * 1000;
+/// A log with at most this many producers forgets none: they take less than 2 MiB.
+const FEW_PRODUCERS_MAX: usize = 10_000;
+/// Keeps an operation near 10 KiB. The other producers of the stream go in the next round.
+const PRODUCERS_PER_OPERATION_MAX: usize = 500;
+const STREAMS_PER_ROUND_MAX: usize = 1 << 16;
+
+/// The records before `committed_lsn` were committed at `running_ms`, by `Disk::running_ms`.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    running_ms: u64,
+    committed_lsn: Lsn,
+}
+
+/// Dates the records of the log by this leader's monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct ProducerAges {
+    /// Oldest first. Only the first can be older than [`KEPT_MS_MAX`].
+    samples: VecDeque<Sample>,
+}
+
+impl ProducerAges {
+    /// Keeps the sample if a round is due, and returns whether it is.
+    fn begin_round(&mut self, sample: Sample) -> bool {
+        let age_ms = |other: &Sample| sample.running_ms.saturating_sub(other.running_ms);
+        if self.samples.back().is_some_and(|last| age_ms(last) < ROUND_INTERVAL_MS) {
+            return false;
+        }
+        self.samples.push_back(sample);
+        while self.samples.get(1).is_some_and(|second| age_ms(second) >= KEPT_MS_MAX) {
+            self.samples.pop_front();
+        }
+        true
+    }
+
+    /// The records before this LSN were `age_ms` old when the last round began. `None` if this
+    /// leader has not run for so long.
+    fn end_of_older(&self, age_ms: u64) -> Option<Lsn> {
+        let limit_ms = self.samples.back()?.running_ms.checked_sub(age_ms)?;
+        let sample = self.samples.iter().rfind(|sample| sample.running_ms <= limit_ms)?;
+        Some(sample.committed_lsn)
+    }
+}
+
+/// For how long a log with `count` producers keeps an idle one. The time falls evenly between half
+/// and nine tenths of `count_max`, so that the oldest producers make space first.
+fn kept_ms(count: usize, count_max: usize) -> u64 {
+    let crowded_count = count_max / 10 * 9;
+    let range = to_u64(crowded_count.saturating_sub(count_max / 2)).max(1);
+    let free = to_u64(crowded_count.saturating_sub(count)).min(range);
+    KEPT_MS_MIN + (KEPT_MS_MAX - KEPT_MS_MIN) * free / range
+}
+
+/// The operation by which a stream forgets the producers whose newest batches precede `end_lsn`.
+/// `None` if it has no such producer.
+pub(super) fn forgetting(stream: &Stream, end_lsn: Lsn) -> Option<Operation> {
+    let idle = stream.batch_producers()?.idle_since(end_lsn);
+    let producers: Vec<u64> = idle.take(PRODUCERS_PER_OPERATION_MAX).collect();
+    let stream = stream.name.to_string();
+    (!producers.is_empty()).then_some(Operation::ForgetProducers { stream, producers })
+}
+
+impl StreamRetention {
+    /// The operations that forget idle producers now, even while expiry is paused.
+    pub(in crate::streams) fn due_for_producers(&self) -> Vec<DueOperation> {
+        let shared = self.log.shared();
+        let committed_lsn = self.streams.committed_lsn();
+        let sample = Sample { running_ms: shared.disk.running_ms(), committed_lsn };
+        let has_level_10 = shared.superblock.level().number() >= LEVEL_10;
+
+        let live = self.streams.lock();
+        let table = &live.table;
+        let mut state = self.expiry.lock();
+        let count = table.batch_producer_count();
+        let may_forget =
+            has_level_10 && count > FEW_PRODUCERS_MAX && table.first_lost_lsn().is_none();
+        if !state.producer_ages.begin_round(sample) || !may_forget {
+            return Vec::new();
+        }
+        let kept_ms = kept_ms(count, table.batch_producers_max());
+        let Some(end_lsn) = state.producer_ages.end_of_older(kept_ms) else { return Vec::new() };
+        let basis = Arc::new(Basis {
+            epoch: live.leader_epoch(),
+            timeline: table.timeline().to_owned(),
+            started_ms: shared.disk.elapsed_ms(),
+            ages: None,
+        });
+        drop(state);
+        drop(live);
+
+        let mut operations = Vec::new();
+        self.streams.scan(|stream| {
+            if stream.batch_producers().is_some_and(|all| all.shows_idle_since(end_lsn)) {
+                let decision = Decision::ForgetProducers { stream_id: stream.id, end_lsn };
+                operations.push(DueOperation { basis: Arc::clone(&basis), decision });
+            }
+            if operations.len() < STREAMS_PER_ROUND_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        operations
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crowded_log_keeps_producers_for_a_shorter_time() {
+        let kept = [0, 500, 700, 900, 2000].map(|count| kept_ms(count, 1000));
+        let middle_ms = KEPT_MS_MIN.midpoint(KEPT_MS_MAX);
+        assert_eq!(kept, [KEPT_MS_MAX, KEPT_MS_MAX, middle_ms, KEPT_MS_MIN, KEPT_MS_MIN]);
+    }
+
+    #[test]
+    fn the_samples_cover_a_day() {
+        let mut ages = ProducerAges::default();
+        for second in 0..200_000 {
+            let sample = Sample { running_ms: second * 1000, committed_lsn: Lsn::new(second) };
+            assert_eq!(ages.begin_round(sample), second % 60 == 0);
+        }
+        assert_eq!(ages.samples.len(), 24 * 60 + 1);
+        assert_eq!(ages.end_of_older(KEPT_MS_MAX), Some(Lsn::new(199_980 - 86_400)));
+        assert_eq!(ages.end_of_older(KEPT_MS_MIN + 1), Some(Lsn::new(199_980 - 960)));
+    }
+}

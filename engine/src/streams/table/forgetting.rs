@@ -1,0 +1,59 @@
+//! Counts the Kafka producers that the streams remember, and applies the operation by which a
+//! stream forgets some. `retention::expiry::idle_producers` decides which.
+//!
+//! A producer counts once for each stream that remembers it.
+//!
+//! Invariant FORGETTING-1. A stream accepts any first number from a producer that it has forgotten,
+//! whatever the clocks show. Clients treat a refusal as fatal. Test:
+//! `a_forgotten_producer_continues` in tests/streams.
+//!
+//! Bounds: about [`NODE_PRODUCERS_MAX`] producers in all logs together, from level 10 on.
+
+use super::{BatchProducers, Producers, Stream, StreamTable};
+use crate::Lsn;
+
+/// Each node has all logs, so they share this limit equally.
+const NODE_PRODUCERS_MAX: usize = 2_000_000;
+
+impl Stream {
+    pub(super) fn batch_producer_count(&self) -> usize {
+        self.batch_producers().map_or(0, BatchProducers::len)
+    }
+
+    /// The stream has forgotten no producer from this id on. 0 if it has forgotten none.
+    pub(in crate::streams) fn forgotten_end(&self) -> u64 {
+        self.extras.as_ref().map_or(0, |extras| extras.forgotten_end)
+    }
+
+    /// Frees the producers of a deleted stream, whose slot may stay for long.
+    pub(super) fn drop_producers(&mut self) {
+        if let Some(extras) = &mut self.extras {
+            extras.batch_producers = BatchProducers::default();
+            extras.producers = Producers::default();
+        }
+    }
+}
+
+impl StreamTable {
+    /// The sum of the Kafka producers of all streams.
+    pub(in crate::streams) fn batch_producer_count(&self) -> usize {
+        self.batch_producer_count
+    }
+
+    /// At this [`StreamTable::batch_producer_count`], a stream accepts no further producer.
+    pub(in crate::streams) fn batch_producers_max(&self) -> usize {
+        // Log 1 has no entry in the list.
+        let log_count = 1 + self.logs().map_or(0, |logs| logs.list.logs.len());
+        NODE_PRODUCERS_MAX / log_count
+    }
+
+    pub(super) fn forget_producers(&mut self, lsn: Lsn, name: &str, producers: &[u64]) {
+        let Some(greatest) = producers.iter().max() else { return };
+        self.change_stream(lsn, name, |stream| {
+            stream.change_extras(|extras| {
+                extras.batch_producers.forget(producers);
+                extras.forgotten_end = extras.forgotten_end.max(greatest.saturating_add(1));
+            });
+        });
+    }
+}
