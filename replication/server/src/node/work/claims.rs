@@ -23,7 +23,7 @@
 //!      would have. Test: `passed_claims_continue`.
 //!
 //! Bounds: [`ENTRIES_MAX`]. Beyond it, the queues are dropped, and built again when they are
-//! needed.
+//! needed. Held claims stay, and have a limit of their own: [`Claims::HELD_MAX`].
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -191,6 +191,15 @@ impl Claims {
     /// The maximum number of claims that a leader accepts from the previous one.
     pub(super) const PASSED_MAX: usize = ENTRIES_MAX;
 
+    /// The maximum number of claims that workers hold. A lease can be as long as a worker likes.
+    pub(super) const HELD_MAX: usize = ENTRIES_MAX / 8;
+
+    /// Whether workers hold so many claims that they must get no further one.
+    pub(super) fn is_full(&self) -> bool {
+        let last_claims = self.consumers.values().flat_map(|work| work.last_claims.values());
+        last_claims.filter(|last| last.is_held()).count() >= Claims::HELD_MAX
+    }
+
     /// Claims from now on belong to this epoch.
     pub(super) fn begin_epoch(&mut self, epoch: u64) {
         self.epoch = epoch;
@@ -216,9 +225,7 @@ impl Claims {
         mut read: impl FnMut(&str, u64) -> Result<Found, E>,
         commands: &mut Vec<Claim>,
     ) -> Result<Option<Claim>, E> {
-        if self.consumers.values().map(ConsumerWork::entries).sum::<usize>() > ENTRIES_MAX {
-            self.keep_only_held_claims();
-        }
+        self.limit_entries();
         let consumer = self.consumers.entry(wanted.consumer.clone()).or_default();
         let queue = consumer.queues.entry(StreamSelector::of(wanted)).or_default();
 
@@ -272,8 +279,14 @@ impl Claims {
 
     /// Renews a claim for `length_ms`, or releases it with 0. Returns whether the worker still
     /// holds it. A leader that knows no claim of the stream adopts the claim that the worker
-    /// presents.
+    /// presents, unless it is at its limit.
     pub(super) fn renew_or_release(&mut self, claim: &Claim, length_ms: u64, now_ms: u64) -> bool {
+        if !self.has_held_claim_of(claim) {
+            if length_ms > 0 && self.is_full() {
+                return false;
+            }
+            self.limit_entries();
+        }
         let consumer = self.consumers.entry(claim.consumer.clone()).or_default();
         let stream = Arc::from(&*claim.stream);
         let last = consumer.last_claims.entry(Arc::clone(&stream)).or_default();
@@ -423,8 +436,18 @@ impl Claims {
         }
     }
 
-    /// Frees memory: drops all queues, and all claims that no worker holds.
-    fn keep_only_held_claims(&mut self) {
+    /// Whether a worker holds records for the consumer and the stream of `claim`.
+    fn has_held_claim_of(&self, claim: &Claim) -> bool {
+        let consumer = self.consumers.get(&claim.consumer);
+        let last = consumer.and_then(|consumer| consumer.last_claims.get(&*claim.stream));
+        last.is_some_and(LastClaim::is_held)
+    }
+
+    /// Above [`ENTRIES_MAX`], drops all queues, and all claims that no worker holds.
+    fn limit_entries(&mut self) {
+        if self.consumers.values().map(ConsumerWork::entries).sum::<usize>() <= ENTRIES_MAX {
+            return;
+        }
         for consumer in self.consumers.values_mut() {
             consumer.queues.clear();
             consumer.last_claims.retain(|_, last| last.is_held());

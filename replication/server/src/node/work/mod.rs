@@ -147,6 +147,8 @@ struct Attempt {
     commands: Vec<Claim>,
     /// The LSN after the newest record. The search has seen only the committed ones.
     table_lsn: Lsn,
+    /// There was no search, because workers hold [`Claims::HELD_MAX`] claims.
+    is_full: bool,
 }
 
 /// The claims of the epoch that this node leads, or has led last.
@@ -256,7 +258,10 @@ impl WorkQueues {
                 let copy_permit = permits.and_then(|permits| permits.try_acquire_owned().ok());
                 grant(claims, streams, &options, copy_permit, now_ms)
             });
-            let Attempt { grant: granted, commands, table_lsn } = attempt.await?;
+            let Attempt { grant: granted, commands, table_lsn, is_full } = attempt.await?;
+            if is_full {
+                return Err(too_many_claims().into());
+            }
             if !commands.is_empty() {
                 let skipped = Box::pin(self.skip_commands(log, &commands)).await;
                 if granted.is_none() {
@@ -387,6 +392,15 @@ async fn wait_for_commit_before(log: &Log, lsn: Lsn) -> Result<(), Failure> {
     Err(failure(Outcome::Retryable, Reason::Busy, text))
 }
 
+fn too_many_claims() -> Failure {
+    let text = format!(
+        "cannot grant a claim: workers hold {} claims in this log, which is the limit. Commit or \
+         release some, or wait until their leases expire",
+        Claims::HELD_MAX
+    );
+    failure(Outcome::Retryable, Reason::Busy, text)
+}
+
 /// Gives the next records to a worker, if a stream has some. Copies them only with a permit.
 fn grant(
     claims: &mut Claims,
@@ -398,6 +412,9 @@ fn grant(
     let consumer = wanted.consumer.as_str();
     let prefix = wanted.prefix.as_str();
     ReplicaStreams::check_consumer(consumer)?;
+    if claims.is_full() {
+        return Ok(Attempt { is_full: true, ..Attempt::default() });
+    }
 
     let search = |after: Option<&str>| {
         if wanted.is_stream {
@@ -428,7 +445,7 @@ fn grant(
     }
     let records = copy_permit.map(|permit| CopiedRecords { records, _permit: permit });
     let grant = claim?.map(|claim| Grant { claim, records });
-    Ok(Attempt { grant, commands, table_lsn: streams.table_lsn() })
+    Ok(Attempt { grant, commands, table_lsn: streams.table_lsn(), is_full: false })
 }
 
 /// Whether the consumer has yet to commit records of this claim. The position of the consumer

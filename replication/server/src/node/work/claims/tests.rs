@@ -204,6 +204,28 @@ fn many_consumers_take_little_memory() {
     assert!(claims.consumers.len() < 100, "{}", claims.consumers.len());
 }
 
+#[test]
+fn held_and_released_claims_have_a_limit() {
+    let mut claims = Claims::default();
+    let claim_of = |number: usize| Claim {
+        consumer: number.to_string(),
+        stream: "a".to_owned(),
+        to: 1,
+        ..Claim::default()
+    };
+    for number in 0..3 * ENTRIES_MAX {
+        let is_adopted = claims.renew_or_release(&claim_of(number), 1000, 0);
+        assert_eq!(is_adopted, number < Claims::HELD_MAX);
+        if !is_adopted {
+            assert!(claims.renew_or_release(&claim_of(number), 0, 0));
+        }
+    }
+    assert!(claims.is_full() && claims.consumers.len() <= ENTRIES_MAX + 1);
+    assert!(claims.renew_or_release(&claim_of(0), 2000, 0), "a held claim can be renewed");
+    claims.expire(1000);
+    assert!(!claims.is_full());
+}
+
 /// IDLE-WORKERS-1.
 #[test]
 fn an_idle_worker_learns_of_records_and_expired_claims() {
