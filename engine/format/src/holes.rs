@@ -7,6 +7,8 @@
 //! Invariants
 //!  HOLESET-1. Neither equality nor the encoding depends on how a set is divided into chunks.
 //!     Test: `a_set_does_not_depend_on_its_history`.
+//!  HOLESET-2. The cost of adding a range near the end does not grow with the set.
+//!     Test: `an_abort_after_a_million_others_copies_only_the_newest_chunks`.
 //!
 //! Bounds: a large set needs up to 1.25 times its encoding. A lookup decodes at most
 //! `RANGES_PER_MARK` ranges.
@@ -26,6 +28,8 @@ use super::layout::Decoder;
 const CHUNK_BYTES: usize = 4096;
 /// The number of ranges from one [`Mark`] of a chunk to the next.
 const RANGES_PER_MARK: usize = 64;
+/// A large set has from one to two times this many chunks in [`Chunks::newer`].
+const NEWER_CHUNKS_MIN: usize = 16;
 
 /// Ranges of sequence numbers, of which no two touch. A clone copies one pointer.
 #[derive(Clone, Default)]
@@ -33,15 +37,19 @@ pub struct Holes(Option<Arc<Chunks>>);
 
 #[derive(Debug, Default)]
 struct Chunks {
-    list: Vec<PlacedChunk>,
+    /// The first chunks of a large set. Sets that differ only after them share this list.
+    older: Option<Arc<[PlacedChunk]>>,
+    newer: Vec<PlacedChunk>,
     count: u64,
     encoded_bytes: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct PlacedChunk {
     /// How many sequence numbers all earlier chunks have.
     count_before: u64,
+    /// The length of their encoding.
+    bytes_before: u64,
     chunk: Arc<Chunk>,
 }
 
@@ -115,7 +123,7 @@ impl Holes {
 
     /// From the start of the first range to the end of the last one. `0..0` for the empty set.
     pub fn span(&self) -> Range<u64> {
-        match (self.chunks().first(), self.chunks().last()) {
+        match (self.chunks().next(), self.chunks().next_back()) {
             (Some(first), Some(last)) => first.chunk.span.start..last.chunk.span.end,
             _ => 0..0,
         }
@@ -152,7 +160,6 @@ impl Holes {
     /// The ranges in ascending order, without the sequence numbers before `sequence`.
     pub fn ranges_from(&self, sequence: u64) -> impl Iterator<Item = Range<u64>> {
         self.chunks_from(sequence)
-            .iter()
             .flat_map(move |placed| placed.chunk.ranges_at(placed.chunk.mark_before(sequence)))
             .filter(move |range| range.end > sequence)
             .map(move |range| range.start.max(sequence)..range.end)
@@ -161,16 +168,20 @@ impl Holes {
     /// The sequence numbers that are in either set. Decodes `other`, and the chunks it touches.
     pub fn union(&self, other: &Holes) -> Holes {
         let mut builder = HolesBuilder::default();
+        if let Some(chunks) = &self.0 {
+            builder.closed = chunks.older_if_before(other.span().start);
+        }
         let mut added = other.ranges_from(0).peekable();
         let end = self.span().end;
-        for PlacedChunk { chunk, .. } in self.chunks() {
+        for PlacedChunk { chunk, .. } in self.chunks_from(builder.closed.end()) {
             // The last chunk also takes the added ranges after it, which avoids many small chunks.
             let reach = if chunk.span.end == end { u64::MAX } else { chunk.span.end };
-            if added.peek().is_none_or(|next| next.start > reach) {
+            let Some(first_added) = added.peek().filter(|next| next.start <= reach) else {
                 builder.push_chunk(chunk);
                 continue;
-            }
-            for range in chunk.ranges() {
+            };
+            let mark = builder.push_start_of(chunk, first_added.start);
+            for range in chunk.ranges_at(mark) {
                 builder.extend(from_fn(|| added.next_if(|next| next.start <= range.start)));
                 builder.push(range);
             }
@@ -200,12 +211,21 @@ impl Holes {
 
     /// Appends the lengths of the runs from 0 on, alternately kept and removed, as varints.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let mut previous_end = 0;
-        for PlacedChunk { chunk, .. } in self.chunks() {
-            put_varint(chunk.span.start - previous_end, out);
-            out.extend_from_slice(&chunk.bytes[1..]);
-            previous_end = chunk.span.end;
+        for piece in self.encoded_pieces() {
+            out.extend_from_slice(&piece);
         }
+    }
+
+    /// What [`Holes::encode`] writes, in pieces of about 4 KiB.
+    pub fn encoded_pieces(&self) -> impl Iterator<Item = Vec<u8>> {
+        let mut previous_end = 0;
+        self.chunks().map(move |PlacedChunk { chunk, .. }| {
+            let mut piece = Vec::new();
+            put_varint(chunk.span.start - previous_end, &mut piece);
+            piece.extend_from_slice(&chunk.bytes[1..]);
+            previous_end = chunk.span.end;
+            piece
+        })
     }
 
     /// Reverses [`Holes::encode`]. `None` if the bytes are malformed.
@@ -235,21 +255,27 @@ impl Holes {
 
     /// How many sequence numbers of the set are below `sequence`.
     fn count_before(&self, sequence: u64) -> u64 {
-        let Some(placed) = self.chunks_from(sequence).first() else { return self.count() };
+        let Some(placed) = self.chunks_from(sequence).next() else { return self.count() };
         let mark = placed.chunk.mark_before(sequence);
         let ranges = placed.chunk.ranges_at(mark).take_while(|range| range.start < sequence);
         let after_mark: u64 = ranges.map(|range| range.end.min(sequence) - range.start).sum();
         placed.count_before + mark.count_before + after_mark
     }
 
-    fn chunks(&self) -> &[PlacedChunk] {
-        self.0.as_ref().map(|chunks| chunks.list.as_slice()).unwrap_or_default()
+    fn chunks(&self) -> impl DoubleEndedIterator<Item = &PlacedChunk> {
+        self.chunks_from(0)
     }
 
     /// The chunks that end after `sequence`.
-    fn chunks_from(&self, sequence: u64) -> &[PlacedChunk] {
-        let chunks = self.chunks();
-        &chunks[chunks.partition_point(|placed| placed.chunk.span.end <= sequence)..]
+    fn chunks_from(&self, sequence: u64) -> impl DoubleEndedIterator<Item = &PlacedChunk> {
+        let (older, newer) = match &self.0 {
+            Some(chunks) => (chunks.older(), chunks.newer.as_slice()),
+            None => Default::default(),
+        };
+        let is_passed = |placed: &PlacedChunk| placed.chunk.span.end <= sequence;
+        let older = &older[older.partition_point(is_passed)..];
+        let newer = &newer[newer.partition_point(is_passed)..];
+        older.iter().chain(newer)
     }
 }
 
@@ -334,7 +360,8 @@ impl HolesBuilder {
             return Holes::default();
         }
         self.close_chunk();
-        self.closed.list.shrink_to_fit();
+        self.closed.shorten_newer();
+        self.closed.newer.shrink_to_fit();
         Holes(Some(Arc::new(self.closed)))
     }
 
@@ -355,6 +382,25 @@ impl HolesBuilder {
             self.close_chunk();
             self.closed.push(Arc::clone(chunk));
         }
+    }
+
+    /// Copies the ranges of `chunk` up to its last mark before `sequence` without decoding them,
+    /// unless a range is pending. Returns the mark from which the caller must push the others.
+    fn push_start_of(&mut self, chunk: &Chunk, sequence: u64) -> Mark {
+        let passed = chunk.marks.partition_point(|mark| mark.previous_end < sequence);
+        if passed == 0 || self.pending.is_some() {
+            return chunk.mark_before(0);
+        }
+        let mark = chunk.marks[passed - 1];
+        self.open = Chunk {
+            span: chunk.span.start..mark.previous_end,
+            count: mark.count_before,
+            bytes: chunk.bytes[..mark.offset].to_vec(),
+            // The next range adds `mark` again.
+            marks: chunk.marks[..passed - 1].to_vec(),
+        };
+        self.open_ranges = passed * RANGES_PER_MARK;
+        mark
     }
 
     /// Encodes the pending range into the open chunk, and closes that chunk if it is full.
@@ -389,89 +435,48 @@ impl HolesBuilder {
 }
 
 impl Chunks {
+    fn older(&self) -> &[PlacedChunk] {
+        self.older.as_deref().unwrap_or_default()
+    }
+
+    /// The end of the last range, or 0.
+    fn end(&self) -> u64 {
+        self.newer.last().or(self.older().last()).map_or(0, |placed| placed.chunk.span.end)
+    }
+
+    /// The older chunks alone, if a range from `sequence` on does not touch them. Otherwise none.
+    fn older_if_before(&self, sequence: u64) -> Chunks {
+        let is_before = self.older().last().is_some_and(|last| last.chunk.span.end < sequence);
+        match self.newer.first() {
+            Some(next) if is_before => Chunks {
+                older: self.older.clone(),
+                newer: Vec::new(),
+                count: next.count_before,
+                encoded_bytes: next.bytes_before,
+            },
+            _ => Chunks::default(),
+        }
+    }
+
+    /// Moves chunks from a long `newer` to a copy of `older`. A set that grows at its end needs
+    /// that copy once for each [`NEWER_CHUNKS_MIN`] chunks.
+    fn shorten_newer(&mut self) {
+        if self.newer.len() > 2 * NEWER_CHUNKS_MIN {
+            let kept = self.newer.split_off(self.newer.len() - NEWER_CHUNKS_MIN);
+            self.older = Some(self.older().iter().chain(&self.newer).cloned().collect());
+            self.newer = kept;
+        }
+    }
+
     fn push(&mut self, chunk: Arc<Chunk>) {
-        let previous_end = self.list.last().map_or(0, |placed| placed.chunk.span.end);
+        let (count_before, bytes_before) = (self.count, self.encoded_bytes);
         // In the encoding, this distance replaces the first byte of the chunk.
-        let distance = chunk.span.start - previous_end;
+        let distance = chunk.span.start - self.end();
         self.encoded_bytes += to_u64(chunk.bytes.len()) + u64::from(distance.max(1).ilog2() / 7);
-        let count_before = self.count;
         self.count += chunk.count;
-        self.list.push(PlacedChunk { count_before, chunk });
+        self.newer.push(PlacedChunk { count_before, bytes_before, chunk });
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const END: u64 = 30_000;
-
-    fn set_of(is_member: impl Fn(u64) -> bool) -> Holes {
-        (0..END).filter(|number| is_member(*number)).map(|number| number..number + 1).collect()
-    }
-
-    fn encoded(holes: &Holes) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        holes.encode(&mut bytes);
-        bytes
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
-
-        /// HOLESET-1. Each step adds every n-th number of a range.
-        #[test]
-        fn a_set_does_not_depend_on_its_history(
-            steps in prop::collection::vec((0..END, 0..9000_u64, 1..6_u64), 0..5),
-            start in 0..END / 2,
-            end in END / 2..END,
-        ) {
-            let adds = |&(first, length, n): &(u64, u64, u64), number: u64| {
-                (first..first + length).contains(&number) && (number - first).is_multiple_of(n)
-            };
-            let steps = [vec![(0, END, 3)], steps].concat();
-            let mut holes = Holes::default();
-            for step in &steps {
-                holes = holes.union(&set_of(|number| adds(step, number)));
-            }
-            let holes = holes.within(&(start..end));
-            let is_member = |number: u64| {
-                (start..end).contains(&number) && steps.iter().any(|step| adds(step, number))
-            };
-
-            let bytes = encoded(&set_of(is_member));
-            prop_assert_eq!(holes.encoded_bytes(), to_u64(bytes.len()));
-            prop_assert_eq!(Holes::decode(&bytes), Some(holes.clone()));
-            prop_assert_eq!(encoded(&holes), bytes);
-            let mut count = 0;
-            for number in 0..END {
-                if number.is_multiple_of(47) {
-                    prop_assert_eq!(holes.contains(number), is_member(number));
-                    prop_assert_eq!(holes.count_in(&(0..number)), count);
-                    prop_assert!(!is_member(holes.next_kept(number)));
-                }
-                count += u64::from(is_member(number));
-            }
-        }
-    }
-
-    #[test]
-    fn a_change_joins_ranges_across_chunks_and_shares_the_other_chunks() {
-        let holes = set_of(|number| number.is_multiple_of(2));
-        let edge = holes.chunks()[0].chunk.span.end;
-        let joined = holes.union(&set_of(|number| number == edge));
-        assert_eq!(joined.next_kept(edge - 1), edge + 2);
-        assert!(Arc::ptr_eq(&holes.chunks()[4].chunk, &joined.chunks()[4].chunk));
-    }
-
-    #[test]
-    fn malformed_bytes_are_refused() {
-        assert_eq!(Holes::decode(&[0, 2, 0x80, 1, 1]), Some(Holes::from_iter([0..2, 130..131])));
-        let overflow = [vec![0xff; 9], vec![1, 1]].concat();
-        for bytes in [vec![1], vec![1, 0], vec![1, 1, 0, 1], vec![1, 1, 0x80], overflow] {
-            assert_eq!(Holes::decode(&bytes), None, "{bytes:?}");
-        }
-    }
-}
+mod tests;
