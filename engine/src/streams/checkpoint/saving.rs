@@ -96,7 +96,7 @@ impl SavedStreams<'_> {
         loop {
             let chunk = self.streams.lock().table.save_chunk(STREAMS_PER_CHUNK, CHUNK_BYTES_MAX);
             let chunk = chunk.ok_or_else(rolled_back_error)?;
-            out.write_all(&chunk.bytes)?;
+            chunk.write(out)?;
             if chunk.is_last {
                 return Ok(());
             }

@@ -11,7 +11,7 @@
 //!     Test: `any_bytes`.
 
 use std::collections::HashMap;
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, Read, Write};
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -94,8 +94,27 @@ impl SaveProgress {
 /// The encoding of consecutive streams.
 pub(crate) struct Chunk {
     pub(crate) bytes: Vec<u8>,
+    /// A stream that follows `bytes`. It has too many holes to encode while the table is locked.
+    large_stream: Option<Stream>,
     /// Whether this chunk completes the table.
     pub(crate) is_last: bool,
+}
+
+impl Chunk {
+    /// Writes the chunk, without a copy of all holes of its large stream in memory.
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&self.bytes)?;
+        let Some(stream) = &self.large_stream else { return Ok(()) };
+        let mut bytes = Vec::new();
+        encode_up_to_holes(stream, &mut bytes);
+        out.write_all(&bytes)?;
+        for piece in stream.holes().encoded_pieces() {
+            out.write_all(&piece)?;
+        }
+        bytes.clear();
+        encode_shares(stream, &mut bytes);
+        out.write_all(&bytes)
+    }
 }
 
 impl StreamTable {
@@ -136,23 +155,31 @@ impl StreamTable {
         let end_slot = saving.slot_count.min(saving.next_slot.saturating_add(streams_max));
 
         let mut bytes = Vec::new();
+        let mut large_stream = None;
         while saving.next_slot < end_slot && bytes.len() < bytes_max {
             let slot = saving.next_slot;
             saving.next_slot += 1;
             let original = saving.originals.remove(&slot);
             let stream = original.as_ref().unwrap_or(&self.streams[slot as usize]);
-            if !stream.is_deleted {
-                encode_stream(stream, &mut bytes);
+            if stream.is_deleted {
+                continue;
             }
+            if stream.holes().encoded_bytes() > to_u64(bytes_max) {
+                large_stream = Some(stream.clone());
+                break;
+            }
+            encode_up_to_holes(stream, &mut bytes);
+            stream.holes().encode(&mut bytes);
+            encode_shares(stream, &mut bytes);
         }
 
-        let is_last = saving.next_slot == saving.slot_count;
+        let is_last = saving.next_slot == saving.slot_count && large_stream.is_none();
         if is_last {
             assert!(saving.originals.is_empty(), "TABLE-3: a stream was saved after its change");
             bytes.extend_from_slice(&END_MARKER);
             self.saving = None;
         }
-        Some(Chunk { bytes, is_last })
+        Some(Chunk { bytes, large_stream, is_last })
     }
 
     /// Cancels the save that is in progress, if there is one.
@@ -339,7 +366,8 @@ impl StreamTable {
     }
 }
 
-fn encode_stream(stream: &Stream, out: &mut Vec<u8>) {
+/// Encodes the start of an entry. Its holes follow, and then its shares.
+fn encode_up_to_holes(stream: &Stream, out: &mut Vec<u8>) {
     let mut extras = stream.extras.as_deref().cloned().unwrap_or_default();
     extras.consumers = stream.consumers.clone();
     let extras_json = if extras == Extras::default() { Vec::new() } else { to_json(&extras) };
@@ -364,8 +392,10 @@ fn encode_stream(stream: &Stream, out: &mut Vec<u8>) {
     out.extend_from_slice(&extras_json);
     if !holes.is_empty() {
         put(&holes.encoded_bytes(), out);
-        holes.encode(out);
     }
+}
+
+fn encode_shares(stream: &Stream, out: &mut Vec<u8>) {
     if !stream.shares().is_empty() {
         let shares_json = to_json(stream.shares());
         put(&to_u64(shares_json.len()), out);

@@ -10,7 +10,7 @@ use crate::streams::operation::transaction::{
     LastConnection, Owner, PendingOffset, ProducerEpoch, TransactionOutcome, TransactionStep,
 };
 use crate::streams::operation::{Branch, Operation};
-use crate::streams::table::StreamTable;
+use crate::streams::table::{Holes, StreamTable};
 
 const IDS: [&str; 2] = ["x", "y"];
 const STREAMS: [&str; 2] = ["a", "b"];
@@ -158,6 +158,30 @@ fn the_holes_of_aborts_count_for_no_limit() {
     apply(&mut table, step_of("x", TransactionStep::End(TransactionOutcome::Abort)));
     assert_eq!(table.find("a").unwrap().holes().count(), 2);
     assert_eq!((table.hole_bytes(), table.removal_lsn()), (0, lsn));
+}
+
+/// The table's lock is held while `bytes` is encoded.
+#[test]
+fn the_holes_of_a_million_aborts_are_saved_outside_the_lock() {
+    let mut table = table_with_open_records();
+    let holes: Holes = (1..=1_000_000).map(|number| 4 * number..4 * number + 1).collect();
+    let slot = table.find_slot("a").unwrap();
+    let stream = table.at_mut(slot);
+    stream.next_sequence = holes.span().end + 1;
+    stream.add_aborted(Lsn::FIRST, &holes);
+
+    table.begin_saving();
+    let mut saved = table.save_head(Lsn::FIRST).unwrap();
+    loop {
+        let chunk = table.save_chunk(u32::MAX, 128 << 10).unwrap();
+        assert!(chunk.bytes.len() < 1000);
+        chunk.write(&mut saved).unwrap();
+        if chunk.is_last {
+            break;
+        }
+    }
+    assert!((2_000_000..2_002_000).contains(&saved.len()), "{}", saved.len());
+    assert!(saved == table.into_saved(Lsn::FIRST));
 }
 
 #[test]
