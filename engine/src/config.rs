@@ -147,6 +147,9 @@ pub struct Config {
     /// to 0.1.5. The only valid level is 9. A log that has already risen stays at its level, and an
     /// embedded log never rises above 9. Default: `None`.
     pub level_max: Option<u8>,
+    /// Once the holes of aborted transactions have this size, streams with many of them accept no
+    /// more records in transactions. An eighth above it, no stream does. Default: 256 MiB.
+    pub abort_hole_bytes_max: u64,
     /// Number of dropped segment files to keep for reuse. A log with short segments may keep more
     /// of them, within the space of this many full ones. Default: 2.
     pub spare_segments_max: usize,
@@ -243,6 +246,7 @@ impl Default for Config {
             packs_by_default: false,
             compact: None,
             level_max: None,
+            abort_hole_bytes_max: 256 << 20,
             spare_segments_max: 2,
             log_id: None,
             lineage_id: None,

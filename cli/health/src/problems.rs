@@ -20,6 +20,8 @@ const FREE_PERCENT_MIN_COMPACTED: u64 = 5;
 const BACKUP_AGE_MS_MAX: u64 = 5 * 60_000;
 const STANDBY_LAG_MS_MAX: u64 = 60_000;
 const TRANSACTION_AGE_MS_MAX: u64 = 15 * 60_000;
+/// The holes of aborts are a problem above this percentage of their limit.
+const ABORT_HOLES_PERCENT_MAX: u64 = 75;
 const CLEANING_WAIT_MS_MAX: u64 = 2 * 86_400_000;
 
 /// Something that is wrong with one log on one node.
@@ -86,6 +88,7 @@ impl NodeHealth {
             checker.check_jobs();
             checker.check_streams();
             checker.check_delays();
+            checker.check_abort_holes();
             checker.check_dates();
             checker.check_free_space(node);
             checker.check_followers();
@@ -309,6 +312,22 @@ impl Checker<'_> {
         }
     }
 
+    /// Reports the holes of aborted transactions before their limit refuses records.
+    fn check_abort_holes(&mut self) {
+        let status = self.replica.status;
+        let Some(streams) = status.streams.as_ref().filter(|_| status.is_leader()) else { return };
+        let Some(bytes_max) = streams.abort_hole_bytes_max else { return };
+        let percent = streams.abort_hole_bytes.saturating_mul(100) / bytes_max.max(1);
+        if percent > ABORT_HOLES_PERCENT_MAX {
+            let text = format!(
+                "the holes of aborted transactions take {percent}% of their limit, at which \
+                 transactions are refused: set a retention for the topics with many aborts, or \
+                 raise `abort_hole_bytes_max`"
+            );
+            self.add(Kind::AbortHoles, &text);
+        }
+    }
+
     /// Reports that the timestamps of new records are in the future.
     fn check_dates(&mut self) {
         // Every replica has the same timestamps, so only the leader's report is used.
@@ -490,6 +509,7 @@ mod tests {
                 "falls_behind": true},
             "streams": {"expiry_paused_because": "restored", "overruled": ["too short"],
                 "held_back_because": "an old record", "cleaning_wait_ms": 172_800_001,
+                "abort_hole_bytes": 76, "abort_hole_bytes_max": 100,
                 "oldest_transaction": {"age_ms": 900_001}}})
     }
 

@@ -101,6 +101,10 @@ pub(crate) struct ServeArgs {
     /// transaction can delay `read_committed` consumers for this long. Set it on all nodes.
     #[arg(long, value_name = "SECONDS", default_value = "1h", value_parser = seconds(1..=24 * 86_400))]
     pub(crate) kafka_transaction_timeout_max: u64,
+    /// Size of the holes of aborted transactions, about 3 bytes each, at which partitions refuse
+    /// further transactions. Set the same value on all nodes. [default: 256 MiB]
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    pub(crate) abort_hole_bytes_max: Option<u64>,
     /// Directory with the TLS certificate of this node. `cairnlog cert create` writes it as
     /// `node-N`. Without it, the server uses a temporary certificate, and accepts only clients on
     /// this machine. With a CA that `cert create` has not made, its file `names.toml` must list the

@@ -9,7 +9,7 @@ use clap::{Arg, Command};
 const RARE_FLAGS: &str =
     "--backend --level-max --log --parity --profile --round-trip-ms --segment-bytes";
 
-const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
+const RARE_SERVER_FLAGS: &str = "--abort-hole-bytes-max --adopt --backup-interval-seconds \
     --backup-verify-interval-seconds --bandwidth-bytes-per-second --catch-up-bytes-per-second \
     --client-memory-bytes --compact-new --confirm-retention --congestion-control \
     --coordination --degrade-after-ms --etcd --etcd-key --etcd-password-file \

@@ -295,6 +295,15 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         test: "unit::the_holes_of_aborts",
     },
     Mutation {
+        what: "transactions: open records do not count for the limit of holes",
+        edits: &[(
+            "streams/table/holes.rs",
+            "self.hole_bytes.aborted + self.transactions.range_bytes",
+            "self.hole_bytes.aborted",
+        )],
+        test: "all::streams::transactions::limits::aborts_stop_at_the_limit",
+    },
+    Mutation {
         what: "transactions: dropped holes stay in the table",
         edits: &[(
             "streams/retention/expiry/due.rs",

@@ -7,7 +7,7 @@ use kafka_protocol::records::Record;
 use super::producer::{HOUR_MS, Producer, init_request, read_committed};
 use super::start_with_topic;
 use crate::common::Scratch;
-use crate::common::serving::Node;
+use crate::common::serving::{Node, eventually};
 use crate::kafka::client::{Connection, numbered, text};
 use crate::kafka::start;
 
@@ -46,6 +46,36 @@ fn a_flag_limits_the_timeout() {
     let node = start(&scratch, &["--kafka-transaction-timeout-max", "2h"]);
     assert_eq!(code_of_init(&node, "t", 2 * HOUR_MS + 1), Error::InvalidTransactionTimeout.code());
     assert_eq!(code_of_init(&node, "t", 2 * HOUR_MS), 0);
+}
+
+/// HOLELIMIT-1.
+#[test]
+fn the_limit_for_holes_is_reported_and_can_be_raised() {
+    let scratch = Scratch::new();
+    let node = start_with_topic(&scratch, &["--abort-hole-bytes-max", "16"]);
+    let mut producer = Producer::init(&node, "t");
+    for _ in 0..9 {
+        producer.send("a", 0, None, "kept");
+        producer.commit();
+        producer.send("a", 0, None, "aborted");
+        producer.abort();
+    }
+    assert_eq!(producer.try_add("a", 0), 0);
+    assert_eq!(producer.try_produce("a", 0, None, "x"), Err(Error::PolicyViolation.code()));
+    node.wait_for_log(&["limit of 16 bytes", "abort_hole_bytes_max"]);
+    producer.abort();
+    eventually("the problem", || {
+        let output = node.client("status").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        if text.contains("112%") { Ok(()) } else { Err(text) }
+    });
+    node.stop();
+
+    let node = start(&scratch, &[]);
+    let mut producer = Producer::init(&node, "t");
+    producer.send("a", 0, None, "kept");
+    producer.commit();
+    assert_eq!(read_committed(&node, "a", 0), ["kept"; 10]);
 }
 
 /// An id that has made room for others is as unknown as that of another server.

@@ -18,6 +18,7 @@ mod conditions;
 mod duplicates;
 mod envelope_list;
 mod expiring;
+mod hole_limit;
 pub(super) mod new_record;
 mod outcome;
 mod overflow;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::batches::check_space_for_producers;
+use super::hole_limit::check_holes_fit;
 use super::plan::Plan;
 use super::planner::BatchForm;
 use super::space_use::space_use_of;
@@ -180,6 +181,7 @@ pub(in crate::streams) fn admit_append<'a>(
     if let Some((id, end_bytes)) = plan.transaction_end {
         check_end_fits(shared, id, end_bytes)?;
     }
+    check_holes_fit(&live.table, parts, shared.config.abort_hole_bytes_max)?;
     if let Some(id) = &plan.committed_id {
         check_not_torn(live, shared, id)?;
     }

@@ -99,8 +99,10 @@ pub struct StreamsSummary {
     pub open_transactions: usize,
     /// The open transaction that began first.
     pub oldest_transaction: Option<OldestTransaction>,
-    /// The memory for the holes of the streams that had an abort.
+    /// The size of the holes that aborts have left, and that open transactions could leave.
     pub abort_hole_bytes: u64,
+    /// The limit for that size.
+    pub abort_hole_bytes_max: u64,
     holder: Option<Holder>,
     missed: MissedRecords,
 }
@@ -343,6 +345,8 @@ impl ReplicaStreams {
 
         let (expires, _) = self.expires();
         summary.expiry_paused = !expires;
+        summary.abort_hole_bytes = self.streams.with_table(StreamTable::abort_hole_bytes);
+        summary.abort_hole_bytes_max = self.log.shared().config.abort_hole_bytes_max;
         summary.log_retain_seconds = self.log.shared().config.retain_seconds;
         if self.streams.with_table(StreamTable::has_keyed_streams) && self.leads(self.led()) {
             let since_ms = self.retention.expiry.lock().cleaning_due_since_ms;
@@ -382,9 +386,6 @@ impl ReplicaStreams {
                 summary.streams += 1;
             }
             summary.bytes += stream.own_bytes_from(first_lsn);
-            if stream.abort_lsn().is_some() {
-                summary.abort_hole_bytes += stream.holes().encoded_bytes();
-            }
 
             let needs_search = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
             if needs_search && partly_dropped.len() < INDEX_SEARCHES_MAX {

@@ -12,6 +12,8 @@
 //!  REMOVE-3. All holes lie within the sequence numbers of their stream.
 //!     Test: `a_trim_drops_holes_and_divides_by_kept_records`.
 
+use std::ops::{AddAssign, SubAssign};
+
 use serde::{Deserialize, Serialize};
 
 use super::undo::Undo;
@@ -64,6 +66,29 @@ pub(crate) struct Removed {
     pub(crate) revision: Lsn,
 }
 
+/// The encoded length of some holes, as it counts for each of the log's two limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct HoleBytes {
+    /// For the limit of the cleaner and of restored copies.
+    removed: u64,
+    /// For the limit of transactions (`append::hole_limit`).
+    aborted: u64,
+}
+
+impl AddAssign for HoleBytes {
+    fn add_assign(&mut self, other: HoleBytes) {
+        self.removed += other.removed;
+        self.aborted += other.aborted;
+    }
+}
+
+impl SubAssign for HoleBytes {
+    fn sub_assign(&mut self, other: HoleBytes) {
+        self.removed -= other.removed;
+        self.aborted -= other.aborted;
+    }
+}
+
 impl Stream {
     fn cleaning(&self) -> Option<&Cleaning> {
         self.extras.as_ref()?.cleaning.as_deref()
@@ -100,12 +125,22 @@ impl Stream {
         self.cleaning()?.aborted
     }
 
-    /// The encoded length of the holes, as it counts for the log's limit on holes. Aborts are never
-    /// refused for that limit, so a stream that has only their holes counts as 0. Otherwise it
-    /// could stop the cleaner in other streams.
-    pub(in crate::streams) fn limited_hole_bytes(&self) -> u64 {
-        let is_exempt = self.abort_lsn().is_some() && self.options().keys.is_none();
-        if is_exempt { 0 } else { self.holes().encoded_bytes() }
+    /// Holes do not record their cause, so those of a stream with keys and aborts count twice. A
+    /// stream with only aborts is exempt from the cleaner's limit, which is much lower.
+    pub(super) fn limited_hole_bytes(&self) -> HoleBytes {
+        let bytes = self.holes().encoded_bytes();
+        let has_aborts = self.abort_lsn().is_some();
+        let is_exempt = has_aborts && self.options().keys.is_none();
+        HoleBytes {
+            removed: if is_exempt { 0 } else { bytes },
+            aborted: if has_aborts { bytes } else { 0 },
+        }
+    }
+
+    /// This stream's part of [`StreamTable::abort_hole_bytes`].
+    pub(in crate::streams) fn abort_hole_bytes(&self) -> u64 {
+        let open = self.shares().iter().map(|(_, share)| share.ranges.encoded_bytes());
+        self.limited_hole_bytes().aborted + open.sum::<u64>()
     }
 
     /// Adds the holes of the abort at `lsn`. The caller ensures REMOVE-3.
@@ -220,9 +255,15 @@ impl Stream {
 }
 
 impl StreamTable {
-    /// The sum of [`Stream::limited_hole_bytes`].
+    /// The encoded length of the holes that count for the cleaner's limit.
     pub(in crate::streams) fn hole_bytes(&self) -> u64 {
-        self.hole_bytes
+        self.hole_bytes.removed
+    }
+
+    /// The encoded length of the holes of all streams that had an abort, and of the ranges of open
+    /// transactions. An abort adds no more to the former than it takes from the latter.
+    pub(in crate::streams) fn abort_hole_bytes(&self) -> u64 {
+        self.hole_bytes.aborted + self.transactions.range_bytes
     }
 
     /// What the records below `lsn` have removed from the stream with this id. `None` if they have

@@ -57,6 +57,7 @@ pub use self::consumers::KAFKA_LABEL;
 use self::consumers::NameCache;
 pub(super) use self::consumers::Positions;
 use self::encoding::SaveProgress;
+use self::holes::HoleBytes;
 pub(super) use self::holes::Removed;
 pub use self::info::{BranchInfo, ConsumerFilter, ConsumerInfo, StreamInfo, StreamPage};
 pub(super) use self::late_limit::LateLimit;
@@ -137,8 +138,8 @@ pub(crate) struct StreamTable {
     logs_or_erase_lsn: Lsn,
     /// See [`StreamTable::removal_lsn`].
     removal_lsn: Lsn,
-    /// See [`StreamTable::hole_bytes`].
-    hole_bytes: u64,
+    /// The sum over all streams.
+    hole_bytes: HoleBytes,
     transactions: TransactionIndex,
     /// See [`StreamTable::batch_producer_count`].
     batch_producer_count: usize,
@@ -184,7 +185,7 @@ impl StreamTable {
             has_inherited_limits: false,
             logs_or_erase_lsn: Lsn::NONE,
             removal_lsn: Lsn::NONE,
-            hole_bytes: 0,
+            hole_bytes: HoleBytes::default(),
             transactions: TransactionIndex::default(),
             batch_producer_count: 0,
             has_removed_transactional_id: false,

@@ -21,8 +21,14 @@ impl PartialEq for StreamTable {
         for table in [self, other] {
             let limited = table.streams.iter().filter(|one| !one.is_deleted && one.has_limits());
             assert!(table.limited_from(Lsn::NONE).eq(limited));
-            let hole_bytes = streams(table).into_iter().map(|one| one.limited_hole_bytes());
-            assert_eq!(table.hole_bytes(), hole_bytes.sum::<u64>());
+            let mut hole_bytes = HoleBytes::default();
+            let mut abort_hole_bytes = 0;
+            for stream in streams(table) {
+                hole_bytes += stream.limited_hole_bytes();
+                abort_hole_bytes += stream.abort_hole_bytes();
+            }
+            assert_eq!(table.hole_bytes, hole_bytes);
+            assert_eq!(table.abort_hole_bytes(), abort_hole_bytes);
             let producers = streams(table).into_iter().map(|one| one.batch_producer_count());
             assert_eq!(table.batch_producer_count(), producers.sum::<usize>());
             assert_eq!(table.consumed, ConsumedSlots::of(&table.streams));

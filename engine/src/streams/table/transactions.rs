@@ -98,6 +98,8 @@ pub(super) struct TransactionIndex {
     idle: BTreeSet<(Lsn, Lsn)>,
     participants: BTreeMap<Lsn, Participants>,
     share_bytes: u64,
+    /// The encoded length of the ranges of all shares.
+    pub(super) range_bytes: u64,
     /// [`PendingEnds::bytes`] of all open transactions.
     end_bytes: u64,
 }
@@ -137,6 +139,7 @@ impl TransactionIndex {
         participants.stream_ids.insert(stream.id);
         participants.end_bytes += end_bytes;
         self.share_bytes += SHARE_BYTES + end_bytes;
+        self.range_bytes += share.ranges.encoded_bytes();
         self.end_bytes += end_bytes;
     }
 
@@ -149,6 +152,7 @@ impl TransactionIndex {
             self.participants.remove(&key);
         }
         self.share_bytes -= SHARE_BYTES + end_bytes;
+        self.range_bytes -= share.ranges.encoded_bytes();
         self.end_bytes -= end_bytes;
     }
 }

@@ -4,7 +4,7 @@ use cairnlog_engine::Config;
 use cairnlog_engine::streams::server::{TransactionFault, TransactionQuery};
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 
-use super::fixture::{Leader, PRODUCER, Producer, Writer, init, new_stream};
+use super::fixture::{Leader, PRODUCER, Producer, Writer, init, new_stream, records};
 use crate::common::config_of;
 
 fn names(count: usize) -> Vec<String> {
@@ -13,6 +13,50 @@ fn names(count: usize) -> Vec<String> {
 
 fn large_leader() -> Leader {
     Leader::with(Config::with_segment_bytes(32 << 20))
+}
+
+fn leader_with_hole_limit(bytes_max: u64) -> Leader {
+    let mut config = config_of(1 << 20);
+    config.abort_hole_bytes_max = bytes_max;
+    Leader::with(config)
+}
+
+/// HOLELIMIT-1.
+#[test]
+fn aborts_stop_at_the_limit_for_holes_until_a_trim() {
+    let leader = leader_with_hole_limit(160);
+    let [x, y] = ["x", "y"].map(|id| leader.start(id));
+    leader.run([y.send("t", "c")]);
+    // Each hole takes 2 bytes, and so does the open record of `y`.
+    for _ in 0..89 {
+        leader.run([x.send("s", "a"), x.abort(), x.begin(), records("s", "k")]);
+    }
+    for stream in ["s", "t"] {
+        leader.assert_refused(x.send(stream, "a"), "limit of 160 bytes");
+    }
+    leader.run([records("s", "k"), x.offset("s", "g", 1), x.commit(), y.abort(), x.begin()]);
+    assert_eq!(leader.text("s"), "|k".repeat(89) + "k");
+    assert_eq!(leader.text("t"), "|");
+    leader.lead_again();
+    leader.assert_refused(x.send("s", "a"), "\"s\" has 178 of them");
+
+    leader.run([StreamAppend::to("s").trimming(3 * 88), x.send("s", "b"), x.commit()]);
+    assert_eq!(leader.stable_text("s"), "|kkb|");
+}
+
+/// HOLELIMIT-2. The ranges of an open transaction count like holes.
+#[test]
+#[ignore = "slow"]
+fn streams_with_many_holes_are_refused_first() {
+    let leader = leader_with_hole_limit(64 << 10);
+    let [x, y] = ["x", "y"].map(|id| leader.start(id));
+    leader.run_many((0..32 << 10).flat_map(|_| [x.send("s", "a"), records("s", "k")]));
+    leader.assert_refused(x.send("s", "a"), "\"s\" has 65536 of them");
+    leader.run([x.abort(), y.send("t", "a"), y.abort(), y.begin(), y.send("t", "b"), y.commit()]);
+    leader.run([y.begin()]);
+    leader.assert_refused(y.send("s", "a"), "\"s\" has 65536 of them");
+    assert_eq!(leader.stable_text("s"), "k".repeat(32 << 10) + "|");
+    assert_eq!(leader.stable_text("t"), "|b|");
 }
 
 #[test]

@@ -42,8 +42,11 @@ pub struct StreamsStatus {
     pub open_transactions: u64,
     /// The open transaction that began first.
     pub oldest_transaction: Option<TransactionStatus>,
-    /// The memory for the ranges of removed offsets, in streams that had an aborted transaction.
+    /// The size of the holes that aborts have left, and that open transactions could leave.
     pub abort_hole_bytes: u64,
+    /// The limit for that size. Version 0.1.5 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abort_hole_bytes_max: Option<u64>,
 }
 
 /// A consumer and its lag.
@@ -129,6 +132,7 @@ impl From<StreamsSummary> for StreamsStatus {
             open_transactions: summary.open_transactions as u64,
             oldest_transaction,
             abort_hole_bytes: summary.abort_hole_bytes,
+            abort_hole_bytes_max: Some(summary.abort_hole_bytes_max),
         }
     }
 }

@@ -19,6 +19,7 @@ const MUST_AGREE: &[(&str, &str, &str)] = &[
         "--backup-to /b",
         "--backup-to /b --backup-verify-interval-seconds 0",
     ),
+    ("abort_hole_bytes_max", "", "--abort-hole-bytes-max 9MB"),
     ("client_ca", "", "--client-ca ca.pem"),
     ("coordination", "", "--coordination quorum"),
     ("degrade_after_ms", "", "--degrade-after-ms 9"),

@@ -7,7 +7,8 @@
 //! Invariants, with tests in tests/streams/transactions
 //!  STAGING-1. They are stored only while their id has an open transaction in their epoch, and the
 //!     same append adds them to it.
-//!  STAGING-2. All limits are checked here, so that nothing can refuse the end of a transaction.
+//!  STAGING-2. All limits are checked when they arrive, so that nothing can refuse the end of a
+//!     transaction.
 
 use super::Planner;
 use super::transactions::owned_by;

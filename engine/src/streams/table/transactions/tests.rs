@@ -152,12 +152,13 @@ fn a_saved_share_needs_an_open_transaction() {
 }
 
 #[test]
-fn the_holes_of_aborts_count_for_no_limit() {
+fn the_holes_of_aborts_count_only_for_their_own_limit() {
     let mut table = table_with_open_records();
     let lsn = table.end_lsn();
     apply(&mut table, step_of("x", TransactionStep::End(TransactionOutcome::Abort)));
     assert_eq!(table.find("a").unwrap().holes().count(), 2);
     assert_eq!((table.hole_bytes(), table.removal_lsn()), (0, lsn));
+    assert_eq!(table.abort_hole_bytes(), 2);
 }
 
 /// The table's lock is held while `bytes` is encoded.

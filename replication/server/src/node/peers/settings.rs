@@ -196,6 +196,7 @@ impl ServerConfig {
             ("retain_seconds", value_or_none(engine.retain_seconds)),
             ("undo_seconds", value_or_none(engine.undo_seconds.or(default_undo_seconds))),
             ("level_max", value_or_none(engine.level_max)),
+            ("abort_hole_bytes_max", engine.abort_hole_bytes_max.to_string()),
             ("backup_to", value_or_none(self.backup.as_ref().map(normalized_url))),
         ]);
         if self.backup.is_some() {
