@@ -28,7 +28,9 @@ final class TransactionLoad {
     private static final int TIMEOUT_MS = 120_000;
     private static final int KEYS = 100;
     /** With this size, each length in a record is a varint of one byte. */
-    private static final byte[] VALUE = new byte[50];
+    private static final int VALUE_BYTES = 50;
+    private static final byte[] COMMITTED_VALUE = "c".repeat(VALUE_BYTES).getBytes(UTF_8);
+    private static final byte[] ABORTED_VALUE = "a".repeat(VALUE_BYTES).getBytes(UTF_8);
     private static final short TRANSACTIONAL = 0x10;
 
     private enum Request {
@@ -56,9 +58,11 @@ final class TransactionLoad {
     private final int[] batches;
     private final boolean hasOffsets;
     private final boolean hasNewIds;
+    private final int abortEvery;
+    private final boolean isOnlyPlain;
     private int idCount;
     private long transactionCount;
-    private long abortedPlainRecords;
+    private long committedPlainRecords;
 
     private TransactionLoad(Map<String, String> arguments) throws IOException {
         name = arguments.get("command");
@@ -66,6 +70,8 @@ final class TransactionLoad {
         batches = Arrays.stream(arguments.get("batches").split(",")).mapToInt(Integer::parseInt).toArray();
         hasOffsets = Boolean.parseBoolean(arguments.get("has_offsets"));
         hasNewIds = Boolean.parseBoolean(arguments.get("has_new_ids"));
+        abortEvery = Integer.parseInt(arguments.get("abort_every"));
+        isOnlyPlain = Boolean.parseBoolean(arguments.get("is_only_plain"));
         String[] address = arguments.get("brokers").split(":");
         for (int index = 0; index < Integer.parseInt(arguments.get("producers")); index++) {
             producers.add(new Producer());
@@ -98,7 +104,7 @@ final class TransactionLoad {
     }
 
     private String run(int count) throws IOException {
-        abortedPlainRecords = 0;
+        committedPlainRecords = 0;
         var latencies = LongStream.builder();
         for (int left = count; left > 0; left -= producers.size()) {
             int active = Math.min(left, producers.size());
@@ -117,7 +123,7 @@ final class TransactionLoad {
         }
         long[] sorted = latencies.build().sorted().toArray();
         return "{\"p50_ms\":" + sorted[sorted.length / 2] / 1e6 + ",\"p99_ms\":" + sorted[(int) (sorted.length * 0.99)] / 1e6
-                + ",\"aborted_plain_records\":" + abortedPlainRecords + "}";
+                + ",\"committed_plain_records\":" + committedPlainRecords + "}";
     }
 
     /** Sends the request for the first `active` producers, and checks the responses. */
@@ -168,6 +174,7 @@ final class TransactionLoad {
         private short epoch;
         /** By topic and partition. */
         private int[][] sequences;
+        private boolean aborts;
         private int topic;
         private int firstPartition;
         private long lastBatchOffset;
@@ -197,7 +204,8 @@ final class TransactionLoad {
         }
 
         private void writeAddPartitions() {
-            topic = random.nextInt(TOPICS.length);
+            aborts = ++transactionCount % abortEvery == 0;
+            topic = isOnlyPlain ? 0 : random.nextInt(TOPICS.length);
             firstPartition = random.nextInt(partitions);
             putProducer();
             putTopic(batches.length);
@@ -220,10 +228,9 @@ final class TransactionLoad {
         }
 
         private void writeEnd() {
-            boolean aborts = ++transactionCount % 100 == 0;
             putProducer().put((byte) (aborts ? 0 : 1));
-            if (aborts && topic == 0) {
-                abortedPlainRecords += Arrays.stream(batches).sum();
+            if (!aborts && topic == 0) {
+                committedPlainRecords += Arrays.stream(batches).sum();
             }
         }
 
@@ -237,10 +244,10 @@ final class TransactionLoad {
             putProducer().putInt(sequence).putInt(records);
             for (int index = 0; index < records; index++) {
                 // Beside its key and value, a record has six fields of one byte.
-                putSmallVarint(6 + Integer.BYTES + VALUE.length).putShort((short) 0); // attributes, time delta
+                putSmallVarint(6 + Integer.BYTES + VALUE_BYTES).putShort((short) 0); // attributes, time delta
                 putSmallVarint(index);
                 putSmallVarint(Integer.BYTES).putInt(random.nextInt(KEYS));
-                putSmallVarint(VALUE.length).put(VALUE);
+                putSmallVarint(VALUE_BYTES).put(aborts ? ABORTED_VALUE : COMMITTED_VALUE);
                 putSmallVarint(0); // headers
             }
             var checksum = new CRC32C();

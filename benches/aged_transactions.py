@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -32,6 +32,8 @@ from nodes import BROKERS, SERVERS, cpu_seconds, node_is_ready, wait_until
 
 # The producers that stay take turns with the ids that are used once, in steps of this many transactions.
 STEP_TRANSACTIONS = 10_000
+# What `cairnlog read` prints for each committed record of TransactionLoad.java.
+COMMITTED_LINE = b"c" * 50 + b"\n"
 
 
 @dataclass(frozen=True)
@@ -63,7 +65,9 @@ class Node:
     client_options: list[str]
     broker: str
     process_id: int
-    aborted_plain_records: int = 0
+    abort_every: int
+    is_only_plain: bool
+    committed_plain_records: int = 0
 
     def command(self, *arguments: str) -> Any:
         command = [self.program, *arguments, *self.client_options, "--format", "json"]
@@ -74,31 +78,38 @@ class Node:
 
     def run(self, client: Client, name: str, load: Load) -> Figures:
         before = cpu_seconds(self.process_id)
-        figures = client.run(name, Topic("", self.broker, []), **asdict(load))
+        topic = Topic("", self.broker, [])
+        figures = client.run(name, topic, abort_every=self.abort_every, is_only_plain=self.is_only_plain, **asdict(load))
         cpu_us = (cpu_seconds(self.process_id) - before) * 1e6 / load.count
-        self.aborted_plain_records += int(figures.pop("aborted_plain_records"))
+        self.committed_plain_records += int(figures.pop("committed_plain_records"))
         return figures | {"cpu_us": cpu_us, "peak_mib": peak_mib(self.process_id)}
+
+
+def create_topics(node: Node, partitions: int) -> None:
+    for name in ["plain", "compacted"]:
+        node.command("topic", "create", name, f"--partitions={partitions}")
+    # The settings of a topic allow no lag below an hour.
+    for partition in node.command("topic", "describe", "compacted")["streams"]:
+        node.command("stream", "set", f"compacted~{partition['partition']}", "--keep-last-per-key", "--key-lag", "0")
 
 
 @contextlib.contextmanager
 def running_node(name: str, number: int, folder: Path, options: argparse.Namespace) -> Iterator[Node]:
-    """A cluster of one node, with both topics. It has the ports of node `number` in nodes.py."""
+    """A cluster of one node, with both topics. It has the ports of node `number` in nodes.py. A name that was used restarts."""
     server, broker = SERVERS.split(",")[number - 1], BROKERS.split(",")[number - 1]
     tls, output = folder / f"{name}-tls", folder / f"{name}.err"
-    subprocess.run([options.program, "cert", "create", "--nodes", "1", "--out", tls], check=True, capture_output=True)
+    is_new = not tls.exists()
+    if is_new:
+        subprocess.run([options.program, "cert", "create", "--nodes", "1", "--out", tls], check=True, capture_output=True)
     command = [options.program, "serve", "--dir", folder / name, "--node-id", "1", "--tls-dir", tls / "node-1"]
     command += [f"--peer=1={server}", "--http", f"127.0.0.1:2748{number}", "--kafka", broker]
     with open(output, "wb") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:
         try:
             wait_until("the node is ready", lambda: node_is_ready(number))
-            node = Node(name, options.program, ["--server", server, "--tls-dir", f"{tls}/client"], broker, process.pid)
-            partitions = f"--partitions={options.partitions}"
-            node.command("topic", "create", "plain", partitions)
-            node.command("topic", "create", "compacted", partitions)
-            # The settings of a topic allow no lag below an hour.
-            for partition in node.command("topic", "describe", "compacted")["streams"]:
-                stream = f"compacted~{partition['partition']}"
-                node.command("stream", "set", stream, "--keep-last-per-key", "--key-lag", "0")
+            client_options = ["--server", server, "--tls-dir", f"{tls}/client"]
+            node = Node(name, options.program, client_options, broker, process.pid, options.abort_every, options.only_plain)
+            if is_new:
+                create_topics(node, options.partitions)
             yield node
         except Exception:
             print(f"== the {name} node", *output.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
@@ -145,13 +156,21 @@ def compare(client: Client, nodes: list[Node], options: argparse.Namespace) -> N
         print(f"| {title} | {new:,.{digits}f} | {aged:,.{digits}f} | {aged / new:.2f} |")
 
 
-def check_topics(node: Node) -> None:
+def print_topics(node: Node) -> None:
     for name in ["plain", "compacted"]:
         topic = node.command("topic", "describe", name)
         written = sum(stream["next"] for stream in topic["streams"])
         print(f"The {name} topic keeps {topic['records']:,} of {written:,} records and markers.")
-        if name == "plain" and written - topic["records"] != node.aborted_plain_records:
-            raise RuntimeError(f"the plain topic must lack exactly its {node.aborted_plain_records} aborted records")
+
+
+def check_reads(node: Node, committed_records: int) -> None:
+    command = [node.program, "read", "--topic", "plain", *node.client_options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        lines = Counter(process.stdout or [])
+    if process.returncode or lines != Counter({COMMITTED_LINE: committed_records}):
+        raise RuntimeError(f"the plain topic must have exactly its {committed_records} committed records: {lines.most_common(3)}")
+    hole_bytes = node.command("status")["streams"]["abort_hole_bytes"]
+    print(f"After a restart, a read returns only the {committed_records:,} committed records. The holes take {hole_bytes:,} bytes.")
 
 
 def parse_options() -> argparse.Namespace:
@@ -162,14 +181,16 @@ def parse_options() -> argparse.Namespace:
     add("--transactions", type=int, default=1_000_000, help="that age the node (default: %(default)s)")
     add("--ids", type=int, default=300_000, help="how many of those have an id that is used once (default: %(default)s)")
     add("--ids-per-second", type=int, help="default: no limit")
+    add("--abort-every", type=int, default=100, metavar="N", help="abort every Nth transaction (default: %(default)s)")
+    add("--only-plain", action="store_true", help="write only to the topic that keeps everything")
     add("--partitions", type=int, default=128, help="of each topic (default: %(default)s)")
     add("--rounds", type=int, default=5, help="default: %(default)s")
     add("--measured", type=int, default=300, help="transactions in a turn of the lone producer (default: %(default)s)")
     options = parser.parse_args()
     if not 0 <= options.ids <= options.transactions:
         parser.error("--ids must be between 0 and --transactions")
-    if options.rounds <= 0 or options.measured <= 0 or options.partitions < 3:
-        parser.error("--rounds and --measured must be positive, and --partitions at least 3")
+    if options.rounds <= 0 or options.measured <= 0 or options.abort_every <= 0 or options.partitions < 3:
+        parser.error("--rounds, --measured and --abort-every must be positive, and --partitions at least 3")
     return options
 
 
@@ -179,14 +200,16 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.folder)))
         client = stack.enter_context(running_client("TransactionLoad", folder))
-        aged = stack.enter_context(running_node("aged", 1, folder, options))
-        start = time.monotonic()
-        age(client, aged, options)
-        seconds = time.monotonic() - start
-        new = stack.enter_context(running_node("new", 2, folder, options))
-        compare(client, [new, aged], options)
-        print(f"\n{options.transactions:,} transactions with {options.ids:,} new ids took {seconds:.0f} s. No request was refused.")
-        check_topics(aged)
+        with running_node("aged", 1, folder, options) as aged:
+            start = time.monotonic()
+            age(client, aged, options)
+            seconds = time.monotonic() - start
+            with running_node("new", 2, folder, options) as new:
+                compare(client, [new, aged], options)
+            print(f"\n{options.transactions:,} transactions with {options.ids:,} new ids took {seconds:.0f} s. No request was refused.")
+            print_topics(aged)
+        with running_node("aged", 1, folder, options) as restarted:
+            check_reads(restarted, aged.committed_plain_records)
 
 
 if __name__ == "__main__":
