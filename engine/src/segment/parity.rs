@@ -17,7 +17,6 @@
 //! Crash: a temporary file may be left. The scrub then writes the parity again.
 
 mod encoder;
-mod planes;
 mod rebuilt_file;
 mod writer;
 
@@ -27,6 +26,7 @@ use std::sync::Arc;
 use reed_solomon_simd::engine::Naive;
 use reed_solomon_simd::rate::{DefaultRateDecoder, RateDecoder as _};
 
+pub(crate) use self::encoder::Arithmetic;
 pub(crate) use self::rebuilt_file::{RebuiltFile, rebuilt};
 pub(crate) use self::writer::ParityWriter;
 use super::open::packed_parity_offset;

@@ -1,56 +1,82 @@
 //! Computes the Reed-Solomon parity of a slab (up to 4 MiB of a segment) while the slab's data
-//! units (4 KiB each) arrive one after the other.
+//! units (4 KiB each) arrive one after the other. `reed-solomon-simd` does the arithmetic.
 //!
-//! The encoder of `reed-solomon-simd` holds a whole slab (4 MiB) in memory. To use less memory,
-//! this encoder collects a chunk of about as many data units as there are parity units, applies the
-//! inverse FFT to the chunk, and XORs the result into a running sum. That is nearly all the work,
-//! so it uses `planes`. The crate's FFT of the final sum yields the parity.
+//! The crate's `ReedSolomonEncoder` would hold a whole slab, and the allocator keeps such a block
+//! after it is freed. So this module calls the crate's engine in the same way, but for one chunk of
+//! about as many data units as there are parity units at a time.
 //!
 //! Invariants
-//!  ENCODER-1. The parity equals that of the crate's own encoder.
-//!      Test: `parity_is_that_of_the_crate`.
+//!  ENCODER-1. The parity equals that of `ReedSolomonEncoder`. Test: `parity_is_that_of_the_crate`.
 //!
-//! Bounds: two chunks of memory, 256 KiB for a full slab.
+//! Bounds: two chunks of memory, 256 KiB for a full slab, and the tables of an [`Arithmetic`].
 
-use std::sync::LazyLock;
+use reed_solomon_simd::engine::{DefaultEngine, Engine, Naive, ShardsRefMut};
 
-use reed_solomon_simd::engine::{Engine as _, GF_MODULUS, Naive, ShardsRefMut, tables};
+use crate::format::parity::UNIT_BYTES;
 
-use super::planes::{Cell, Factor, Planes};
-use crate::format::parity::{SLAB_UNITS, UNIT_BYTES};
+/// The crate's engines work on cells of this length.
+const CELL_BYTES: usize = 64;
+const UNIT_CELLS: usize = UNIT_BYTES / CELL_BYTES;
 
-const UNIT_CELLS: usize = UNIT_BYTES / size_of::<Cell>();
+/// A segment or a checkpoint of this length is worth the memory of [`Arithmetic::Vector`].
+const VECTOR_FILE_BYTES_MIN: u64 = 16 << 20;
 
-/// The factors of the inverse FFT, which are the same for every slab: 68 KiB. `None` stands for 0.
-static FACTORS: LazyLock<Vec<Option<Factor>>> = LazyLock::new(|| {
-    // The modulus stands for the factor 0, which has no logarithm.
-    let factor_of =
-        |logarithm: &u16| (*logarithm != GF_MODULUS).then(|| Factor::from_logarithm(*logarithm));
-    tables::get_skew()[..2 * SLAB_UNITS].iter().map(factor_of).collect()
-});
+/// Which of the crate's engines computes the parity. The first use of an engine builds its tables,
+/// which stay until the process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Arithmetic {
+    /// Its tables take 384 KiB.
+    Scalar,
+    /// It is many times faster, and takes 8 MiB more.
+    Vector,
+}
+
+impl Arithmetic {
+    /// The engine for a checkpoint or a segment whose uncompressed length is `file_bytes`.
+    pub(crate) fn for_file(file_bytes: u64) -> Arithmetic {
+        if file_bytes < VECTOR_FILE_BYTES_MIN { Arithmetic::Scalar } else { Arithmetic::Vector }
+    }
+
+    fn engine(self) -> Box<dyn Engine> {
+        match self {
+            Arithmetic::Scalar => Box::new(Naive::new()),
+            Arithmetic::Vector => Box::new(DefaultEngine::new()),
+        }
+    }
+}
 
 /// Computes the parity units of one slab.
 pub(super) struct SlabEncoder {
+    engine: Box<dyn Engine>,
     data_units: usize,
     parity_units: usize,
     added_units: usize,
+    /// The number of units in a full chunk.
+    chunk_units: usize,
     /// The units that are not in the sum yet.
-    chunk: Vec<Planes>,
-    /// The XOR of the transformed chunks. It has the length of a full chunk.
-    sum: Vec<Planes>,
-    /// Empty until the slab is finished.
-    parity: Vec<Cell>,
+    chunk: Vec<[u8; CELL_BYTES]>,
+    /// The XOR of the inverse FFTs of the chunks. Its FFT is the parity.
+    sum: Vec<[u8; CELL_BYTES]>,
 }
 
 impl SlabEncoder {
-    pub(super) fn new(data_units: usize, parity_units: usize) -> SlabEncoder {
+    pub(super) fn new(
+        arithmetic: Arithmetic,
+        data_units: usize,
+        parity_units: usize,
+    ) -> SlabEncoder {
         // If the slab has a single data unit, each parity unit is a copy of that unit. Otherwise
         // the FFT needs a power of two.
-        let is_single = data_units == 1;
-        let chunk_units = if is_single { 1 } else { parity_units.next_power_of_two() };
-        let chunk = Vec::with_capacity(chunk_units);
-        let sum = vec![Planes::ZERO; chunk_units];
-        SlabEncoder { data_units, parity_units, added_units: 0, chunk, sum, parity: Vec::new() }
+        let chunk_units = if data_units == 1 { 1 } else { parity_units.next_power_of_two() };
+        SlabEncoder {
+            engine: arithmetic.engine(),
+            data_units,
+            parity_units,
+            added_units: 0,
+            chunk_units,
+            chunk: Vec::with_capacity(chunk_units * UNIT_CELLS),
+            sum: vec![[0; CELL_BYTES]; chunk_units * UNIT_CELLS],
+        }
     }
 
     /// Number of data units that were added so far.
@@ -61,60 +87,39 @@ impl SlabEncoder {
     /// Adds the next data unit.
     pub(super) fn add(&mut self, unit: &[u8]) {
         assert!(self.added_units < self.data_units, "the slab is full");
-        self.chunk.push(Planes::from_unit(unit));
+        self.chunk.extend_from_slice(unit.as_chunks().0);
         self.added_units += 1;
         if self.chunk.len() == self.sum.len() || self.added_units == self.data_units {
             self.add_chunk();
         }
     }
 
-    /// Transforms the current chunk, and adds it to the sum.
+    /// Transforms the current chunk, which may be a partial last one, and adds it to the sum.
     fn add_chunk(&mut self) {
-        let chunk_units = self.sum.len();
-        // The last chunk may be partial.
-        self.chunk.resize(chunk_units, Planes::ZERO);
-        inverse_fft(&mut self.chunk, self.added_units.next_multiple_of(chunk_units));
-        for (sum, unit) in self.sum.iter_mut().zip(&self.chunk) {
-            sum.add_unit(unit);
-        }
+        let filled_units = self.chunk.len() / UNIT_CELLS;
+        self.chunk.resize(self.sum.len(), [0; CELL_BYTES]);
+        let chunk_end = self.added_units.next_multiple_of(self.chunk_units);
+        let mut units = ShardsRefMut::new(self.chunk_units, UNIT_CELLS, &mut self.chunk);
+        self.engine.ifft(&mut units, 0, self.chunk_units, filled_units, chunk_end);
+        xor(self.sum.as_flattened_mut(), self.chunk.as_flattened());
         self.chunk.clear();
     }
 
-    /// The parity units, after all data units were added.
+    /// The parity units, after all data units were added. Call it once.
     pub(super) fn finish(&mut self) -> impl Iterator<Item = &[u8]> {
         assert_eq!(self.added_units, self.data_units, "slabs come whole");
-        let chunk_units = self.sum.len();
-        let parity_units = self.parity_units;
-        // Free the chunk first, to stay within two chunks of memory.
-        self.chunk = Vec::new();
-        self.parity = vec![[0; 64]; chunk_units * UNIT_CELLS];
-        for (sum, cells) in self.sum.iter().zip(self.parity.chunks_exact_mut(UNIT_CELLS)) {
-            sum.clone().write_to(cells.as_flattened_mut());
-        }
-
-        let mut cells = ShardsRefMut::new(chunk_units, UNIT_CELLS, &mut self.parity);
-        Naive::new().fft(&mut cells, 0, chunk_units, parity_units.min(chunk_units), 0);
-        let units = self.parity.chunks_exact(UNIT_CELLS);
+        let wanted_units = self.parity_units.min(self.chunk_units);
+        let mut units = ShardsRefMut::new(self.chunk_units, UNIT_CELLS, &mut self.sum);
+        self.engine.fft(&mut units, 0, self.chunk_units, wanted_units, 0);
         // `cycle` matters only for a single data unit, which is repeated for each parity unit.
-        units.cycle().take(parity_units).map(|cells| cells.as_flattened())
+        self.sum.as_flattened().chunks_exact(UNIT_BYTES).cycle().take(self.parity_units)
     }
 }
 
-/// Does what the crate's `Engine::ifft` does. The number of units is a power of two.
-fn inverse_fft(units: &mut [Planes], skew_offset: usize) {
-    let mut distance = 1;
-    while distance < units.len() {
-        for (index, block) in units.chunks_exact_mut(2 * distance).enumerate() {
-            let factor = &FACTORS[skew_offset + (2 * index + 1) * distance - 1];
-            let (firsts, seconds) = block.split_at_mut(distance);
-            for (first, second) in firsts.iter_mut().zip(seconds) {
-                second.add_unit(first);
-                if let Some(factor) = factor {
-                    first.add_product(second, factor);
-                }
-            }
-        }
-        distance *= 2;
+/// Works on words, because a build that is optimized for size vectorizes no loop.
+fn xor(sum: &mut [u8], bytes: &[u8]) {
+    for (sum, word) in sum.as_chunks_mut().0.iter_mut().zip(bytes.as_chunks().0) {
+        *sum = (u128::from_le_bytes(*sum) ^ u128::from_le_bytes(*word)).to_le_bytes();
     }
 }
 
@@ -124,7 +129,7 @@ mod tests {
 
     use super::*;
     use crate::format::bytes::to_u64;
-    use crate::format::parity::Layout;
+    use crate::format::parity::{Layout, SLAB_UNITS};
 
     fn parity_by_the_crate(units: &[Vec<u8>], parity_units: usize) -> Vec<u8> {
         let mut encoder = ReedSolomonEncoder::new(units.len(), parity_units, UNIT_BYTES).unwrap();
@@ -147,13 +152,15 @@ mod tests {
         let near = |count: &usize| matches!(count % 32, 0 | 1 | 2 | 31) || *count < 100;
         for count in (1..=SLAB_UNITS).filter(near) {
             let parity_units = Layout::of(to_u64(count * UNIT_BYTES)).parity_units(0);
-            let mut encoder = SlabEncoder::new(count, parity_units);
-            for unit in &units[..count] {
-                encoder.add(unit);
-            }
             let expected = parity_by_the_crate(&units[..count], parity_units);
-            let parity: Vec<u8> = encoder.finish().flatten().copied().collect();
-            assert!(parity == expected, "{count} units");
+            for arithmetic in [Arithmetic::Scalar, Arithmetic::Vector] {
+                let mut encoder = SlabEncoder::new(arithmetic, count, parity_units);
+                for unit in &units[..count] {
+                    encoder.add(unit);
+                }
+                let parity = encoder.finish().collect::<Vec<_>>().concat();
+                assert!(parity == expected, "{count} units, {arithmetic:?}");
+            }
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::encoder::SlabEncoder;
+use super::encoder::{Arithmetic, SlabEncoder};
 
 use crate::Lsn;
 use crate::disk::{Aligned, DiskFile};
@@ -27,16 +27,31 @@ pub(crate) struct ParityWriter {
     /// The number of the slab that `encoder` works on.
     slab: usize,
     encoder: SlabEncoder,
+    arithmetic: Arithmetic,
 }
 
 impl ParityWriter {
     /// Creates a writer for the parity of `protected_bytes` bytes of data. The parity goes to the
     /// offset `start` of `file`.
-    pub(crate) fn new(file: Arc<dyn DiskFile>, start: u64, protected_bytes: u64) -> ParityWriter {
+    pub(crate) fn new(
+        file: Arc<dyn DiskFile>,
+        start: u64,
+        protected_bytes: u64,
+        arithmetic: Arithmetic,
+    ) -> ParityWriter {
         let layout = Layout::of(protected_bytes);
         let checksums = UnitChecksums::new(layout);
-        let encoder = SlabEncoder::new(layout.data_units(0), layout.parity_units(0));
-        ParityWriter { file, start, protected_bytes, layout, checksums, slab: 0, encoder }
+        let encoder = SlabEncoder::new(arithmetic, layout.data_units(0), layout.parity_units(0));
+        ParityWriter {
+            file,
+            start,
+            protected_bytes,
+            layout,
+            checksums,
+            slab: 0,
+            encoder,
+            arithmetic,
+        }
     }
 
     /// Adds the next complete units. The caller pads the last unit of the segment with zeros.
@@ -68,7 +83,7 @@ impl ParityWriter {
         if self.slab < layout.slabs() {
             let data_units = layout.data_units(self.slab);
             let parity_units = layout.parity_units(self.slab);
-            self.encoder = SlabEncoder::new(data_units, parity_units);
+            self.encoder = SlabEncoder::new(self.arithmetic, data_units, parity_units);
         }
         Ok(())
     }
