@@ -60,9 +60,6 @@ pub(crate) struct CompactionControl {
     restorable_lsns: Mutex<Option<LsnRange>>,
     /// The greatest `end_lsn` of a committed erasure.
     pub(crate) erase_lsn: AtomicU64,
-    /// Compaction has no work left in the segments before this LSN, so packing need not wait for
-    /// it.
-    pub(crate) visited_lsn: AtomicU64,
     /// How far erasures are finished, whereas `erase_lsn` is how far they are requested. A copy of
     /// the value in the superblock.
     erased_lsn: AtomicU64,
@@ -101,7 +98,6 @@ impl CompactionControl {
             uses_default_undo_window: AtomicBool::new(false),
             restorable_lsns: Mutex::new(None),
             erase_lsn: AtomicU64::new(0),
-            visited_lsn: AtomicU64::new(0),
             erased_lsn: AtomicU64::new(store.compaction().erased_lsn.get()),
             holds: Mutex::new((!awaits_holds).then(CompactionHolds::default)),
             job: Mutex::new(None),

@@ -390,18 +390,9 @@ mod tests {
     }
 
     #[test]
-    fn packing_by_default_gives_compaction_a_short_undo_window() {
-        let disk = SimDisk::new(1);
-        let log = packable_log(&disk);
-        assert!(log.shared.packing.next_segment().is_some());
+    fn packing_does_not_wait_for_the_undo_window() {
+        let log = packable_log(&SimDisk::new(1));
         log.shared.compaction.is_on.store(true, Ordering::Release);
-        assert!(log.shared.packing.next_segment().is_none());
-
-        let visited_lsn = &log.shared.compaction.visited_lsn;
-        visited_lsn.store(log.durable_lsn().get(), Ordering::SeqCst);
-        assert!(log.shared.packing.next_segment().is_some());
-        visited_lsn.store(0, Ordering::SeqCst);
-        disk.pass_ms(70_000);
         assert!(log.shared.packing.next_segment().is_some());
     }
 

@@ -3,8 +3,7 @@
 //! to wait for packing, and the rate of packing follows the length of the queue.
 //!
 //! A plain segment is one that is not packed. It is ready for packing if it is sealed, is followed
-//! by a committed record, and is not the newest sealed segment. A ready segment is due, unless it
-//! waits because compaction may soon rewrite it. While space is short, none waits for that.
+//! by a committed record, and is not the newest sealed segment.
 //!
 //! A packed file has its own parity. So a segment that will be packed soon gets no parity file, and
 //! is read only once: packing and parity take *one pass*.
@@ -34,14 +33,6 @@ use crate::{Config, Lsn};
 /// A segment that could not be packed is retried after this delay.
 const RETRY_DELAY_MS: u64 = 60_000;
 
-/// Compaction may rewrite a segment after the undo window, in which deletions can be rolled back.
-/// Packing that is on only by default waits for that, if the window is at most this long. During a
-/// longer one, the saved space is worth a second rewrite.
-const AWAITED_UNDO_SECONDS_MAX: u64 = 600;
-
-/// After the undo window, packing waits at most this long for compaction to take up a segment.
-const COMPACTION_START_SECONDS: u64 = 10;
-
 /// Packing that has found the disk full is retried when an eighth of a segment more is free.
 const RETRY_GROWTH_DIVISOR: u64 = 8;
 
@@ -56,7 +47,7 @@ const QUIET_MS: u64 = 1000;
 pub(crate) struct PackingQueue {
     /// The last failure of each segment, keyed by its number: (`Disk::elapsed_ms`, error).
     errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
-    /// How many segments were due at the last attempt to pack one.
+    /// How many segments were ready at the last attempt to pack one.
     waiting: AtomicU64,
     /// How many segments were packed, or found not to be worth it.
     finished_count: AtomicU64,
@@ -97,7 +88,7 @@ impl PackingQueue {
         }
     }
 
-    /// How many segments were due at the last attempt to pack one.
+    /// How many segments were ready at the last attempt to pack one.
     pub(super) fn backlog(&self) -> u64 {
         self.waiting.load(Ordering::Relaxed)
     }
@@ -107,7 +98,7 @@ impl PackingQueue {
         if !self.config.packs() {
             return 0;
         }
-        to_u64(self.reads.segments().count_plain_before(self.due_end()))
+        to_u64(self.reads.segments().count_plain_before(self.ready_end()))
     }
 
     pub(super) fn finished_count(&self) -> u64 {
@@ -124,7 +115,6 @@ impl PackingQueue {
             && !self.jobs.are_awaited()
             && self.can_protect_by_packing(segment)
             && self.next_for_one_pass().any(|next| next.number() == segment.number())
-            && !self.awaits_undo_window(segment)
             && !self.is_postponed(segment, self.disk.elapsed_ms())
             && (segment.number() < self.ready_end()
                 || (is_busy && age_ms(segment) < ONE_PASS_WAIT_MS))
@@ -214,16 +204,6 @@ impl PackingQueue {
         too_new.map_or(0, |segment| segment.number())
     }
 
-    /// Like [`PackingQueue::ready_end`], without the segments that wait for the undo window.
-    fn due_end(&self) -> u64 {
-        let end = self.ready_end();
-        if self.is_space_short() {
-            return end;
-        }
-        let first_awaiting = self.reads.segments().first_after(|one| !self.awaits_undo_window(one));
-        first_awaiting.map_or(end, |segment| end.min(segment.number()))
-    }
-
     /// Whether packing a segment has to wait, because of a recent failure or of known damage.
     fn is_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
         // A disk-full error postpones all segments, because another attempt would only use up the
@@ -260,7 +240,7 @@ impl PackingQueue {
             return next;
         }
 
-        let end = self.due_end();
+        let end = self.ready_end();
         let count = self.reads.segments().count_plain_before(end);
         self.waiting.store(to_u64(count), Ordering::Relaxed);
         let is_possible = |segment: &Arc<Segment>| !self.is_postponed(segment, now_ms);
@@ -270,19 +250,6 @@ impl PackingQueue {
         }
         let ranges = self.compaction.numbers_beside_backlog(end);
         ranges.into_iter().flat_map(|numbers| segments.plain_in(numbers)).find(is_possible)
-    }
-
-    /// Whether compaction may soon rewrite a segment, so that packing by default would be wasted.
-    fn awaits_undo_window(&self, segment: &Segment) -> bool {
-        let Some(undo_seconds) = self.config.undo_seconds else { return false };
-        let extent = segment.extent();
-        let age_ms = self.clock.now_ms().abs_diff(extent.last_time_ms);
-        self.compaction.is_on()
-            && self.config.compact != Some(false)
-            && extent.end_lsn.get() > self.compaction.visited_lsn.load(Ordering::SeqCst)
-            && self.is_optional(segment)
-            && undo_seconds <= AWAITED_UNDO_SECONDS_MAX
-            && age_ms < (undo_seconds + COMPACTION_START_SECONDS) * 1000
     }
 
     /// Measures the free space, and decides whether packing is urgent: space is short, and a

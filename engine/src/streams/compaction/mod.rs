@@ -235,10 +235,6 @@ impl Compactor {
             return true;
         }
         self.publish_backlog(CompactionBacklog::default(), &mut work.trend);
-        if !inputs.yields_to_reclaim {
-            let visited_lsn = inputs.undo_checkpoint_lsn.get();
-            self.shared.compaction.visited_lsn.store(visited_lsn, Ordering::SeqCst);
-        }
         self.shared.horizon.pin_checkpoint(Lsn::NONE);
         self.pause(work.erasure_wait.clone(), result.err());
         // Inputs that have changed during the step may have made the next one due.
