@@ -8,6 +8,7 @@ mod fixture;
 mod footprint;
 mod full_disk;
 mod offline;
+mod reading;
 mod reserve;
 mod rounds;
 mod segments;

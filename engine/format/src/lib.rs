@@ -31,6 +31,7 @@ pub mod sparse_frame;
 pub mod stream_runs;
 pub mod superblock;
 pub mod surveyed;
+pub mod surveyor;
 pub mod table;
 pub mod version;
 pub mod watched;

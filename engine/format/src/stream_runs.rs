@@ -4,7 +4,7 @@
 //! Streams reuse the runs that assign records to producers, with reserved ids that no producer can
 //! have. Layout: FORMAT.md, "Streams".
 
-use super::batch::{BatchHeader, ProducerRun, runs};
+use super::batch::{BatchHeader, ProducerRun, RecordPlace, record_places, runs};
 use crate::{Lsn, LsnRange};
 
 // Tags in the upper 64 bits of a reserved id. The lower 64 bits identify the stream, if any.
@@ -116,6 +116,23 @@ pub fn resolve_stream_id(run: ProducerRun, first_lsn: Lsn) -> ProducerRun {
 #[inline]
 pub fn stream_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(is_stream_run).collect()
+}
+
+/// Whether a batch has a record that is neither in a stream nor an operation on streams.
+#[must_use]
+pub fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
+    let mut runs = stream_runs(header, batch);
+    runs.retain(|run| StreamRun::of(run) != Some(StreamRun::Append));
+    if !header.is_compacted() {
+        return runs.iter().map(|run| run.record_count).sum::<u32>() < header.record_count;
+    }
+    // A removed record may have lost its run.
+    let Ok(places) = record_places(header, batch) else { return true };
+    let count_stored = |places: &[RecordPlace]| places.iter().filter(|p| !p.is_removed()).count();
+    let covered = runs
+        .iter()
+        .map(|run| count_stored(&places[run.first_record as usize..][..run.record_count as usize]));
+    covered.sum::<usize>() < count_stored(&places)
 }
 
 /// What a record of the log is.

@@ -93,15 +93,18 @@ impl RecordSampler {
 
     pub(super) fn add_record(&mut self, stream_id: Lsn, sequence: u64, bytes: u64) {
         let end_sequence = sequence.saturating_add(1);
-        if let Some(candidate) = self.newest.get_mut(&stream_id)
-            && candidate.range.end_sequence == sequence
+        self.add_range(LiveRange { stream_id, first_sequence: sequence, end_sequence }, bytes);
+    }
+
+    pub(super) fn add_range(&mut self, range: LiveRange, bytes: u64) {
+        if let Some(candidate) = self.newest.get_mut(&range.stream_id)
+            && candidate.range.end_sequence == range.first_sequence
         {
-            candidate.range.end_sequence = end_sequence;
+            candidate.range.end_sequence = range.end_sequence;
             candidate.bytes += bytes;
             return;
         }
-        let range = LiveRange { stream_id, first_sequence: sequence, end_sequence };
-        self.ended.extend(self.newest.insert(stream_id, Candidate { range, bytes }));
+        self.ended.extend(self.newest.insert(range.stream_id, Candidate { range, bytes }));
         if self.ended.len() >= ENDED_RANGES_MAX {
             reduce_to_sample(&mut self.ended);
         }

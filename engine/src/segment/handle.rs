@@ -24,6 +24,8 @@ use super::lru::Release;
 use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile, is_process_error};
 use crate::error::{if_readable, none_if_missing_or_damaged};
+use crate::format::surveyor::Survey;
+use crate::format::watched::WatchedRecords;
 use crate::format::{BatchHeader, Digest, SegmentHeader, TableEntry, Trailer, file_name, to_usize};
 use crate::segment::open_segment;
 use crate::segment::parity::Parity;
@@ -139,6 +141,8 @@ struct Metadata {
     has_parity: bool,
     /// Length of the file if it is packed. A packed file contains its parity.
     packed_bytes: Option<u64>,
+    /// What packing or the pass for parity has found. It is not stored, so an open has none.
+    survey: Survey,
     is_retired: bool,
 }
 
@@ -237,6 +241,21 @@ impl Segment {
         let mut metadata = self.metadata.lock();
         metadata.digest = Some(digest);
         metadata.has_parity = has_parity;
+    }
+
+    /// Stores what a pass has found that has verified all batches.
+    pub(crate) fn set_survey(&self, survey: Survey) {
+        self.metadata.lock().survey = survey;
+    }
+
+    /// Whether it is known that each record belongs to a stream, or is an operation on streams.
+    pub(crate) fn has_only_streams(&self) -> bool {
+        self.metadata.lock().survey.has_only_streams
+    }
+
+    /// Hands [`Survey::watched`] over to compaction.
+    pub(crate) fn take_watched(&self) -> Option<WatchedRecords> {
+        self.metadata.lock().survey.watched.take()
     }
 
     pub(crate) fn has_parity(&self) -> bool {

@@ -22,6 +22,7 @@ use crate::disk::{Aligned, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
 use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
 use crate::format::sparse_frame::without_padding;
+use crate::format::surveyor::{Survey, Surveyor};
 use crate::format::{BatchHeader, Cut, Digest, SegmentHeader, chunks, file_name, to_u64, to_usize};
 use crate::segment::batches::Window;
 use crate::segment::footer;
@@ -45,6 +46,8 @@ pub(crate) struct Rewriter {
     buffer_offset: u64,
     /// Compresses what is written; `None` for a plain file.
     packer: Option<Packer>,
+    /// Gets the batches of a packed file.
+    surveyor: Surveyor,
 }
 
 /// How a segment is stored in its file.
@@ -66,6 +69,8 @@ pub(crate) enum Sealing {
 pub(crate) struct Rewritten<'a> {
     pub(crate) file: NewFile<'a>,
     pub(crate) summary: Summary,
+    /// `None` for a plain file, which the pass for its parity surveys.
+    pub(crate) survey: Option<Survey>,
 }
 
 /// Copies a sealed segment from `source` to a new file. Calls `progress` with the length of each
@@ -117,10 +122,12 @@ pub(super) fn finish_rewrite<'a>(
              it",
         ));
     }
+    let is_packed = rewriter.packer.is_some();
     // `progress` may interrupt the copy, but not this last step, so its errors are ignored.
     rewriter.finish(&segment.header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
     let (_, trailer) = footer(&segment.header, &rewriter.extent, &rewriter.index);
-    Ok(Rewritten { file, summary: Summary { trailer, extent: rewriter.extent } })
+    let survey = is_packed.then(|| rewriter.surveyor.finish_packed());
+    Ok(Rewritten { file, summary: Summary { trailer, extent: rewriter.extent }, survey })
 }
 
 impl Rewriter {
@@ -133,6 +140,7 @@ impl Rewriter {
             buffer: Vec::new(),
             buffer_offset: 0,
             packer: None,
+            surveyor: Surveyor::default(),
         }
     }
 
@@ -159,6 +167,9 @@ impl Rewriter {
         self.index.add(header);
         self.extent.extend(header);
         self.chain.advance(header);
+        if self.packer.is_some() {
+            self.surveyor.add(header, bytes)?;
+        }
 
         // A compacted segment is mostly padding and gaps, so its batches are packed without those
         // zeros, into sparse frames.

@@ -318,7 +318,7 @@ fn surveyed_log() -> Leader {
     leader.append(to("gone").record("dead for long"));
     leader.append(StreamAppend::to("gone").deleting());
     leader.fill("kept", 2);
-    assert_eq!(segments_read_by_next_round(&leader), 4);
+    assert_eq!(segments_read_by_next_round(&leader), 1, "the scrub has surveyed the others");
     assert_eq!(leader.streams.compaction().segments_compacted, 0);
     leader
 }
@@ -344,7 +344,7 @@ fn a_round_reads_no_segment_in_which_nothing_has_died() {
     assert_eq!(segments_read_by_next_round(&leader), 0);
 
     leader.node.disk.flip_bit("surveyed", 8 * 40);
-    assert_eq!(segments_read_by_next_round(&leader), 4);
+    assert_eq!(segments_read_by_next_round(&leader), 1);
     assert_eq!(segments_read_by_next_round(&leader), 0);
 }
 
@@ -360,7 +360,7 @@ fn a_round_reads_only_the_segments_of_a_deleted_stream() {
 fn surveyed_segments_are_rewritten_once_their_records_die() {
     let leader = Leader::with(config());
     leader.fill("doomed", 3);
-    assert_eq!(segments_read_by_next_round(&leader), 3);
+    assert_eq!(segments_read_by_next_round(&leader), 0);
     leader.append(StreamAppend::to("doomed").deleting());
     segments_read_by_next_round(&leader);
     assert_eq!(leader.streams.compaction().segments_compacted, 3);

@@ -169,6 +169,8 @@ fn with_dead_records(plain_record_at: Option<usize>) -> (Node, ReplicaStreams) {
     config.log_id = Some(LOG);
     config.undo_seconds = Some(0);
     config.parity = false;
+    // Without a survey, as after a restart, a segment is read before it is dropped.
+    config.scrub_bytes_per_second = 0;
     config.hot_bytes_max = 0;
     let leader = Node::open_with(1, SimDisk::new(1), config);
     leader.lead(1);

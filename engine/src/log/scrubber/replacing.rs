@@ -24,7 +24,7 @@ impl Scrubber {
         segment: &Arc<Segment>,
         rewritten: Rewritten<'_>,
     ) -> io::Result<bool> {
-        let Rewritten { file, summary } = rewritten;
+        let Rewritten { file, summary, survey } = rewritten;
         let bytes = file.len()?;
         // The directory of a closed log may belong to another process.
         if self.state.lock().closed || !self.reads.segments().has(segment) {
@@ -42,6 +42,9 @@ impl Scrubber {
         })?;
         self.health.sync_directory()?;
         segment.set_summary(summary);
+        if let Some(survey) = survey {
+            segment.set_survey(survey);
+        }
         segment.handle_replaced();
         self.reads.segments().handle_new_file(segment, bytes);
         if segment.packed_bytes().is_some() {

@@ -191,7 +191,8 @@ impl Scrubber {
         Ok(Outcome::Intact)
     }
 
-    /// Reads a segment from start to end, and verifies its batches. Passes the bytes to `writer`.
+    /// Reads a segment from start to end, verifies its batches, and surveys it. Passes the bytes to
+    /// `writer`.
     fn scan_segment(
         &self,
         segment: &Arc<Segment>,
@@ -243,6 +244,12 @@ impl Scrubber {
             {
                 return Ok(Scan::Damaged(segment.damage(offset, fault)));
             }
+        }
+        if segment.digest().is_none_or(|known| known == assembled.digest) {
+            segment.set_survey(match segment.packed_bytes() {
+                Some(_) => assembled.surveyor.finish_packed(),
+                None => assembled.surveyor.finish_plain(segment.header.segment_bytes),
+            });
         }
         Ok(Scan::Intact(assembled.digest))
     }

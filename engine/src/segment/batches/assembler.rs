@@ -1,4 +1,5 @@
-//! Verifies a sealed segment that arrives in chunks of any length, and computes its digest.
+//! Verifies a sealed segment that arrives in chunks of any length, computes its digest, and
+//! surveys it.
 //!
 //! This module does no I/O: the scrub reads the chunks, and computes the parity from the same
 //! bytes.
@@ -6,6 +7,7 @@
 //! Bounds: one batch, or one chunk if that is longer.
 
 use crate::format::batch::HEADER_BYTES;
+use crate::format::surveyor::Surveyor;
 use crate::format::{Cut, Digest, DigestWriter, to_usize};
 use crate::segment::{Extent, Index, Segment};
 use crate::wal::scan::Chain;
@@ -18,6 +20,7 @@ pub(crate) struct Assembler {
     /// Where the batches must end, according to the segment's footer.
     expected: Extent,
     digest: DigestWriter,
+    surveyor: Surveyor,
     /// The index of the batches so far.
     index: Index,
     extent: Extent,
@@ -33,6 +36,7 @@ pub(crate) struct Assembler {
 /// The values computed from the batches of an intact segment.
 pub(crate) struct Assembled {
     pub(crate) digest: Digest,
+    pub(crate) surveyor: Surveyor,
     pub(crate) index: Index,
     pub(crate) extent: Extent,
 }
@@ -44,6 +48,7 @@ impl Assembler {
             chain: Chain::at_segment(&segment.header, Cut::default()),
             expected: segment.extent(),
             digest: DigestWriter::new(),
+            surveyor: Surveyor::default(),
             index: Index::default(),
             extent: Extent::empty(&segment.header),
             pending: Vec::new(),
@@ -82,7 +87,7 @@ impl Assembler {
             let length = to_usize(u64::from(header.length));
             let Some(batch) = unparsed.get(..length) else { break };
             let added = if header.body_is_whole(batch) {
-                self.digest.add(&header, batch)
+                self.digest.add(&header, batch).and_then(|()| self.surveyor.add(&header, batch))
             } else {
                 Err(Fault::Body)
             };
@@ -123,6 +128,11 @@ impl Assembler {
             let fault = if self.pending.is_empty() { Fault::Short } else { Fault::Chain };
             return Err(self.damage(fault));
         }
-        Ok(Assembled { digest: self.digest.finish(), index: self.index, extent: self.extent })
+        Ok(Assembled {
+            digest: self.digest.finish(),
+            surveyor: self.surveyor,
+            index: self.index,
+            extent: self.extent,
+        })
     }
 }

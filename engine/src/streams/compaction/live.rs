@@ -11,9 +11,7 @@
 use std::io::{self, Read};
 
 use crate::Lsn;
-use crate::format::batch::{BatchHeader, RecordPlace, record_places};
 use crate::format::living::{LiveRange, LivingRecords, SparseRange};
-use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::streams::table::{Stream, StreamTable};
 
 /// What compaction needs to know about the streams in a checkpoint.
@@ -76,24 +74,6 @@ impl LivingStreams {
     /// As for [`LivingStreams::read`].
     pub fn first_needed_lsn(input: &mut dyn Read, first_lsn: Lsn) -> io::Result<Lsn> {
         StreamTable::needed_lsn(input, first_lsn, false)
-    }
-
-    /// Whether a batch has a record that is neither in a stream nor an operation on streams.
-    #[must_use]
-    pub fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
-        let mut runs = stream_runs(header, batch);
-        runs.retain(|run| StreamRun::of(run) != Some(StreamRun::Append));
-        if !header.is_compacted() {
-            return runs.iter().map(|run| run.record_count).sum::<u32>() < header.record_count;
-        }
-        // A removed record may have lost its run.
-        let Ok(places) = record_places(header, batch) else { return true };
-        let count_stored =
-            |places: &[RecordPlace]| places.iter().filter(|p| !p.is_removed()).count();
-        let covered = runs.iter().map(|run| {
-            count_stored(&places[run.first_record as usize..][..run.record_count as usize])
-        });
-        covered.sum::<usize>() < count_stored(&places)
     }
 }
 

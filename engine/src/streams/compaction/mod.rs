@@ -95,7 +95,7 @@ struct Inputs {
     is_disk_full: bool,
     is_nearly_full: bool,
     /// The oldest segments are dead, and `reclaim` has not got through them yet. It reads each
-    /// once to drop it, whereas a routine round would read it three times.
+    /// at most once, whereas a routine round would read it three times.
     yields_to_reclaim: bool,
     /// The length of the segments that `reclaim` has dropped, without the compacted ones.
     dropped_bytes: u64,

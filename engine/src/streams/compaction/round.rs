@@ -99,6 +99,9 @@ impl Round {
     /// Before the first step, leaves out the segments that need not be read (SURVEYED-1).
     pub(super) fn load_surveyed(&mut self, shared: &LogShared) {
         self.surveyed = SurveyedSegments::load(shared, &self.live.records);
+        for segment in &self.unread {
+            self.surveyed.adopt(segment, &self.live.records);
+        }
         if self.purpose == Purpose::Routine {
             self.unread.retain(|segment| !self.surveyed.has(segment));
         }

@@ -2,7 +2,8 @@
 //! few dead records.
 //!
 //! A segment is *surveyed* once a round has rewritten it, or has found that too little of it can
-//! go. It stays surveyed until its file changes, or one of a sample of its live records dies
+//! go. The pass that packs it or writes its parity finds that too (`format::surveyor`). It stays
+//! surveyed until its file changes, or one of a sample of its live records dies
 //! (`format::watched`). An entry refers to no checkpoint, and is compared with the present log in
 //! each round. So a truncation, a repair or an older version need not update it. Records that a
 //! rollback revives only lower the gain.
@@ -67,6 +68,16 @@ impl SurveyedSegments {
         });
         let is_changed = entries.len() < stored_count;
         SurveyedSegments { entries, is_changed, unsaved_bytes: 0 }
+    }
+
+    /// Adds the entry that the pass for packing or parity has left with a segment, if it holds.
+    /// The segment must end at or before the checkpoint of `live`.
+    pub(super) fn adopt(&mut self, segment: &Segment, live: &LivingRecords) {
+        if let Some(watched) = segment.take_watched().filter(|watched| watched.are_alive(live)) {
+            let entry = SurveyedEntry { fingerprint: fingerprint(segment), watched };
+            self.entries.insert(segment.number(), entry);
+            self.is_changed = true;
+        }
     }
 
     pub(super) fn has(&self, segment: &Segment) -> bool {

@@ -40,12 +40,12 @@ use super::short_window::{SHORT_CHECKPOINT_INTERVAL_MS, SHORT_UNDO_MS, boundary_
 use crate::checkpoint::{CheckpointReader, FULL_DISK_PAUSE_MS_MAX};
 use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
+use crate::format::stream_runs::has_plain_record;
 use crate::jobs::Job;
 use crate::log::shared::LogShared;
 use crate::log::{DropReason, Retention};
 use crate::read::Records;
 use crate::streams::compaction::ReclaimInputs;
-use crate::streams::compaction::live::LivingStreams;
 use crate::streams::error::StreamError;
 use crate::streams::table::StreamTable;
 use crate::{Lsn, LsnRange};
@@ -484,8 +484,9 @@ impl StreamRetention {
         Ok(checkpoints.into_iter().find(|lsn| *lsn <= undo_lsn))
     }
 
-    /// Advances `scanned_lsn` toward `end_lsn`. Stops at the first batch that has a record without
-    /// a stream, and after [`SCAN_BYTES_MAX`].
+    /// Advances `scanned_lsn` toward `end_lsn`, the end of a segment. Stops at the first batch that
+    /// has a record without a stream, and after reading [`SCAN_BYTES_MAX`]. Reads no segment whose
+    /// survey has found only streams.
     ///
     /// # Errors
     /// A batch cannot be read, and keeps its segment (RECLAIM-7).
@@ -495,21 +496,45 @@ impl StreamRetention {
         end_lsn: Lsn,
     ) -> Result<(), ReadError> {
         let view = self.streams.view();
-        let from_lsn = state.scanned_lsn.max(view.first_lsn());
-        if from_lsn >= end_lsn {
-            return Ok(());
-        }
-        let mut records = Records::new(view.clone(), from_lsn..end_lsn)?;
         let mut scanned_bytes = 0;
-        while scanned_bytes < SCAN_BYTES_MAX {
+        loop {
+            let from_lsn = state.scanned_lsn.max(view.first_lsn());
+            let Some(segment) = view.segments().find(from_lsn) else { return Ok(()) };
+            let segment_end = segment.extent().end_lsn.min(end_lsn);
+            if from_lsn >= segment_end {
+                return Ok(());
+            }
+            if segment.has_only_streams() {
+                state.scanned_lsn = segment_end;
+                continue;
+            }
+            self.scan_batches(state, from_lsn..segment_end, &mut scanned_bytes)?;
+            if state.scanned_lsn < segment_end {
+                state.is_scan_unfinished = scanned_bytes >= SCAN_BYTES_MAX;
+                return Ok(());
+            }
+        }
+    }
+
+    /// The part of [`Self::scan_for_plain_records`] that reads. Adds to `scanned_bytes`.
+    fn scan_batches(
+        &self,
+        state: &mut ReclaimState,
+        lsns: LsnRange,
+        scanned_bytes: &mut u64,
+    ) -> Result<(), ReadError> {
+        let view = self.streams.view();
+        let end_lsn = lsns.end;
+        let mut records = Records::new(view.clone(), lsns)?;
+        while *scanned_bytes < SCAN_BYTES_MAX {
             match records.next_batch() {
                 Ok(None) => break,
                 Ok(Some((header, bytes))) => {
-                    if LivingStreams::has_plain_record(&header, &bytes) {
+                    if has_plain_record(&header, &bytes) {
                         state.plain_record_lsn = Some(header.base_lsn);
                         break;
                     }
-                    scanned_bytes += u64::from(header.length);
+                    *scanned_bytes += u64::from(header.length);
                     state.scanned_lsn = header.end_lsn();
                 }
                 Err(error) => {
@@ -522,7 +547,6 @@ impl StreamRetention {
                 }
             }
         }
-        state.is_scan_unfinished = scanned_bytes >= SCAN_BYTES_MAX && state.scanned_lsn < end_lsn;
         Ok(())
     }
 

@@ -19,6 +19,7 @@ use cairnlog_engine::errors::Fault;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::server::{LivingStreams, ReplayedTable};
 use cairnlog_format::batch::BatchHeader;
+use cairnlog_format::stream_runs::has_plain_record;
 
 use super::job::{Compaction, Job, Thinning};
 use super::{Meter, RestoreError, read_object};
@@ -159,7 +160,7 @@ impl Job<'_> {
         let unneeded_count = objects.partition_point(|object| object.end.lsn <= needed_lsn);
         let unneeded = &objects[..unneeded_count.min(objects.len() - 1)];
         self.scan(unneeded, meter, &mut |batch, bytes| {
-            batch.is_lost_range() || !LivingStreams::has_plain_record(batch, bytes)
+            batch.is_lost_range() || !has_plain_record(batch, bytes)
         })
     }
 
