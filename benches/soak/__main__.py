@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from . import phases
-from .forms import FORMS, Plan
+from .forms import FORMS, Plan, Step
 from .picture import Picture
 from .samples import Run
 from .sampling import DISK_BYTES_MAX
@@ -57,6 +57,7 @@ def parse_options() -> argparse.Namespace:
     add("--wide-producers", type=int, default=200, help="default: 200")
     add("--wide-partitions", type=int, default=1000, help="default: 1000")
     add("--time-factor", type=float, default=1, help="scales the phases and the periods of deletion, to try the soak (default: 1)")
+    add("--steady-only", action="store_true", help="end after the first steady phase, and judge only the records")
     add = commands.add_parser("report", help="report on a run again, or on those of both targets").add_argument
     add("samples", type=Path, nargs="+")
     add("--picture", type=Path, help="the SVG file to write")
@@ -80,6 +81,8 @@ def main() -> bool:
     # Without the cleanup, the servers would stay behind.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     form = FORMS[options.form].scaled(options.time_factor)
+    if options.steady_only:
+        form = form.until(Step.STEADY)
     plan = Plan(options.target, options.form, form, options.rate, options.wide_producers, options.wide_partitions)
     phases.run(plan, options.program, options.folder, options.jars.resolve(), options.samples)
     return report([options.samples], options.samples.with_suffix(".svg"))

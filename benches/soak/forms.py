@@ -1,6 +1,6 @@
 """The plan of a run: its phases, their lengths, and the periods after which records are deleted."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 
@@ -27,7 +27,7 @@ class Phase:
 
 @dataclass(frozen=True)
 class Form:
-    """All values are seconds. There is a length for each step."""
+    """All values are seconds. There is a length for each step that is run."""
 
     lengths: list[int]
     retention: int
@@ -40,8 +40,14 @@ class Form:
 
         return Form(list(map(scale, self.lengths)), *map(scale, (self.retention, self.undo_window, self.backup_period)))
 
+    def until(self, last: Step) -> "Form":
+        return replace(self, lengths=self.lengths[: list(Step).index(last) + 1])
+
+    def steps(self) -> list[Step]:
+        return list(Step)[: len(self.lengths)]
+
     def phases(self) -> list[Phase]:
-        return [Phase(step, sum(self.lengths[:index]), sum(self.lengths[: index + 1])) for index, step in enumerate(Step)]
+        return [Phase(step, sum(self.lengths[:index]), sum(self.lengths[: index + 1])) for index, step in enumerate(self.steps())]
 
 
 # A log is level after its retention and two undo windows, and a backup after its own period too. Only the hour's warm-up is that long.

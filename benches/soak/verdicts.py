@@ -60,7 +60,7 @@ def records(run: Run) -> Iterator[Verdict]:
     yield Verdict(f"{name}: each acknowledged record arrives once, in order and intact", measured, not any(faults.values()))
     measured = f"{total('acknowledged'):,} of {total('planned'):,}; {total('failed'):,} failed"
     yield Verdict(f"{name}: each planned record is acknowledged", measured, total("acknowledged") == total("planned"))
-    for phase in map(run.phase, STEADY_STEPS):
+    for phase in (phase for phase in run.plan.form.phases() if phase.step in STEADY_STEPS):
         median = run.delay_ms("delivered", 0.5, phase.start, phase.end)
         yield at_most(f"{name}, {phase.step.value}: the machine carries the load, p50 in ms", median, CARRIED_MS_MAX)
 
@@ -109,6 +109,9 @@ def beside_kafka(ours: Run, kafka: Run) -> Iterator[Verdict]:
 
 
 def judge(ours: Run | None, kafka: Run | None) -> list[Verdict]:
+    runs = [run for run in (ours, kafka) if run]
+    if any(Step.STEADY_AGAIN not in run.plan.form.steps() for run in runs):
+        return [verdict for run in runs for verdict in records(run)]
     verdicts = []
     if ours:
         verdicts += [*records(ours), *bounds(ours), *levels(ours), *isolation(ours)]
