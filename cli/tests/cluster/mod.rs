@@ -413,6 +413,37 @@ fn d6_damage_on_one_node_is_repaired_from_the_others() {
     }
 }
 
+/// The segment is far from full, so only the follower's request makes the leader seal it.
+#[test]
+#[ignore = "slow"]
+fn a_running_follower_repairs_its_newest_segment() {
+    let mut cluster = Cluster::manual(Loopback, &[]);
+    let lines = numbered_lines("line", 20, 100);
+    append_named(&cluster, &[1], &lines, "load");
+    cluster.wait_until_equal(1);
+    // After a restart, the follower reads these records from its disk.
+    cluster.nodes.remove(&2).unwrap().stop();
+    cluster.start(2);
+    cluster.wait_until_equal(1);
+    let (path, batches) = newest_batches(&cluster.directory(2));
+    let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+    file.write_all_at(b"corrupt", batches[batches.len() - 1] + 200).unwrap();
+
+    cluster.client("read", &[2]).output().unwrap();
+    cluster.nodes[&2].wait_for_log(&[" error segment_damaged: ", " segment=1"]);
+    eventually("a repaired segment", || {
+        // Too few to fill the segment.
+        if number(&cluster.status(1), "end_lsn") < 200 {
+            text(feed(&mut cluster.client("append", &[1]), b"more\n"));
+        }
+        let status = cluster.status(2);
+        let is_repaired = status["damaged_segments"].as_array().is_some_and(Vec::is_empty);
+        if is_repaired { Ok(()) } else { Err(status.to_string()) }
+    });
+    cluster.wait_until_equal(1);
+    assert!(text(cluster.client("read", &[2]).output().unwrap()).starts_with(&lines));
+}
+
 /// Rows D7 and D11 in a cluster: a node whose newest records are damaged or lost keeps running, and
 /// does not count until it has fetched them. The damaged files stay beside its log.
 #[test]

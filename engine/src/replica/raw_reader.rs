@@ -319,6 +319,9 @@ impl Replica {
     /// whole batches, up to the one that reaches `bytes_max` bytes. For offset 0, returns the
     /// header. `None` if the segment is not sealed here or does not contain the position.
     ///
+    /// Only a sealed segment can be repaired. So if the range lies in the active segment of a
+    /// leader, its next batch begins a new segment.
+    ///
     /// # Errors
     /// The segment cannot be read, for example because it is damaged here too.
     pub fn read_range(
@@ -329,7 +332,10 @@ impl Replica {
     ) -> Result<Option<Vec<u8>>, ReadError> {
         let segment = match self.shared().reads.segments().get(from.segment) {
             Some(segment) if segment.is_sealed() => segment,
-            _ => return Ok(None),
+            _ => {
+                self.shared().state.lock().writer.end_segment(from.segment);
+                return Ok(None);
+            }
         };
         if from.offset == 0 {
             let header = &segment.header;

@@ -35,7 +35,12 @@ impl NodeLoop {
                 if let Some(wanted) = replica.wanted_checkpoint() {
                     self.anti_entropy.handle_wanted_checkpoint(now_ms, wanted);
                 }
-                self.anti_entropy.handle_damaged(now_ms, &replica.damaged_segments());
+                let damaged = replica.damaged_segments();
+                let newest_segment = replica.end_place().segment;
+                if damaged.contains(&newest_segment) {
+                    self.anti_entropy.request_seal(newest_segment);
+                }
+                self.anti_entropy.handle_damaged(now_ms, &damaged);
                 self.fetch_checkpoint_if_full();
             }
             RepairTask::RunJob(job) => {
