@@ -51,7 +51,7 @@ mod retention;
 mod retention_limits;
 mod scheduler;
 mod scrub_lock;
-mod scrubber;
+pub(crate) mod scrubber;
 mod scrubbing;
 mod segment_pool;
 pub(crate) mod shared;

@@ -24,7 +24,7 @@ use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
 use crate::format::sparse_frame::without_padding;
 use crate::format::surveyor::{Survey, Surveyor};
 use crate::format::{BatchHeader, Cut, Digest, SegmentHeader, chunks, file_name, to_u64, to_usize};
-use crate::segment::batches::Window;
+use crate::segment::batches::{ScanEnd, Window};
 use crate::segment::footer;
 use crate::segment::{Extent, Index, Segment, Summary, check_header_and_footer};
 use crate::sync::Arc;
@@ -153,9 +153,7 @@ impl Rewriter {
         progress: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
         while self.chain.offset < end_offset {
-            let Ok((header, bytes)) = source.next_batch(&self.chain)? else {
-                return Err(io::Error::other("the segment has changed since it was verified"));
-            };
+            let (header, bytes) = source.next_batch(&self.chain)?.map_err(ScanEnd::into_fault)?;
             self.put(&header, bytes)?;
             progress(header.length.into())?;
         }

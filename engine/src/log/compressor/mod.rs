@@ -29,13 +29,13 @@ use super::parts::BaseParts;
 use super::rate_limiter::{RateLimiter, interrupted};
 use super::read_state::ReadState;
 use super::scrub_lock::ScrubLock;
-use super::scrubber::Scrubber;
+use super::scrubber::{Cause, Scrubber};
 use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
 use super::space::{Claim, Purpose, SpaceManager};
 use crate::directory::files::Target;
 use crate::disk::{Aligned, Disk};
-use crate::error::{is_full, none_if_missing_or_damaged};
+use crate::error::{fault_of, is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
 use crate::format::{file_name, to_u64};
 use crate::jobs::{Job, Jobs};
@@ -161,8 +161,13 @@ impl Compressor {
                 let _lock = self.scrub_lock.lock_first().map_err(io::Error::other)?;
                 self.pack_if_worthwhile(&segment, Speed::Full)
             };
+            let packed = pack().or_else(|error| {
+                let is_repaired = fault_of(&error).is_some()
+                    && self.scrubber.examine_after(&segment, &error) == Cause::RepairedDamage;
+                if is_repaired { pack() } else { Err(error) }
+            });
             let failed = |error| IoFailure::new("pack", &file_name(segment.number()), error);
-            pack().map_err(|error| ChangeError::NotTaken(failed(error)))?;
+            packed.map_err(|error| ChangeError::NotTaken(failed(error)))?;
         }
         Ok(())
     }
@@ -176,14 +181,15 @@ impl Compressor {
         match &packed {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return false,
             Err(error) if is_full(error) => self.packing.record_lack_of_space(),
-            // The segment may have damage that parity can repair.
-            Err(_) => self.scrubber.scrub_segment(&segment),
+            Err(error) => match self.scrubber.examine_after(&segment, error) {
+                // Corruption shows in `Log::damage`, and is not also a failure of packing.
+                Cause::Damage | Cause::RepairedDamage => return true,
+                Cause::Unknown => return false,
+                Cause::Other => {}
+            },
             Ok(()) => self.pool.record_packed_segment(),
         }
-        // A damaged segment shows in `Log::damage`, and is not also a failure of packing.
-        if self.damage.fault_of(segment.number()).is_none() {
-            self.packing.record_attempt(segment.number(), packed);
-        }
+        self.packing.record_attempt(segment.number(), packed);
         true
     }
 
@@ -362,7 +368,7 @@ mod tests {
     use crate::Config;
     use crate::Log;
     use crate::directory::file_names::RESERVE_FILE_NAME;
-    use crate::disk::sim::SimDisk;
+    use crate::disk::sim::{OperationKind, SimDisk};
 
     /// A log that packs by default, and whose first segment is ready for it.
     fn packable_log(disk: &SimDisk) -> Log {
@@ -473,6 +479,50 @@ mod tests {
         log.scrub().unwrap();
         assert!(log.damage().is_empty());
         assert_eq!(log.iter(..).unwrap().map(Result::unwrap).count(), record_count);
+    }
+
+    /// Zeroes so many bytes among the first records of the first segment.
+    fn zero(disk: &SimDisk, bytes: usize) {
+        let mut content = disk.read_file(&file_name(1));
+        content[8192..][..bytes].fill(0);
+        disk.write_file(&file_name(1), &content);
+    }
+
+    #[test]
+    fn corruption_that_parity_repairs_is_no_failure_of_packing() {
+        let disk = SimDisk::new(1);
+        let log = packable_log(&disk);
+        zero(&disk, 4096);
+        assert!(log.shared.compressor.pack_next_segment());
+        assert_eq!((log.stats().units_mended, log.archive().error), (1, None));
+        assert!(log.shared.compressor.pack_next_segment());
+        assert!(log.shared.reads.segments().get(1).unwrap().packed_bytes().is_some());
+    }
+
+    #[test]
+    fn packing_reports_corruption_also_if_the_scrub_fails() {
+        for (bytes, scrub_fails) in [(100_000, false), (4096, true)] {
+            let disk = SimDisk::new(1);
+            let log = packable_log(&disk);
+            zero(&disk, bytes);
+            if scrub_fails {
+                // The first new file is the packed one, and the second the repaired one.
+                disk.fail_nth(OperationKind::Create, 2, io::ErrorKind::StorageFull);
+            }
+            assert!(log.shared.compressor.pack_next_segment());
+            assert_eq!((log.damage().len(), log.archive().error), (1, None), "{bytes}");
+        }
+    }
+
+    #[test]
+    fn packing_on_request_repairs_or_reports_corruption() {
+        for (bytes, is_repairable) in [(4096, true), (100_000, false)] {
+            let disk = SimDisk::new(1);
+            let log = packable_log(&disk);
+            zero(&disk, bytes);
+            assert_eq!(log.shared.compressor.pack_sealed_segments().is_ok(), is_repairable);
+            assert_eq!(log.damage().is_empty(), is_repairable);
+        }
     }
 
     #[test]

@@ -58,7 +58,7 @@ use super::signals::ThreadSignals;
 use super::space::SpaceManager;
 use super::state::StateLock;
 use crate::disk::{Access, Disk, DiskFile};
-use crate::error::is_file_content_error;
+use crate::error::{fault_of, is_file_content_error};
 use crate::events::event;
 use crate::format::scrub::ScrubPosition;
 use crate::format::{Digest, file_name, parse_file_name};
@@ -198,6 +198,28 @@ impl Scrubber {
             }
         }
         result.is_ok()
+    }
+
+    /// Hands a segment to the repair, after a pass that reads it has failed with `error`. The
+    /// caller must not hold the scrub lock.
+    pub(crate) fn examine_after(&self, segment: &Arc<Segment>, error: &io::Error) -> Cause {
+        let mended_before = self.counters.lock().units_mended;
+        let scrubbed = self.try_scrub_segment(segment);
+        if scrubbed.is_err()
+            && let Some(fault) = fault_of(error)
+        {
+            // The scrub may lack the space for a new file. The corruption must be known anyway.
+            self.record_segment_damage(segment, segment.damage(0, fault));
+        }
+        if self.damage.fault_of(segment.number()).is_some() {
+            Cause::Damage
+        } else if self.counters.lock().units_mended > mended_before {
+            Cause::RepairedDamage
+        } else if self.rate_limiter.can_scrub_continue() {
+            Cause::Other
+        } else {
+            Cause::Unknown
+        }
     }
 
     /// Checks and repairs one sealed segment, or protects it if it has no usable parity. Damage
@@ -343,6 +365,19 @@ impl Scrubber {
         }
         segment.digest().filter(|_| !is_damaged())
     }
+}
+
+/// Why a pass over a segment has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Corruption, which `Log::damage` now reports.
+    Damage,
+    /// Corruption that parity has repaired, so the pass can be repeated at once.
+    RepairedDamage,
+    /// The segment is intact.
+    Other,
+    /// The scrub was interrupted, so the next scrub thread has to repeat the pass.
+    Unknown,
 }
 
 /// The result of scrubbing one segment.

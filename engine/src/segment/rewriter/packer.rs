@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use zstd::bulk::Compressor;
 
+use crate::Fault;
 use crate::directory::files::is_all_zeros;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::BatchHeader;
@@ -150,9 +151,7 @@ impl Packer {
         self.end_sparse_frame(&**file)?;
         let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
         if self.expected_digest.is_some_and(|expected_digest| expected_digest != digest) {
-            return Err(io::Error::other(
-                "the segment's records no longer match their stored digest",
-            ));
+            return Err(Fault::Digest.into());
         }
 
         // The segment's header is added after its batches, so the frames are not yet in order.

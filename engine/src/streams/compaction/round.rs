@@ -31,6 +31,7 @@ use crate::events::event;
 use crate::format::checkpoint::Kind;
 use crate::format::living::LivingRecords;
 use crate::format::watched::WatchedRecords;
+use crate::log::scrubber::Cause;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::compacting::{EMPTY_FILE_BYTES, Estimate};
@@ -303,8 +304,11 @@ impl Round {
             return;
         }
         if error.kind() != io::ErrorKind::Interrupted {
-            // The segment may have damage that parity can repair.
-            shared.scrubber.scrub_segment(segment);
+            let cause = shared.scrubber.examine_after(segment, error);
+            if cause == Cause::RepairedDamage {
+                self.unread.push_front(Arc::clone(segment));
+                return;
+            }
         }
         let wait = match shared.damage.fault_of(segment.number()) {
             Some(_) => CompactionWait::Damage(segment.number()),
