@@ -48,10 +48,14 @@ pub(crate) struct Filter<'a> {
 }
 
 /// The content of an object without its dead records.
+#[derive(Default)]
 pub(crate) struct Filtered {
     pub(crate) content: Vec<u8>,
     horizon_lsn: Lsn,
     pub(crate) removed_records: u64,
+    /// The payload of the batches before and after the removal.
+    old_payload_bytes: u64,
+    new_payload_bytes: u64,
 }
 
 /// Stores the compacted form of an object. `None` if that gains too little.
@@ -64,11 +68,20 @@ pub(super) fn rewrite(
     uploaded: &Uploaded,
 ) -> Result<Option<Rewritten>, BackupError> {
     let old_content = read_intact(store, old.to_ref())?;
-    let Filtered { content, horizon_lsn, removed_records } =
-        filter.apply(&old_content, old.start)?;
-    if removed_records == 0 {
+    let filtered = filter.apply(&old_content, old.start)?;
+    if filtered.removed_records == 0 {
         return Ok(None);
     }
+    let old_bytes = store.head(&old.name())?.map_or(old.bytes, |(bytes, _)| bytes);
+    // Nearly every object has dead operations. As in a log, the rest is expected to compress about
+    // as well as all records did, which saves the attempt.
+    let is_compressed = old_bytes < old.bytes;
+    let is_mostly_kept = filtered.new_payload_bytes > filtered.old_payload_bytes / 4 * 3;
+    if gain == Gain::Third && is_compressed && is_mostly_kept {
+        return Ok(None);
+    }
+
+    let Filtered { content, horizon_lsn, .. } = filtered;
     let old_summary = summarize(&old_content, old.start, filter.live)?;
     // Several objects are rewritten at once, so each holds as little as it can.
     drop(old_content);
@@ -76,7 +89,6 @@ pub(super) fn rewrite(
     // A batch fills a block however few records are left, so the padding must be compressed.
     let stored = Compression::On.apply(content);
     let new_bytes = stored.len() as u64;
-    let old_bytes = store.head(&old.name())?.map_or(old.bytes, |(bytes, _)| bytes);
     if gain == Gain::Third && new_bytes > old_bytes / 3 * 2 {
         return Ok(None);
     }
@@ -101,14 +113,16 @@ impl Filter<'_> {
     /// Removes the dead records from the content of an object that begins at `start`.
     pub(crate) fn apply(self, content: &[u8], start: LogPosition) -> Result<Filtered, Fault> {
         let mut compactor = BatchCompactor::new(self.live, self.block_bytes);
-        let mut filtered =
-            Filtered { content: Vec::new(), horizon_lsn: Lsn::NONE, removed_records: 0 };
+        let mut filtered = Filtered::default();
         let mut cursor = ElementCursor::new(content, start);
         while let Some(element) = cursor.next()? {
             let bytes = &content[element.range];
             match &element.batch {
                 Some(header) if !header.body_is_whole(bytes) => return Err(Fault::Body),
-                Some(header) => filtered.push(compactor.add(header, bytes)?),
+                Some(header) => {
+                    filtered.old_payload_bytes += u64::from(header.payload_bytes);
+                    filtered.push(compactor.add(header, bytes)?);
+                }
                 None => filtered.content.extend_from_slice(bytes),
             }
         }
@@ -122,6 +136,7 @@ impl Filtered {
     fn push(&mut self, batch: Option<OwnedBatch>) {
         if let Some(batch) = batch {
             self.horizon_lsn = self.horizon_lsn.max(batch.header.horizon_lsn());
+            self.new_payload_bytes += u64::from(batch.header.payload_bytes);
             self.content.extend_from_slice(&batch.bytes);
         }
     }
