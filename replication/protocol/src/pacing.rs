@@ -4,12 +4,19 @@
 //! appends follow each other closely, it gets them together, once in `INTERVAL_MS`. That saves
 //! most of its packets and syncs. If it acknowledges them first, another follower becomes spare.
 //!
+//! Held records have a deadline, which each first append after a commit postpones. So the deadline
+//! passes only if a commit is late, or if the appends have ended. A commit does not cancel it: a
+//! timer that is then set to an earlier time would cost the driver system calls with each append.
+//!
 //! Invariants
 //!
-//! - PACING-1. No record is held for longer than `HOLD_MS_MAX`, so a follower that fails delays
-//!   a commit by at most that time. Test: `a_spare_follower_replaces_a_silent_one`.
+//! - PACING-1. Without a commit, no record is held for longer than `LATE_MS`, so a follower that
+//!   stalls delays commits by at most that time. Tests: `a_spare_follower_replaces_a_silent_one`,
+//!   and `a_stalled_follower_delays_a_commit_only_briefly` in the simulated cluster.
 //! - PACING-2. Nothing is held while clients wait for all replicas. Test:
 //!   `nothing_is_held_while_clients_wait_for_all_replicas`.
+//! - PACING-3. While appends and commits follow each other closely, the deadline never passes.
+//!   Test: `timely_commits_need_no_timeout`.
 
 use cairnlog_engine::replica::LogPosition;
 
@@ -17,12 +24,11 @@ use super::handover::REQUEST_INTERVAL_MS;
 use super::node::Node;
 use super::node_id::NodeId;
 
-/// Records are held for this long after the spare followers were last served. The first append
-/// after that goes to all followers at once.
+/// Records are held for this long after an append that went to all followers at once. The next
+/// append does so again, and the fastest followers commit it.
 const INTERVAL_MS: u64 = 5;
-/// The longest delay of a record. It exceeds `INTERVAL_MS`, so that usually the next append ends
-/// the wait. That append goes to all followers at once, and the fastest ones commit it.
-const HOLD_MS_MAX: u64 = INTERVAL_MS + 2;
+/// A commit is late after this time. The clock counts whole milliseconds, so 1 could pass at once.
+pub const LATE_MS: u64 = 2;
 /// Held records are sent once they reach this size: a larger write would save little more.
 const HELD_BYTES_MAX: u64 = 512 << 10;
 /// How long a client that waits for a follower turns pacing off.
@@ -34,16 +40,25 @@ pub(super) struct Pacing {
     /// The members that had acknowledged the newest commit. Empty before the first one.
     quorum: Vec<NodeId>,
     last_release: Option<Release>,
-    /// The end of the log, if records are held.
-    held_end: Option<LogPosition>,
+    held: Option<Held>,
     suspended_until_ms: u64,
 }
 
-/// The last time that all followers were sent the new records, and where the log ended then.
+/// What all followers were last sent.
 #[derive(Clone, Copy, Debug)]
 struct Release {
+    /// When an append last went to all of them at once.
     at_ms: u64,
     end: LogPosition,
+}
+
+/// The records that the spare followers have not been sent.
+#[derive(Clone, Copy, Debug)]
+struct Held {
+    end: LogPosition,
+    due_ms: u64,
+    /// Whether there was a commit since `due_ms` was set.
+    has_progress: bool,
 }
 
 impl Pacing {
@@ -51,12 +66,14 @@ impl Pacing {
     pub(super) fn handle_commit(&mut self, quorum: impl Iterator<Item = NodeId>) {
         self.quorum.clear();
         self.quorum.extend(quorum);
+        if let Some(held) = &mut self.held {
+            held.has_progress = true;
+        }
     }
 
     /// When the held records must be sent.
     pub(super) fn due_ms(&self) -> Option<u64> {
-        let release = self.last_release?;
-        self.held_end.map(|_| release.at_ms + HOLD_MS_MAX)
+        self.held.map(|held| held.due_ms)
     }
 
     /// Whether to hold back the records before `end` from the spare followers. If not, records that
@@ -66,17 +83,24 @@ impl Pacing {
             if end == release.end {
                 return false;
             }
+            if self.held.is_some_and(|held| held.end == end) {
+                return true;
+            }
             let is_small = end.segment == release.end.segment
                 && end.offset.abs_diff(release.end.offset) < HELD_BYTES_MAX;
-            let is_early = now_ms < release.at_ms + INTERVAL_MS || self.held_end == Some(end);
+            let is_early = now_ms < release.at_ms + INTERVAL_MS;
             let is_enabled = !self.quorum.is_empty() && now_ms >= self.suspended_until_ms;
             if is_small && is_early && is_enabled {
-                self.held_end = Some(end);
+                let due_ms = match self.held {
+                    Some(held) if !held.has_progress => held.due_ms,
+                    _ => now_ms + LATE_MS,
+                };
+                self.held = Some(Held { end, due_ms, has_progress: false });
                 return true;
             }
         }
         self.last_release = Some(Release { at_ms: now_ms, end });
-        self.held_end = None;
+        self.held = None;
         false
     }
 }
@@ -111,20 +135,22 @@ impl Node {
     fn suspend_pacing_for(&mut self, now_ms: u64, duration_ms: u64) {
         let Some(pacing) = self.pacing() else { return };
         pacing.suspended_until_ms = pacing.suspended_until_ms.max(now_ms + duration_ms);
-        self.release_held_records(now_ms);
+        self.release_held_records();
     }
 
-    /// Sends the held records if no append has released them within `HOLD_MS_MAX` (PACING-1).
+    /// Sends the held records if their deadline has passed (PACING-1).
     pub(super) fn release_held_records_if_due(&mut self, now_ms: u64) {
         if self.pacing().and_then(|pacing| pacing.due_ms()).is_some_and(|due_ms| due_ms <= now_ms) {
-            self.release_held_records(now_ms);
+            self.release_held_records();
         }
     }
 
-    fn release_held_records(&mut self, now_ms: u64) {
+    /// The interval continues. Otherwise a slow follower would keep its place in the quorum,
+    /// because no append would reach a faster one at the same time.
+    fn release_held_records(&mut self) {
         let Some(pacing) = self.pacing() else { return };
-        if let Some(end) = pacing.held_end.take() {
-            pacing.last_release = Some(Release { at_ms: now_ms, end });
+        if let (Some(held), Some(release)) = (pacing.held.take(), &mut pacing.last_release) {
+            release.end = held.end;
             self.handle_log_growth();
         }
     }
@@ -196,13 +222,40 @@ mod tests {
         let mut node = leader();
         node.handle_timeout(1000);
         assert_eq!(append(&mut node, 1001, 3), [2]);
-        let due_ms = 1000 + HOLD_MS_MAX;
+        assert_eq!(append(&mut node, 1002, 4), [2]);
+        let due_ms = 1001 + LATE_MS;
         assert!(node.poll_timeout().is_some_and(|at_ms| at_ms <= due_ms));
         node.handle_timeout(due_ms);
+        assert_eq!(receivers(&mut node, 4), [3]);
+        node.handle_ack(node_id(3), FLOW, end(1, 4));
+        assert_eq!(node.commit_lsn(), end(1, 4).lsn);
+        assert_eq!(append(&mut node, due_ms, 5), [3]);
+        assert_eq!(append(&mut node, 1000 + INTERVAL_MS, 6), [2, 3]);
+    }
+
+    /// PACING-3.
+    #[test]
+    fn timely_commits_need_no_timeout() {
+        let mut node = leader();
+        node.handle_timeout(1000);
+        for elapsed_ms in 1..=3 * INTERVAL_MS {
+            let (now_ms, lsn) = (1000 + elapsed_ms, 2 + elapsed_ms);
+            assert!(node.poll_timeout().is_some_and(|due_ms| due_ms > now_ms), "{now_ms}");
+            let expected: &[u64] = if elapsed_ms % INTERVAL_MS == 0 { &[2, 3] } else { &[2] };
+            assert_eq!(append(&mut node, now_ms, lsn), expected);
+            node.handle_ack(node_id(2), FLOW, end(1, lsn));
+        }
+    }
+
+    #[test]
+    fn a_spare_follower_gets_the_last_append_of_a_series() {
+        let mut node = leader();
+        assert_eq!(append(&mut node, 1001, 3), [2]);
+        node.handle_ack(node_id(2), FLOW, end(1, 3));
+        // The driver reports the same end again when the leader's own write ends.
+        assert!(append(&mut node, 1002, 3).is_empty());
+        node.handle_timeout(1001 + LATE_MS);
         assert_eq!(receivers(&mut node, 3), [3]);
-        node.handle_ack(node_id(3), FLOW, end(1, 3));
-        assert_eq!(node.commit_lsn(), end(1, 3).lsn);
-        assert_eq!(append(&mut node, due_ms, 4), [3]);
     }
 
     #[test]

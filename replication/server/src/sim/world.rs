@@ -43,6 +43,8 @@ mod losses;
 mod machine;
 mod new_cluster;
 mod notices;
+#[cfg(test)]
+mod pacing_tests;
 mod process;
 mod recovered;
 mod register;

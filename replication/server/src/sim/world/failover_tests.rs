@@ -17,7 +17,7 @@ const SETTLED_MS: u64 = 5000;
 const END_MS: u64 = 15_000;
 
 /// Three nodes on a fast network, with a reliable register, and without clients or faults.
-fn calm_world(seed: u64) -> World {
+pub(super) fn calm_world(seed: u64) -> World {
     let mut world = World::new(seed, 3);
     world.network = Network::new(Weather { delay_ms_min: 1, delay_ms_max: 1, loss_per_mille: 0 });
     world.register = Some(Register::reliable());
@@ -26,7 +26,7 @@ fn calm_world(seed: u64) -> World {
     world
 }
 
-fn step(world: &mut World) {
+pub(super) fn step(world: &mut World) {
     let (key, event) = world.events.pop_first().expect("running nodes have timers");
     world.now_ms = key.time_ms;
     assert!(world.now_ms < END_MS, "no node leads");
@@ -34,7 +34,7 @@ fn step(world: &mut World) {
 }
 
 /// Runs until `earliest_ms`, and then until a leader has committed in its epoch.
-fn run_until_led(world: &mut World, earliest_ms: u64) -> NodeId {
+pub(super) fn run_until_led(world: &mut World, earliest_ms: u64) -> NodeId {
     loop {
         step(world);
         if world.now_ms < earliest_ms {
