@@ -22,6 +22,7 @@ pub mod layout;
 mod limits;
 pub mod living;
 mod lsn;
+pub mod lsn_map;
 pub mod packed;
 pub mod parity;
 pub mod scrub;

@@ -8,12 +8,12 @@
 //!
 //! Bounds: the entries of one file, and [`SEALED_ENTRIES_MAX`] more.
 
-use std::collections::HashMap;
 use std::ops::Range;
 
 use super::Query;
 use super::entry::{BatchEntry, RunEntry, push_run};
 use crate::format::bytes::to_u32;
+use crate::format::lsn_map::LsnMap;
 use crate::{Lsn, LsnRange};
 
 /// This many entries stay in memory after a seal.
@@ -26,7 +26,7 @@ pub(super) struct Recent {
     /// This many of the first entries are also in files.
     sealed_count: usize,
     /// The positions of each stream's entries, by its id.
-    positions: HashMap<u64, Vec<u32>>,
+    positions: LsnMap<Vec<u32>>,
     /// The LSN of each batch, and the position of its first entry. A search in these touches much
     /// less memory than one in `entries`.
     batches: Vec<(u64, usize)>,
@@ -39,7 +39,7 @@ impl Recent {
                 self.batches.push((next.entry.lsn, self.entries.len()));
             }
             let position = to_u32(self.entries.len());
-            self.positions.entry(next.entry.stream_id).or_default().push(position);
+            self.positions.entry(Lsn::new(next.entry.stream_id)).or_default().push(position);
             self.entries.push(*next);
         }
     }
@@ -52,7 +52,7 @@ impl Recent {
     /// Returns the sorted entries for the next file.
     pub(super) fn seal(&mut self) -> Vec<RunEntry> {
         let Recent { entries, sealed_count, positions, .. } = std::mem::take(self);
-        let mut positions: Vec<(u64, Vec<u32>)> = positions.into_iter().collect();
+        let mut positions: Vec<(Lsn, Vec<u32>)> = positions.into_iter().collect();
         positions.sort_unstable_by_key(|(stream_id, _)| *stream_id);
         let mut sorted = Vec::with_capacity(entries.len() - sealed_count);
         let by_stream = positions.into_iter().flat_map(|(_, own)| own).map(|at| at as usize);
@@ -87,7 +87,7 @@ impl Recent {
     /// Searches the entries from position `first` on. A stream may have several entries for one
     /// batch, one for each run of its records, and the result has all of them.
     fn find_from(&self, first: usize, query: &Query) -> Vec<BatchEntry> {
-        let Some(own) = self.positions.get(&query.stream_id.get()) else { return Vec::new() };
+        let Some(own) = self.positions.get(&query.stream_id) else { return Vec::new() };
         let batches = &self.batches[self.batches.partition_point(|(_, at)| *at < first)..];
         let range = overlapping(batches, |(lsn, _)| *lsn, &query.lsns);
         let count_before = |batch: usize| {

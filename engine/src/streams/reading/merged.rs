@@ -6,13 +6,14 @@
 //! Bounds: memory for one batch, and for the index entries of each reader.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+use std::collections::{BinaryHeap, VecDeque};
 
 use super::StreamRecords;
 use super::lookup::BatchRecords;
 use super::replays::ReplayMeter;
 use super::runs::{is_cached, need_most_of_batch};
 use crate::Lsn;
+use crate::format::lsn_map::{LsnMap, LsnSet};
 use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
 use crate::streams::index::{Entry, RUNS_MAX};
@@ -32,7 +33,7 @@ pub enum MergeStep {
 struct SplitBatch {
     lsn: u64,
     end_lsn: Lsn,
-    records: HashMap<Lsn, VecDeque<StreamRecord>>,
+    records: LsnMap<VecDeque<StreamRecord>>,
 }
 
 /// Passes the committed records of `readers`, which belong to one log, to `visit`, together with
@@ -49,9 +50,10 @@ pub fn read_merged_batches(
     readers: &mut [StreamRecords],
     mut visit: impl FnMut(usize, &StreamRecord, bool) -> MergeStep,
 ) -> Vec<(usize, StreamError)> {
-    let wanted: HashSet<Lsn> =
-        readers.iter().flat_map(|reader| &reader.extents).map(|extent| extent.stream_id).collect();
-    let mut queue = BinaryHeap::new();
+    let mut wanted = LsnSet::default();
+    wanted.reserve(readers.len());
+    wanted.extend(readers.iter().flat_map(|reader| &reader.extents).map(|extent| extent.stream_id));
+    let mut queue = BinaryHeap::with_capacity(readers.len());
     for (index, reader) in readers.iter_mut().enumerate() {
         queue.push(Reverse((reader.next_batch_lsn(), index)));
     }
@@ -115,7 +117,7 @@ impl StreamRecords {
 
     /// Fills the buffer from `shared`, after replacing that with this reader's next batch. If that
     /// fails, the reader reads the batch itself, and reports the error.
-    fn take_shared_batch(&mut self, shared: &mut Option<SplitBatch>, wanted: &HashSet<Lsn>) {
+    fn take_shared_batch(&mut self, shared: &mut Option<SplitBatch>, wanted: &LsnSet) {
         let Some(entry) = self.entries.front().map(|next| next.entry) else { return };
         if entry.lsn >= self.streams.committed_lsn().get() {
             return;
@@ -132,7 +134,7 @@ impl StreamRecords {
     }
 
     /// Reads the batch of `entry`, and groups the records of the `wanted` streams by stream id.
-    fn split_batch(&self, entry: &Entry, wanted: &HashSet<Lsn>) -> Option<SplitBatch> {
+    fn split_batch(&self, entry: &Entry, wanted: &LsnSet) -> Option<SplitBatch> {
         let (header, batch) = self.streams.read_batch(entry.into()).ok()?;
         // Consecutive records of a stream are collected first, to save a lookup for each record.
         let mut runs: Vec<(Lsn, VecDeque<StreamRecord>)> = Vec::new();
@@ -143,7 +145,8 @@ impl StreamRecords {
         };
         for_each_record(&header, &batch, select, collect).ok()?;
 
-        let mut records: HashMap<Lsn, VecDeque<StreamRecord>> = HashMap::new();
+        let mut records: LsnMap<VecDeque<StreamRecord>> = LsnMap::default();
+        records.reserve(runs.len().min(wanted.len()));
         for (id, mut run) in runs {
             records.entry(id).and_modify(|earlier| earlier.append(&mut run)).or_insert(run);
         }

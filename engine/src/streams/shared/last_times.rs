@@ -7,10 +7,9 @@
 //!
 //! Bounds: [`ENTRIES_MAX`] entries, besides those of records that are not durable yet.
 
-use std::collections::HashMap;
-
 use crate::Lsn;
 use crate::format::envelope::StreamTime;
+use crate::format::lsn_map::LsnMap;
 use crate::log::shared::LogShared;
 use crate::streams::error::{Prerequisite, StreamError};
 
@@ -27,7 +26,7 @@ pub(in crate::streams) struct LastRecord {
 
 /// Stream times by the LSNs of their records.
 #[derive(Debug, Default)]
-pub(in crate::streams) struct LastTimes(HashMap<Lsn, StreamTime>);
+pub(in crate::streams) struct LastTimes(LsnMap<StreamTime>);
 
 impl LastTimes {
     /// The stream time of a record, or a time that is a few milliseconds later. Only for a record

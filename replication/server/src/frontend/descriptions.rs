@@ -6,15 +6,15 @@
 //!  DESCRIPTIONS-2. A stream is left out only if its last description still holds. Test:
 //!      `a_connection_sees_each_change_of_its_partitions` in cli/tests/kafka.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairnlog_client::client::error::ClientError;
-use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::streams::server::{
     ChangeMark, ConsumerFilter, ReplicaStreams, StreamUse, is_server_stream,
 };
+use cairnlog_format::lsn_map::LsnMap;
 
 use super::NodeStreams;
 use super::log_handle::request_permit;
@@ -32,7 +32,7 @@ struct WatchedStreams {
     indices: Arc<Vec<usize>>,
     /// The point in the table of streams up to which changes were already taken.
     mark: Option<ChangeMark>,
-    index_by_id: HashMap<Lsn, usize>,
+    index_by_id: LsnMap<usize>,
 }
 
 /// Results by their index among the names. A result is `None` if this node's replica cannot
