@@ -43,17 +43,21 @@ impl<'a> StreamAppend<'a> {
 }
 
 /// Returns the position of the records if the append is the retry of a stored batch, and `None` if
-/// its batches are new, or it has none.
+/// its batches are new, or it has none. `slots` has the slot of each part's stream, if that exists.
 ///
 /// # Errors
 /// A batch is fenced or out of order.
 pub(super) fn find_duplicate_batch(
     table: &StreamTable,
     parts: &[StreamAppend<'_>],
+    slots: &[Option<u32>],
     now_ms: u64,
 ) -> Result<Option<StreamPlace>, StreamError> {
     let has_request = parts.iter().any(|part| part.request().is_some());
-    for part in parts.iter().filter(|part| part.batches().next().is_some()) {
+    for (part, &slot) in parts.iter().zip(slots) {
+        if part.batches().next().is_none() {
+            continue;
+        }
         let covered: u64 = part.batches().map(|batch| u64::from(batch.records)).sum();
         let is_valid = !has_request
             && covered == part.records.len() as u64
@@ -63,7 +67,7 @@ pub(super) fn find_duplicate_batch(
                           empty, and the append may have no named producer";
             return Err(StreamError::setting("with_batch", reason));
         }
-        if let Some(position) = check_part(table, part, parts.len() == 1, now_ms)? {
+        if let Some(position) = check_part(table, part, slot, parts.len() == 1, now_ms)? {
             return Ok(Some(position));
         }
     }
@@ -98,11 +102,12 @@ pub(super) fn check_space_for_producers(
 fn check_part(
     table: &StreamTable,
     part: &StreamAppend<'_>,
+    slot: Option<u32>,
     is_alone: bool,
     now_ms: u64,
 ) -> Result<Option<StreamPlace>, StreamError> {
     let name = part.stream_name().unwrap_or_default();
-    let stream = match table.find(name) {
+    let stream = match table.find_at(slot, name) {
         Ok(stream) if part.stream_id.is_none_or(|id| id == stream.id) => Some(stream),
         Err(error) if error.is_absent_stream() && part.creation().is_some() => None,
         // The planner reports that the stream is missing.

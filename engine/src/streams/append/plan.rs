@@ -32,7 +32,7 @@ pub(in crate::streams) struct Plan<'a> {
     /// For each part of the append, the position of its records.
     positions: Vec<StreamPlace>,
     /// The effect of the records on the table.
-    steps: Vec<Step<'a>>,
+    steps: Vec<Step>,
     /// True if the append is a duplicate or changes nothing, so that nothing is written.
     is_noop: bool,
     /// The `end_lsn` of an erasure among the operations, or 0.
@@ -67,18 +67,18 @@ struct LastTime {
 }
 
 /// The effect of consecutive records on the table.
-struct Step<'a> {
+struct Step {
     /// The index of the first of these records in [`Plan::records`].
     first_record: u32,
-    effect: Effect<'a>,
+    effect: Effect,
 }
 
 /// In each variant, `part` is an index into [`Plan::positions`].
-enum Effect<'a> {
+enum Effect {
     Operation(Operation),
     StreamRecords {
         part: usize,
-        stream: Cow<'a, str>,
+        stream: StreamRef,
         first_sequence: u64,
         /// The length of the hole before these records.
         skipped: u64,
@@ -102,8 +102,8 @@ pub(super) struct Jump {
 /// How the records of a plan refer to their stream.
 #[derive(Clone, Copy)]
 pub(super) enum StreamRef {
-    /// The stream exists, and has this id.
-    Existing { id: Lsn },
+    /// The stream exists. It keeps its slot, because the table stays locked until `apply`.
+    Existing { id: Lsn, slot: u32 },
     /// The record with this index in the plan creates the stream. The LSN of that record, which
     /// is not assigned yet, will be the id.
     CreatedBy { record: u32 },
@@ -207,8 +207,7 @@ impl<'a> Plan<'a> {
     /// `position`.
     pub(super) fn push_stream_part(
         &mut self,
-        stream: Cow<'a, str>,
-        stream_ref: StreamRef,
+        stream: StreamRef,
         position: StreamPlace,
         records: &[&'a [u8]],
         stamped: Stamped<'a>,
@@ -234,8 +233,8 @@ impl<'a> Plan<'a> {
             self.note_space_use(SpaceUse::Takes);
         }
         self.push_records(records, stamped);
-        self.runs.push(match stream_ref {
-            StreamRef::Existing { id } => {
+        self.runs.push(match stream {
+            StreamRef::Existing { id, .. } => {
                 StreamRun::Records { stream_id: id, first_sequence }.over(first_record, count)
             }
             StreamRef::CreatedBy { record } => {
@@ -245,17 +244,11 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds the marker that ends a transaction in a stream, after all parts.
-    pub(super) fn push_marker(&mut self, stream: &Stream, stamped: Stamped<'a>) {
+    pub(super) fn push_marker(&mut self, stream: &Stream, slot: u32, stamped: Stamped<'a>) {
         let sequences = stream.next_sequence..stream.next_sequence + 1;
         let position = StreamPlace::new(sequences, stream.last_lsn, None);
-        let name = Cow::Owned(stream.name.to_string());
-        self.push_stream_part(
-            name,
-            StreamRef::Existing { id: stream.id },
-            position,
-            &[&[]],
-            stamped,
-        );
+        let stream = StreamRef::Existing { id: stream.id, slot };
+        self.push_stream_part(stream, position, &[&[]], stamped);
         self.marker_count += 1;
     }
 
@@ -286,7 +279,6 @@ impl<'a> Plan<'a> {
             if count == 0 {
                 self.positions[part].sequences.start += jump.length;
             } else {
-                let stream = stream.clone();
                 let effect = Effect::StreamRecords { part, stream, first_sequence, skipped, count };
                 self.steps.push(Step { first_record, effect });
                 let run = StreamRun::Records { stream_id, first_sequence };
@@ -342,7 +334,13 @@ impl<'a> Plan<'a> {
                 Effect::StreamRecords { part, stream, first_sequence, skipped, count } => {
                     self.positions[*part].last_lsn = lsn.plus(u64::from(*count) - 1);
 
-                    let slot = table.find_slot(stream).expect("the stream was found or created");
+                    let slot = match *stream {
+                        StreamRef::Existing { slot, .. } => slot,
+                        StreamRef::CreatedBy { record } => {
+                            let id = first_lsn.plus(record.into());
+                            table.slot_of(id).expect("an earlier step has created the stream")
+                        }
+                    };
                     assert_eq!(table.at(slot).next_sequence + skipped, *first_sequence, "TABLE-5");
                     let records = &self.records[step.first_record as usize..][..*count as usize];
                     let lengths = records.iter().map(Payload::length);

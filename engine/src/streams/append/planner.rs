@@ -28,6 +28,7 @@ use super::stamping::{Stamped, Stamping};
 use super::{Change, PreparedLsn, StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::format::envelope::StreamTime;
+use crate::format::lsn_map::LsnSet;
 use crate::streams::error::StreamError;
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::Operation;
@@ -57,7 +58,9 @@ impl<'a> Plan<'a> {
             table.check_no_lost_operations()?;
         }
         check_names(table, parts)?;
-        let duplicate = find_duplicate_batch(table, parts, now_ms);
+        let slots: Vec<Option<u32>> =
+            parts.iter().map(|part| table.find_slot(part.stream_name()?).ok()).collect();
+        let duplicate = find_duplicate_batch(table, parts, &slots, now_ms);
         if let Ok(Some(position)) = duplicate {
             return Ok(Plan::of_duplicate(vec![position]));
         }
@@ -86,17 +89,7 @@ impl<'a> Plan<'a> {
             planner.add_transaction_request(part, request)?;
             return Ok(planner.plan.finish());
         }
-        let mut names = HashSet::with_capacity(if parts.len() > 1 { parts.len() } else { 0 });
-        for part in parts {
-            let name = part.stream_name();
-            if parts.len() > 1 && !names.insert(name) {
-                return Err(StreamError::Twice(name.unwrap_or_default().to_owned()));
-            }
-            match name {
-                Some(name) => planner.add_stream_part(name, part)?,
-                None => planner.add_log_part(part)?,
-            }
-        }
+        planner.add_parts(parts, &slots)?;
         planner.push_joint_batches();
         if planner.has_keyed_stream && table.expiry_on(table.timeline()) == Expiry::Undecided {
             // Compaction by key runs only on the timeline that `Expire` names, and a rollback
@@ -154,6 +147,33 @@ impl<'a> PartContext<'a> {
 }
 
 impl<'a: 't, 't> Planner<'a, 't> {
+    /// Adds all parts. `slots` has the slot of each one's stream, if that exists.
+    fn add_parts(
+        &mut self,
+        parts: &'a [StreamAppend<'a>],
+        slots: &[Option<u32>],
+    ) -> Result<(), StreamError> {
+        let mut ids = LsnSet::default();
+        ids.reserve(if parts.len() > 1 { parts.len() } else { 0 });
+        let mut other_names = HashSet::new();
+        for (part, &slot) in parts.iter().zip(slots) {
+            let name = part.stream_name();
+            let is_first = match slot {
+                _ if parts.len() == 1 => true,
+                Some(slot) => ids.insert(self.table.at(slot).id),
+                None => other_names.insert(name),
+            };
+            if !is_first {
+                return Err(StreamError::Twice(name.unwrap_or_default().to_owned()));
+            }
+            match name {
+                Some(name) => self.add_stream_part(name, slot, part)?,
+                None => self.add_log_part(part)?,
+            }
+        }
+        Ok(())
+    }
+
     /// Adds a part that addresses the log itself.
     fn add_log_part(&mut self, part: &'a StreamAppend<'a>) -> Result<(), StreamError> {
         let has_condition = part.expected.is_some()
@@ -182,15 +202,18 @@ impl<'a: 't, 't> Planner<'a, 't> {
     fn add_stream_part(
         &mut self,
         name: &'a str,
+        slot: Option<u32>,
         part: &'a StreamAppend<'a>,
     ) -> Result<(), StreamError> {
         check_reserved_names(name, part)?;
         check_claim(self.table, name, part)?;
-        let target = self.resolve_target(name, part)?;
+        let target = self.resolve_target(name, slot, part)?;
         check_conditions(self.table, name, part, target)?;
 
         let stream_ref = match target {
-            Target::Existing(stream) => StreamRef::Existing { id: stream.id },
+            Target::Existing(stream) => {
+                StreamRef::Existing { id: stream.id, slot: slot.expect("the stream exists") }
+            }
             Target::New { settings, branch } => {
                 self.created_streams += 1;
                 let record = self.plan.push_operation(Operation::Create {
@@ -229,7 +252,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             target.last_lsn(),
             part.request().map(|request| request.number),
         );
-        self.plan.push_stream_part(name.into(), stream_ref, position, &part.records, stamped);
+        self.plan.push_stream_part(stream_ref, position, &part.records, stamped);
         self.stage_records(name, part.records.len())?;
         if part.leaves_holes() {
             context.record_count += self.plan.push_holes(self.table, part, target)?;
@@ -334,10 +357,11 @@ impl<'a: 't, 't> Planner<'a, 't> {
     fn resolve_target(
         &self,
         name: &str,
+        slot: Option<u32>,
         part: &'a StreamAppend<'a>,
     ) -> Result<Target<'t>, StreamError> {
         let creation = part.creation();
-        match self.table.find(name) {
+        match self.table.find_at(slot, name) {
             Ok(stream) => {
                 if creation.is_some_and(|creation| creation.must_be_new) {
                     return Err(StreamError::Exists(name.to_owned()));

@@ -223,6 +223,11 @@ impl StreamTable {
         Ok(self.at(self.find_slot(name)?))
     }
 
+    /// Like [`StreamTable::find`], if the caller has the result of [`StreamTable::find_slot`].
+    pub(super) fn find_at(&self, slot: Option<u32>, name: &str) -> Result<&Stream, StreamError> {
+        slot.map_or_else(|| self.find(name), |slot| Ok(self.at(slot)))
+    }
+
     /// The slot of the stream with this name. Fails like [`StreamTable::find`].
     pub(super) fn find_slot(&self, name: &str) -> Result<u32, StreamError> {
         let Some(&slot) = self.slots_by_name.get(name) else {

@@ -302,7 +302,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 self.with_stamping(&Target::Existing(stream), stream.options(), |stamping| {
                     stamping.stamp_marker()
                 });
-            self.plan.push_marker(stream, marker?);
+            let slot = table.slot_of(stream.id).expect("a deleted stream has no share");
+            self.plan.push_marker(stream, slot, marker?);
         }
         Ok(())
     }
