@@ -10,7 +10,7 @@ use super::wire::ErrorCode;
 pub const RESTORING_TYPE: &str = "application/x-cairnlog-restoring";
 
 pub(super) fn is_restoring(info: &StreamInfo) -> bool {
-    info.settings.has_type(RESTORING_TYPE)
+    info.settings.content_type.is_some() && info.settings.has_type(RESTORING_TYPE)
 }
 
 /// Clients retry after this error.

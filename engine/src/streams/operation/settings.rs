@@ -58,7 +58,7 @@ impl StreamSettings {
     /// Whether the records of the stream are JSON.
     #[must_use]
     pub fn is_json(&self) -> bool {
-        self.has_type("application/json")
+        self.content_type.is_some() && self.has_type("application/json")
     }
 
     /// Whether `content_type` matches the stream's type, ignoring parameters such as `charset`. A
