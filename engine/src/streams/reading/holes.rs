@@ -106,7 +106,7 @@ impl StreamRecords {
     /// `stream_end` is the sequence number after the stream's newest record.
     pub(super) fn load_holes(&mut self, stream_end: u64) -> Result<(), StreamError> {
         let Some(removed) = self.streams.committed_removed(self.stream_id) else {
-            return Err(StreamError::Deleted(self.name.clone()));
+            return Err(StreamError::Deleted(self.name.to_string()));
         };
         if self.next_sequence < removed.first_sequence {
             let range = removed.first_sequence..stream_end.max(removed.first_sequence);
@@ -142,7 +142,7 @@ impl StreamRecords {
             let has_grown = end.is_some_and(|end| end.sequence < saved.next_sequence);
             if has_grown && self.live_log.is_none() {
                 // The read would end without any value for this record's key (READHOLES-4).
-                return Err(StreamError::Superseded { name: self.name.clone(), sequence });
+                return Err(StreamError::Superseded { name: self.name.to_string(), sequence });
             }
             self.holes.saved = Some(Box::new(saved));
             return Ok(self.unread_end().is_ok() && self.next_sequence > sequence);

@@ -32,7 +32,7 @@ use super::batch::StreamRecord;
 use super::error::StreamError;
 use super::index::{BatchEntry, Entry, Key, Query};
 use super::shared::Streams;
-use super::table::Extent;
+use super::table::{Extent, Stream};
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::{Lsn, ReadError};
@@ -50,7 +50,7 @@ pub struct StreamRecords {
     streams: Arc<Streams>,
     /// The log, if this process writes it. Its commit LSN can be read without a lock.
     live_log: Option<Arc<LogShared>>,
-    name: String,
+    name: Arc<str>,
     stream_id: Lsn,
     /// A branch has several extents. Any other stream has one.
     extents: Vec<Extent>,
@@ -102,18 +102,35 @@ impl StreamRecords {
         name: &str,
         sequence: u64,
     ) -> Result<StreamRecords, StreamError> {
-        let stream = streams.retained(&streams.readable_stream(name)?)?;
+        let view = streams.view();
+        let reader = streams.inspect_if_retained(name, view.first_lsn(), |stream| {
+            // Any other stream may have holes that are not committed.
+            let is_readable = stream.revision() == Lsn::NONE;
+            is_readable.then(|| StreamRecords::of(streams, &view, stream, sequence))
+        });
+        reader.unwrap_or_else(|| {
+            let stream = streams.retained(&streams.readable_stream(name)?)?;
+            StreamRecords::of(streams, &view, &stream, sequence)
+        })
+    }
+
+    fn of(
+        streams: &Arc<Streams>,
+        view: &View,
+        stream: &Stream,
+        sequence: u64,
+    ) -> Result<StreamRecords, StreamError> {
         let range = stream.sequences();
         if sequence < range.start || sequence > range.end {
-            return Err(StreamError::out_of_range(name, sequence, range));
+            return Err(StreamError::out_of_range(&stream.name, sequence, range));
         }
         Ok(StreamRecords {
             streams: Arc::clone(streams),
-            live_log: match streams.view() {
-                View::Live(shared) => Some(shared),
+            live_log: match view {
+                View::Live(shared) => Some(Arc::clone(shared)),
                 View::Snapshot(_) => None,
             },
-            name: name.to_owned(),
+            name: Arc::clone(&stream.name),
             stream_id: stream.id,
             extents: stream.extents().collect(),
             next_sequence: sequence,
@@ -447,7 +464,7 @@ impl StreamRecords {
         let live = self.streams.lock();
         let stream = match live.table.find_by_id(self.stream_id) {
             Some(stream) if !stream.is_left_to_branches() => stream,
-            _ => return Err(StreamError::Deleted(self.name.clone())),
+            _ => return Err(StreamError::Deleted(self.name.to_string())),
         };
         let range = stream.sequences();
         if self.next_sequence < range.start {

@@ -42,6 +42,21 @@ impl Streams {
         Ok(stream)
     }
 
+    /// Calls `inspect` while the table is locked, if [`Streams::retained`] would return the stream
+    /// unchanged in a log that begins at `first_lsn`. That saves two clones. `None` otherwise, and
+    /// if there is no such stream.
+    pub(in crate::streams) fn inspect_if_retained<T>(
+        &self,
+        name: &str,
+        first_lsn: Lsn,
+        inspect: impl FnOnce(&Stream) -> Option<T>,
+    ) -> Option<T> {
+        self.with_table(|table| {
+            let stream = table.find(name).ok()?;
+            if may_have_dropped_records(stream, first_lsn) { None } else { inspect(stream) }
+        })
+    }
+
     /// After a start, and after the log has dropped segments, finds the first records of the most
     /// recently written streams, so that requests need not search for them.
     pub(in crate::streams) fn refresh_first_records(&self) {
