@@ -101,7 +101,7 @@ impl View {
 
     pub(crate) fn first_lsn(&self) -> Lsn {
         // A log without segments is empty.
-        self.segments().first().map_or(self.end_lsn(), |segment| segment.header.base_lsn)
+        self.segments().first().map_or_else(|| self.end_lsn(), |segment| segment.header.base_lsn)
     }
 
     pub(crate) fn range(&self) -> LsnRange {

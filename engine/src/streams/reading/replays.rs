@@ -44,6 +44,9 @@ impl StreamRecords {
     /// Like [`Log::is_replay`], for the rest of this read. May search the index, which the read
     /// then need not do.
     pub fn is_replay(&mut self) -> bool {
+        if self.end_sequence.saturating_sub(self.next_sequence) <= SHORT_READ_RECORDS_MAX {
+            return false;
+        }
         // The read itself reports an error.
         let Ok(Some(end)) = self.unread_end() else { return false };
         if end.sequence.min(self.end_sequence) - self.next_sequence <= SHORT_READ_RECORDS_MAX {
