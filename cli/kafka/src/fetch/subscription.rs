@@ -43,12 +43,16 @@ pub(super) struct Description {
 impl Description {
     fn of(info: StreamInfo) -> Result<Description, Refusal> {
         let mut info = unless_restoring(info)?;
-        let configs = Configs::of(&info);
-        let codec = configs.0.get(COMPRESSION_TYPE).and_then(|name| Codec::from_name(name));
+        let mut topic_id = NO_ID;
+        let mut codec = None;
+        if !is_later_partition(&info.name) {
+            topic_id = id_of(&info);
+            let configs = Configs::of(&info);
+            codec = configs.0.get(COMPRESSION_TYPE).and_then(|name| Codec::from_name(name));
+        }
         info.consumers = Vec::new();
         info.pending_consumers = Vec::new();
         info.options.notes.clear();
-        let topic_id = if partition_of_stream(&info.name).1 == 0 { id_of(&info) } else { NO_ID };
         Ok(Description { info, topic_id, codec })
     }
 
@@ -215,8 +219,13 @@ impl Subscription {
 
         let last_look = std::mem::take(&mut self.last_look);
         let names = Arc::clone(&self.streams);
-        let describing =
-            client.streams().look_at_changed(names, last_look, StreamUse::Read, Description::of);
+        let describing = client.streams().look_at_changed(
+            names,
+            last_look,
+            StreamUse::Read,
+            is_later_partition,
+            Description::of,
+        );
         let described = tokio::select! {
             biased;
             () = location.sent_back(client, &self.streams) => None,
@@ -264,6 +273,11 @@ impl Subscription {
 /// permission holds for a prefix, and its name begins the names of the others.
 pub(super) fn may_read_all(client: &Client, topic: &str) -> bool {
     stream_of(topic, 0).is_ok_and(|first| client.may(Permission::Read, &first))
+}
+
+/// Whether a stream is not partition 0, so that a Fetch needs none of its notes.
+fn is_later_partition(stream: &str) -> bool {
+    partition_of_stream(stream).1 != 0
 }
 
 fn next_change(watch: StreamWatch) -> BoxFuture<'static, StreamWatch> {

@@ -18,6 +18,7 @@
 
 mod committed;
 mod consumed;
+mod describing;
 mod fencing;
 mod removing;
 pub(super) mod sizes;
@@ -271,31 +272,6 @@ impl ReplicaStreams {
     #[must_use]
     pub fn led(&self) -> Epoch {
         self.streams.lock().leader_epoch()
-    }
-
-    /// Describes a stream. The result is final once all records below the LSN are committed.
-    ///
-    /// # Errors
-    /// [`StreamError::Unknown`] or [`StreamError::Deleted`].
-    pub fn info(&self, stream: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
-        self.info_with(stream, &ConsumerFilter::All)
-    }
-
-    /// Like [`ReplicaStreams::info`], with only the selected consumers.
-    ///
-    /// # Errors
-    /// As for [`ReplicaStreams::info`].
-    pub fn info_with(
-        &self,
-        stream: &str,
-        consumers: &ConsumerFilter,
-    ) -> (Result<StreamInfo, StreamError>, Lsn) {
-        let (mut result, lsn) = self.streams.info(stream, consumers);
-        if let Ok(info) = &mut result {
-            info.overruled =
-                self.streams.with_table(|table| self.overruled(table.find(stream).ok()?));
-        }
-        (result, lsn)
     }
 
     /// Returns those of `infos` that are outdated: since the description was made, the stream was

@@ -1,6 +1,7 @@
 //! The public descriptions of a stream and its consumers.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -216,6 +217,12 @@ impl Stream {
     }
 
     pub(in crate::streams) fn describe(&self, filter: &ConsumerFilter) -> StreamInfo {
+        let mut info = self.describe_without_notes(filter);
+        info.options.notes.clone_from(&self.options().notes);
+        info
+    }
+
+    pub(in crate::streams) fn describe_without_notes(&self, filter: &ConsumerFilter) -> StreamInfo {
         StreamInfo {
             name: self.name.to_string(),
             id: self.id,
@@ -228,7 +235,7 @@ impl Stream {
             created_ms: self.created_ms,
             is_closed: self.is_closed,
             settings: self.settings().cloned().unwrap_or_default(),
-            options: self.options().clone(),
+            options: StreamOptions { notes: BTreeMap::new(), ..*self.options() },
             fencing_token: self.fencing_token().to_owned(),
             consumers: self.consumers.describe(&self.sequences(), filter),
             branch: self.inherited().map(|inherited| {

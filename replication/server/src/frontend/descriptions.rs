@@ -45,6 +45,7 @@ struct Question<F> {
     names: Arc<Vec<String>>,
     kind: StreamUse,
     consumers: ConsumerFilter,
+    may_be_brief: fn(&str) -> bool,
     summarize: F,
 }
 
@@ -76,7 +77,12 @@ impl<F> Question<F> {
         is_only_log: bool,
     ) -> Option<Result<StreamInfo, ClientError>> {
         let is_use = self.kind != StreamUse::Look;
-        match streams.info_with(name, &self.consumers).0 {
+        let described = if (self.may_be_brief)(name) {
+            streams.brief_info(name)
+        } else {
+            streams.info_with(name, &self.consumers).0
+        };
+        match described {
             _ if is_server_stream(name) => None,
             // Streams that can expire are left to the leader, which checks their deadline, and must
             // learn of each use that postpones an idle expiry.
@@ -101,21 +107,25 @@ impl NodeStreams {
         summarize: impl Fn(StreamInfo) -> T + Clone + Send + Sync + 'static,
     ) -> Vec<Result<T, ClientError>> {
         let names = Arc::new(names.to_vec());
-        let (results, _) = self.look_at_changed(names, LastLook::default(), kind, summarize).await;
+        let (results, _) =
+            self.look_at_changed(names, LastLook::default(), kind, |_| false, summarize).await;
         results.into_iter().map(|(_, result)| result).collect()
     }
 
     /// Like [`look_many`](Self::look_many), but may leave out the streams that have not changed
-    /// since the `last` look at the same names. Each result has the index of its name.
+    /// since the `last` look at the same names. Each result has the index of its name. The
+    /// descriptions of the names that `may_be_brief` accepts may lack their consumers and notes.
     pub async fn look_at_changed<T: Send + 'static>(
         &self,
         names: Arc<Vec<String>>,
         last: LastLook,
         kind: StreamUse,
+        may_be_brief: fn(&str) -> bool,
         summarize: impl Fn(StreamInfo) -> T + Clone + Send + Sync + 'static,
     ) -> (Vec<(usize, Result<T, ClientError>)>, LastLook) {
         let mut logs = if last.0.is_empty() { self.group_by_log(&names) } else { last.0 };
-        let question = Question { names, kind, consumers: self.consumers.clone(), summarize };
+        let consumers = self.consumers.clone();
+        let question = Question { names, kind, consumers, may_be_brief, summarize };
         let mut found: Found<T> = Vec::new();
         for (number, watched) in &mut logs {
             let indices = Arc::clone(&watched.indices);
