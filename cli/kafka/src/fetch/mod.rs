@@ -116,6 +116,12 @@ impl Wanted<'_> {
         Ok((info, offset.ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?))
     }
 
+    /// The position, if this broker has records to send from there.
+    fn start_of_read(&self) -> Option<(&StreamInfo, u64)> {
+        let (info, from) = self.position().ok()?;
+        (from < self.end_in(info) && self.preferred_replica.is_none()).then_some((info, from))
+    }
+
     /// Where the read ends. An offset after that is still in range.
     fn end_in(&self, info: &StreamInfo) -> u64 {
         if self.reads_committed { info.stable_end() } else { info.sequences.end }
@@ -333,13 +339,11 @@ async fn read(
     spans: &mut Spans,
 ) -> Result<(Vec<Batches>, Reservation), Refusal> {
     let mut results = vec![Ok(Vec::new()); wanted.len()];
-    let mut indices = Vec::new();
-    let mut sources = Vec::new();
+    let count = wanted.iter().filter_map(Wanted::start_of_read).count();
+    let mut indices = Vec::with_capacity(count);
+    let mut sources = Vec::with_capacity(count);
     for (index, partition) in wanted.iter().enumerate() {
-        if let Ok((info, from)) = partition.position()
-            && from < partition.end_in(info)
-            && partition.preferred_replica.is_none()
-        {
+        if let Some((info, from)) = partition.start_of_read() {
             let codec = partition
                 .codec
                 .filter(|codec| *codec != Codec::Zstd || version >= ZSTD_VERSION_MIN);

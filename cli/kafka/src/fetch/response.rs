@@ -131,7 +131,7 @@ pub(super) async fn fill(
     misses: &mut Misses,
 ) -> Result<Filled, Refusal> {
     let mut response = Response::reserve(client, consumer, sources, bytes_max).await?;
-    let mut candidates = Vec::new();
+    let mut candidates = Vec::with_capacity(sources.len());
     for (index, source) in sources.iter().enumerate() {
         let candidate = source.candidate(index, misses);
         let expected_bytes = candidate.wanted_bytes.min(response.bytes_max / sources.len());

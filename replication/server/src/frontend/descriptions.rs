@@ -58,7 +58,11 @@ impl WatchedStreams {
             self.index_by_id.clear();
             return self.indices.to_vec();
         };
-        ids.iter().filter_map(|id| self.index_by_id.remove(id)).collect()
+        let mut indices: Vec<usize> =
+            ids.iter().filter_map(|id| self.index_by_id.remove(id)).collect();
+        // Sorting these is cheaper than sorting the descriptions.
+        indices.sort_unstable();
+        indices
     }
 
     /// Whether the id of every requested stream is known. Changes are reported by id, so only then
@@ -132,6 +136,10 @@ impl NodeStreams {
             let described =
                 self.describe_in_replica(*number, std::mem::take(watched), question.clone());
             match with_time_limit(described).await {
+                Ok(Some((results, next))) if found.is_empty() => {
+                    found = results;
+                    *watched = next;
+                }
                 Ok(Some((results, next))) => {
                     found.extend(results);
                     *watched = next;
@@ -145,7 +153,7 @@ impl NodeStreams {
         if !logs.values().all(WatchedStreams::is_complete) {
             logs.clear();
         }
-        found.sort_by_key(|(index, _)| *index);
+        found.sort_unstable_by_key(|(index, _)| *index);
 
         let mut results = Vec::with_capacity(found.len());
         let mut failure: Option<ClientError> = None;
@@ -208,8 +216,9 @@ impl NodeStreams {
         let knows_all_logs = number == 1 && replica.context.has_newest_logs();
         let described = replica.committed_view(move |streams| {
             let is_only_log = knows_all_logs && streams.logs().logs.is_empty();
-            let mut found = Vec::new();
-            for index in watched.take_changed(streams) {
+            let changed = watched.take_changed(streams);
+            let mut found = Vec::with_capacity(changed.len());
+            for index in changed {
                 let mut result = question.describe(streams, &question.names[index], is_only_log);
                 if let Some(Ok(info)) = &mut result {
                     info.log = number;

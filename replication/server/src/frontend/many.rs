@@ -76,8 +76,8 @@ impl<V: MergedVisitor> Merge<V> {
         replay_permit: Option<&ReplayPermit>,
     ) -> Option<Vec<(usize, StreamError)>> {
         let mut failed = Vec::new();
-        let mut readers = Vec::new();
-        let mut ends = Vec::new();
+        let mut readers = Vec::with_capacity(wanted.len());
+        let mut ends = Vec::with_capacity(wanted.len());
         for Wanted { index, name, id, sequences } in wanted {
             match streams.read_identified(name, *id, sequences.start) {
                 Ok(mut reader) => {
