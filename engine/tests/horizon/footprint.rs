@@ -159,7 +159,7 @@ fn with_a_backup_and_one_retention() {
 #[test]
 #[ignore = "deep: simulates days"]
 fn with_a_backup_and_mixed_retentions() {
-    assert!(measure("mixed", &MIXED, Backup::Good) <= 160);
+    assert!(measure("mixed", &MIXED, Backup::Good) <= 140);
 }
 
 #[test]
@@ -171,6 +171,6 @@ fn with_a_backup_and_the_worst_mixture() {
 #[test]
 #[ignore = "deep: simulates days"]
 fn without_a_backup() {
-    assert!(measure("one day, without a backup", &ONE_DAY, Backup::Absent) <= 400);
-    assert!(measure("mixed, without a backup", &MIXED, Backup::Absent) <= 500);
+    assert!(measure("one day, without a backup", &ONE_DAY, Backup::Absent) <= 320);
+    assert!(measure("mixed, without a backup", &MIXED, Backup::Absent) <= 380);
 }
