@@ -150,6 +150,9 @@ pub struct Config {
     /// Once the holes of aborted transactions have this size, streams with many of them accept no
     /// more records in transactions. An eighth above it, no stream does. Default: 256 MiB.
     pub abort_hole_bytes_max: u64,
+    /// How many Kafka producers the logs of a server remember together. A producer counts once for
+    /// each of its streams, and each log gets an equal share. Default: 2,000,000.
+    pub kafka_producers_max: usize,
     /// Number of dropped segment files to keep for reuse. A log with short segments may keep more
     /// of them, within the space of this many full ones. Default: 2.
     pub spare_segments_max: usize,
@@ -247,6 +250,7 @@ impl Default for Config {
             compact: None,
             level_max: None,
             abort_hole_bytes_max: 256 << 20,
+            kafka_producers_max: 2_000_000,
             spare_segments_max: 2,
             log_id: None,
             lineage_id: None,

@@ -105,6 +105,10 @@ pub(crate) struct ServeArgs {
     /// further transactions. Set the same value on all nodes. [default: 256 MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) abort_hole_bytes_max: Option<u64>,
+    /// Number of idempotent producers, counted once for each partition, at which new ones have to
+    /// wait. Each takes about 150 bytes. Set the same value on all nodes. [default: 2000000]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) kafka_producers_max: Option<usize>,
     /// Directory with the TLS certificate of this node. `cairnlog cert create` writes it as
     /// `node-N`. Without it, the server uses a temporary certificate, and accepts only clients on
     /// this machine. With a CA that `cert create` has not made, its file `names.toml` must list the

@@ -14,7 +14,8 @@ const RARE_SERVER_FLAGS: &str = "--abort-hole-bytes-max --adopt --backup-interva
     --client-memory-bytes --compact-new --confirm-retention --congestion-control \
     --coordination --degrade-after-ms --etcd --etcd-key --etcd-password-file \
     --etcd-tls-dir --etcd-user --from-snapshot --gso --heartbeat-ms --kafka-no-auto-create \
-    --kafka-session-timeout --kafka-timestamp-after-max --kafka-transaction-timeout-max --pack \
+    --kafka-producers-max --kafka-session-timeout --kafka-timestamp-after-max \
+    --kafka-transaction-timeout-max --pack \
     --retain-for-followers-bytes --reuse-files --scrub-bytes-per-second --scrub-interval-seconds \
     --window-bytes --witness";
 

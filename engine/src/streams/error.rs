@@ -354,7 +354,8 @@ pub enum StreamError {
     /// [batches](super::StreamAppend::with_batch), and can evict none. Try again later.
     #[error(
         "cannot add a producer: the stream or its log has reached the limit of {0} Kafka \
-         producers, and all were active recently. Keep producers open instead of creating new ones"
+         producers, and all were active recently. Keep producers open instead of creating new \
+         ones. `kafka_producers_max` raises the limit of the log"
     )]
     TooManyBatchProducers(usize),
     /// No record has the key, or one that may have it has to stay: a branch inherits it, it ends a

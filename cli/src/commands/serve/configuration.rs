@@ -117,6 +117,7 @@ fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {
         config.spare_segments_max = 0;
     }
     set_if_given(&mut config.abort_hole_bytes_max, args.abort_hole_bytes_max);
+    set_if_given(&mut config.kafka_producers_max, args.kafka_producers_max);
     set_if_given(&mut config.scrub_bytes_per_second, args.scrub_bytes_per_second);
     config.is_scrub_rate_chosen = args.scrub_bytes_per_second.is_some();
     set_if_given(&mut config.scrub_interval_seconds, args.scrub_interval_seconds);

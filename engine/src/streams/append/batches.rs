@@ -81,7 +81,7 @@ pub(super) fn check_space_for_producers(
     parts: &[StreamAppend<'_>],
     shared: &LogShared,
 ) -> Result<(), StreamError> {
-    let producers_max = table.batch_producers_max();
+    let producers_max = table.batch_producers_max(shared.config.kafka_producers_max);
     if table.batch_producer_count() < producers_max || shared.superblock.level().number() < LEVEL_10
     {
         return Ok(());

@@ -7,13 +7,10 @@
 //! whatever the clocks show. Clients treat a refusal as fatal. Test:
 //! `a_forgotten_producer_continues` in tests/streams.
 //!
-//! Bounds: about [`NODE_PRODUCERS_MAX`] producers in all logs together, from level 10 on.
+//! Bounds: about `Config::kafka_producers_max` producers in all logs together, from level 10 on.
 
 use super::{BatchProducers, Producers, Stream, StreamTable};
 use crate::Lsn;
-
-/// Each node has all logs, so they share this limit equally.
-const NODE_PRODUCERS_MAX: usize = 2_000_000;
 
 impl Stream {
     pub(super) fn batch_producer_count(&self) -> usize {
@@ -41,10 +38,11 @@ impl StreamTable {
     }
 
     /// At this [`StreamTable::batch_producer_count`], a stream accepts no further producer.
-    pub(in crate::streams) fn batch_producers_max(&self) -> usize {
+    /// Each node has all logs, so they share `node_producers_max` equally.
+    pub(in crate::streams) fn batch_producers_max(&self, node_producers_max: usize) -> usize {
         // Log 1 has no entry in the list.
         let log_count = 1 + self.logs().map_or(0, |logs| logs.list.logs.len());
-        NODE_PRODUCERS_MAX / log_count
+        node_producers_max / log_count
     }
 
     pub(super) fn forget_producers(&mut self, lsn: Lsn, name: &str, producers: &[u64]) {

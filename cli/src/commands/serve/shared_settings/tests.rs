@@ -30,6 +30,7 @@ const MUST_AGREE: &[(&str, &str, &str)] = &[
     ("kafka_keep_for", "", "--kafka-keep-for 9d"),
     ("kafka_no_auto_create", "", "--kafka-no-auto-create"),
     ("kafka_partitions", "", "--kafka-partitions 9"),
+    ("kafka_producers_max", "", "--kafka-producers-max 9"),
     ("kafka_session_timeout", "", "--kafka-session-timeout 9s"),
     ("kafka_timestamp_after_max", "", "--kafka-timestamp-after-max 9h"),
     ("kafka_transaction_timeout_max", "", "--kafka-transaction-timeout-max 9m"),

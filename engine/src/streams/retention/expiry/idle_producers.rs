@@ -106,7 +106,7 @@ impl StreamRetention {
         if !state.producer_ages.begin_round(sample) || !may_forget {
             return Vec::new();
         }
-        let kept_ms = kept_ms(count, table.batch_producers_max());
+        let kept_ms = kept_ms(count, table.batch_producers_max(shared.config.kafka_producers_max));
         let Some(end_lsn) = state.producer_ages.end_of_older(kept_ms) else { return Vec::new() };
         let basis = Arc::new(Basis {
             epoch: live.leader_epoch(),

@@ -197,6 +197,7 @@ impl ServerConfig {
             ("undo_seconds", value_or_none(engine.undo_seconds.or(default_undo_seconds))),
             ("level_max", value_or_none(engine.level_max)),
             ("abort_hole_bytes_max", engine.abort_hole_bytes_max.to_string()),
+            ("kafka_producers_max", engine.kafka_producers_max.to_string()),
             ("backup_to", value_or_none(self.backup.as_ref().map(normalized_url))),
         ]);
         if self.backup.is_some() {
