@@ -16,7 +16,12 @@ use crate::format::version::LEVEL_10;
 use crate::log::shared::LogShared;
 use crate::streams::error::StreamError;
 use crate::streams::operation::ProducerBatch;
+use crate::streams::shared::LiveTable;
 use crate::streams::table::{BatchProducers, Stream, StreamTable};
+
+/// A new leader can forget no producer for 15 minutes, and then needs a few rounds for it
+/// (IDLE-PRODUCERS-1). Until then it cannot tell whether those that fill its log have ended.
+const LIMIT_DELAY_MS: u64 = 20 * 60 * 1000;
 
 impl<'a> StreamAppend<'a> {
     /// Declares that the next `batch.records` records of this part are a batch of an idempotent
@@ -75,14 +80,17 @@ pub(super) fn find_duplicate_batch(
 }
 
 /// Refuses to let a stream remember a further producer while the log is at its limit. Below level
-/// 10 there is no such limit, because no producer could be forgotten.
+/// 10 and for a new leader there is no such limit, because no producer could be forgotten.
 pub(super) fn check_space_for_producers(
-    table: &StreamTable,
+    live: &LiveTable,
     parts: &[StreamAppend<'_>],
     shared: &LogShared,
 ) -> Result<(), StreamError> {
+    let table = &live.table;
     let producers_max = table.batch_producers_max(shared.config.kafka_producers_max);
-    if table.batch_producer_count() < producers_max || shared.superblock.level().number() < LEVEL_10
+    if table.batch_producer_count() < producers_max
+        || shared.superblock.level().number() < LEVEL_10
+        || live.led_for_ms(shared) < LIMIT_DELAY_MS
     {
         return Ok(());
     }

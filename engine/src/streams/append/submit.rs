@@ -186,7 +186,7 @@ pub(in crate::streams) fn admit_append<'a>(
         check_not_torn(live, shared, id)?;
     }
     check_streams_enabled(shared, &plan)?;
-    check_space_for_producers(&live.table, parts, shared)?;
+    check_space_for_producers(live, parts, shared)?;
     if plan.erase_lsn() > Lsn::NONE {
         shared.end_segment_before(plan.erase_lsn());
     }

@@ -66,6 +66,8 @@ pub(super) struct LiveTable {
     /// On a leader, whose table includes uncommitted records, the epoch that it leads.
     /// [`Epoch::NONE`] on a follower, whose table reflects only committed records.
     leader_epoch: Epoch,
+    /// When this replica last became the leader, by `Disk::running_ms`.
+    led_since_ms: u64,
     /// The space that the log's writer keeps free, so that all open transactions can end.
     reserved_bytes: u64,
 }
@@ -81,9 +83,15 @@ impl LiveTable {
         self.leader_epoch
     }
 
+    /// For how long this leader has run.
+    pub(super) fn led_for_ms(&self, shared: &LogShared) -> u64 {
+        shared.disk.running_ms().saturating_sub(self.led_since_ms)
+    }
+
     /// Makes this the table of the leader of `epoch`. The caller then replays the log to its end.
     pub(super) fn begin_leading(&mut self, shared: &LogShared, epoch: Epoch) {
         self.step_down();
+        self.led_since_ms = shared.disk.running_ms();
         let mut state = shared.state.lock();
         // Discard earlier refusals: they concern records that were never applied to this table.
         state.take_lowest_refused_lsn();
@@ -165,6 +173,7 @@ impl Streams {
                 last_times: LastTimes::default(),
                 refusals: RefusalCount::default(),
                 leader_epoch: Epoch::NONE,
+                led_since_ms: 0,
             }),
             first_records: Mutex::default(),
             index: Mutex::new(index),

@@ -7,7 +7,8 @@
 //! whatever the clocks show. Clients treat a refusal as fatal. Test:
 //! `a_forgotten_producer_continues` in tests/streams.
 //!
-//! Bounds: about `Config::kafka_producers_max` producers in all logs together, from level 10 on.
+//! Bounds: about `Config::kafka_producers_max` producers in all logs together, from level 10
+//! on. In the first minutes of a leader, only the limit of each stream applies.
 
 use super::{BatchProducers, Producers, Stream, StreamTable};
 use crate::Lsn;

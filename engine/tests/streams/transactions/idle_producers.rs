@@ -7,8 +7,8 @@ use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{LogList, ProducerBatch, StreamAppend, StreamError};
 
 use super::fixture::{Leader, Writer, new_stream};
-use crate::common::Random;
 use crate::common::replicas::{LOG, Node};
+use crate::common::{Random, config_of};
 use crate::streams::logs::entry;
 
 const MINUTE_MS: u32 = 60_000;
@@ -162,10 +162,29 @@ fn a_stream_that_has_forgotten_producers_still_finds_the_evicted_ones() {
     assert!(is_remembered(&leader, 0));
 }
 
+/// Release 0.1.5 keeps the producers that have ended, so a log can reach level 10 above its limit.
+#[test]
+fn a_new_leader_refuses_no_producer_before_it_could_forget_some() {
+    let mut config = config_of(1 << 20);
+    config.kafka_producers_max = 100;
+    let leader = Leader::with(config);
+    leader.run([batches("s", 0..100, 0)]);
+    leader.node.replica.raise_to_level_10().unwrap();
+    leader.run([batches("t", 0..1, 0)]);
+
+    leader.node.disk.pass_ms((20 * MINUTE_MS).into());
+    let refused = Err(StreamError::TooManyBatchProducers(100));
+    assert_eq!(leader.attempt(batches("t", 1..2, 0)), refused);
+    leader.lead_again();
+    leader.run([batches("t", 1..2, 0)]);
+    assert_eq!(leader.info("t").sequences, 0..2);
+}
+
 #[test]
 #[ignore = "slow"]
 fn new_producers_wait_at_the_limit_of_the_node() {
     let leader = leader_of_many();
+    leader.node.disk.pass_ms((20 * MINUTE_MS).into());
     // With 20 logs, each gets 100,000 producers.
     let logs = (2..=20).map(|number| entry(number, "other/", 2, 19)).collect();
     leader.run([StreamAppend::set_logs(1, &LogList { version: 1, logs }), watched(0)]);
