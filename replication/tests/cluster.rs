@@ -75,7 +75,8 @@ fn no_promise_is_broken() {
         println!("{:?}", run_of(traced_if_requested(world(seed))).unwrap());
         return;
     }
-    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 12 } else { 200 });
+    // Only about one cluster in nine refuses an append for a full disk.
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 25 } else { 200 });
     let Statistics { cluster, appends } = run_all(seeds, run, Statistics::add);
     println!("{seeds} seeds: {cluster:?} {appends:?}");
     assert!(cluster.acknowledged > seeds * 20 && cluster.epochs > seeds, "too little progress");
