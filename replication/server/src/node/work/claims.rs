@@ -196,6 +196,11 @@ impl Claims {
 
     /// Whether workers hold so many claims that they must get no further one.
     pub(super) fn is_full(&self) -> bool {
+        // Each request asks, so the claims are inspected only if there are enough of them.
+        let count: usize = self.consumers.values().map(|work| work.last_claims.len()).sum();
+        if count < Claims::HELD_MAX {
+            return false;
+        }
         let last_claims = self.consumers.values().flat_map(|work| work.last_claims.values());
         last_claims.filter(|last| last.is_held()).count() >= Claims::HELD_MAX
     }
