@@ -469,7 +469,8 @@ impl Chunks {
     }
 
     fn push(&mut self, chunk: Arc<Chunk>) {
-        let (count_before, bytes_before) = (self.count, self.encoded_bytes);
+        let count_before = self.count;
+        let bytes_before = self.encoded_bytes;
         // In the encoding, this distance replaces the first byte of the chunk.
         let distance = chunk.span.start - self.end();
         self.encoded_bytes += to_u64(chunk.bytes.len()) + u64::from(distance.max(1).ilog2() / 7);

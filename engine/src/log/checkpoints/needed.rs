@@ -126,8 +126,8 @@ impl Checkpoints {
             return Lsn::NONE;
         }
 
-        // A full follower seals its last segment, and may know of commits beyond it. It stays, so
-        // that the log has an end.
+        // A full follower seals its last segment, and may know of commits beyond it. That segment
+        // stays, so that the log has an end.
         let sealed_last = self.reads.segments().last().filter(|last| last.is_sealed());
         let kept_lsn = sealed_last.map_or(Lsn::MAX, |last| last.header.base_lsn);
 
