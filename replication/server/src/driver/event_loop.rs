@@ -5,12 +5,10 @@
 //! response cross no thread boundary, except for disk I/O. The loop never blocks on the disk. It
 //! leaves that to three threads: `disk_thread`, `catch_up` and `anti_entropy`.
 
-use std::future::poll_fn;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
-use std::task::Poll;
 use std::time::Duration;
 
 use cairnlog_datadir::lineage_file;
@@ -82,7 +80,7 @@ async fn run(
             // Yield before the local write starts, so that the connection tasks send the new
             // records first: a follower's acknowledgement takes longer than this node's own write.
             if node_loop.has_peers() {
-                run_woken_tasks().await;
+                tokio::task::yield_now().await;
             }
             node_loop.storage.replica().start_write();
         }
@@ -105,35 +103,5 @@ async fn run(
             node_loop.handle(clock.now_ms(), event)?;
         }
         node_loop.advance(clock.now_ms())?;
-    }
-}
-
-/// Continues after the tasks that are ready to run. `yield_now` of tokio would also poll the
-/// sockets, which is a system call for each append.
-async fn run_woken_tasks() {
-    let mut has_yielded = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// tokio does not promise this order, and only speed depends on it.
-    #[tokio::test]
-    async fn tasks_that_are_ready_run_first() {
-        let task = tokio::spawn(async {
-            let ready = tokio::spawn(async {});
-            run_woken_tasks().await;
-            ready.is_finished()
-        });
-        assert!(task.await.unwrap());
     }
 }
