@@ -17,7 +17,7 @@ use crate::disk::{Aligned, DiskFile};
 use crate::format::checkpoint::{HEADER_BYTES, PIECE_BYTES};
 use crate::format::parity::{DATA_BYTES_MAX, Layout, ParityHeader, UNIT_BYTES};
 use crate::format::{CheckpointHeader, Digest, to_u64, to_usize};
-use crate::segment::parity::{Arithmetic, Parity, ParityWriter, RebuiltFile};
+use crate::segment::parity::{Parity, ParityWriter, RebuiltFile};
 
 /// What a checkpoint file has against corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) fn append(file: &Arc<dyn DiskFile>, header: &CheckpointHeader) -> io:
     if start > DATA_BYTES_MAX {
         return Ok(());
     }
-    let mut writer = ParityWriter::new(Arc::clone(file), start, start, Arithmetic::for_file(start));
+    let mut writer = ParityWriter::new(Arc::clone(file), start, start);
     let mut buffer = Aligned::zeroed(PIECE_BYTES);
     for offset in (0..start).step_by(PIECE_BYTES) {
         let bytes = to_usize((start - offset).min(to_u64(PIECE_BYTES)));

@@ -26,7 +26,6 @@ use std::sync::Arc;
 use reed_solomon_simd::engine::Naive;
 use reed_solomon_simd::rate::{DefaultRateDecoder, RateDecoder as _};
 
-pub(crate) use self::encoder::Arithmetic;
 pub(crate) use self::rebuilt_file::{RebuiltFile, rebuilt};
 pub(crate) use self::writer::ParityWriter;
 use super::open::packed_parity_offset;

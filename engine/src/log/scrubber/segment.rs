@@ -19,7 +19,7 @@ use crate::format::{Digest, chunks, file_name, to_u64};
 use crate::log::rate_limiter::{CHUNK_BYTES, PacedFile};
 use crate::log::space::Purpose;
 use crate::segment::batches::Assembler;
-use crate::segment::parity::{Arithmetic, Parity, ParityWriter, SLAB_BYTES, rebuilt};
+use crate::segment::parity::{Parity, ParityWriter, SLAB_BYTES, rebuilt};
 use crate::segment::{Segment, Summary, check_header_and_footer, footer, read_summary};
 use crate::sync::Arc;
 use crate::{Corruption, Fault};
@@ -152,10 +152,8 @@ impl Scrubber {
             None
         };
         let writes_parity = parity_file.is_some();
-        let arithmetic = Arithmetic::for_file(bytes);
-        let mut writer = parity_file
-            .as_ref()
-            .map(|file| ParityWriter::new(Arc::clone(file), 0, bytes, arithmetic));
+        let mut writer =
+            parity_file.as_ref().map(|file| ParityWriter::new(Arc::clone(file), 0, bytes));
 
         let digest = match self.scan_segment(segment, &file, writer.as_mut())? {
             Scan::Intact(digest) => digest,

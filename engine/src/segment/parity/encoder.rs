@@ -10,6 +10,8 @@
 //!
 //! Bounds: two chunks of memory, 256 KiB for a full slab, and the tables of an [`Arithmetic`].
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use reed_solomon_simd::engine::{DefaultEngine, Engine, Naive, ShardsRefMut};
 
 use crate::format::parity::UNIT_BYTES;
@@ -18,13 +20,17 @@ use crate::format::parity::UNIT_BYTES;
 const CELL_BYTES: usize = 64;
 const UNIT_CELLS: usize = UNIT_BYTES / CELL_BYTES;
 
-/// A segment or a checkpoint of this length is worth the memory of [`Arithmetic::Vector`].
-const VECTOR_FILE_BYTES_MIN: u64 = 16 << 20;
+/// A process that has computed the parity of this much data is worth the memory of
+/// [`Arithmetic::Vector`]. A few small logs stay below it.
+const VECTOR_BYTES_MIN: u64 = 64 << 20;
+
+/// The data whose parity this process has computed, in all logs.
+static PROTECTED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Which of the crate's engines computes the parity. The first use of an engine builds its tables,
 /// which stay until the process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Arithmetic {
+pub(super) enum Arithmetic {
     /// Its tables take 384 KiB.
     Scalar,
     /// It is many times faster, and takes 8 MiB more.
@@ -32,9 +38,14 @@ pub(crate) enum Arithmetic {
 }
 
 impl Arithmetic {
-    /// The engine for a checkpoint or a segment whose uncompressed length is `file_bytes`.
-    pub(crate) fn for_file(file_bytes: u64) -> Arithmetic {
-        if file_bytes < VECTOR_FILE_BYTES_MIN { Arithmetic::Scalar } else { Arithmetic::Vector }
+    /// The engine for the next `bytes` of data that this process protects.
+    pub(super) fn for_next(bytes: u64) -> Arithmetic {
+        Arithmetic::counting(&PROTECTED_BYTES, bytes)
+    }
+
+    fn counting(total: &AtomicU64, bytes: u64) -> Arithmetic {
+        let total_bytes = total.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if total_bytes < VECTOR_BYTES_MIN { Arithmetic::Scalar } else { Arithmetic::Vector }
     }
 
     fn engine(self) -> Box<dyn Engine> {
@@ -137,6 +148,14 @@ mod tests {
             encoder.add_original_shard(unit).unwrap();
         }
         encoder.encode().unwrap().recovery_iter().flatten().copied().collect()
+    }
+
+    #[test]
+    fn many_small_files_get_the_fast_engine() {
+        let total = AtomicU64::new(0);
+        let engines = [(); 5].map(|()| Arithmetic::counting(&total, VECTOR_BYTES_MIN / 4));
+        assert_eq!(engines[..3], [Arithmetic::Scalar; 3]);
+        assert_eq!(engines[3..], [Arithmetic::Vector; 2]);
     }
 
     #[test]

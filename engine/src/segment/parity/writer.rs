@@ -33,12 +33,8 @@ pub(crate) struct ParityWriter {
 impl ParityWriter {
     /// Creates a writer for the parity of `protected_bytes` bytes of data. The parity goes to the
     /// offset `start` of `file`.
-    pub(crate) fn new(
-        file: Arc<dyn DiskFile>,
-        start: u64,
-        protected_bytes: u64,
-        arithmetic: Arithmetic,
-    ) -> ParityWriter {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, start: u64, protected_bytes: u64) -> ParityWriter {
+        let arithmetic = Arithmetic::for_next(protected_bytes);
         let layout = Layout::of(protected_bytes);
         let checksums = UnitChecksums::new(layout);
         let encoder = SlabEncoder::new(arithmetic, layout.data_units(0), layout.parity_units(0));

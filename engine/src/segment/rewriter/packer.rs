@@ -20,7 +20,7 @@ use crate::format::sparse_frame::batches_in;
 use crate::format::{Digest, DigestWriter, SegmentHeader, chunks, to_u64, to_usize};
 use crate::segment::Extent;
 use crate::segment::packed::PackedFile;
-use crate::segment::parity::{Arithmetic, ParityWriter};
+use crate::segment::parity::ParityWriter;
 use crate::sync::Arc;
 
 /// The I/O size for writing frames, and for reading them back to compute the parity.
@@ -183,8 +183,7 @@ impl Packer {
         file.sync()?;
 
         // The parity starts at `parity_at`, and protects all `parity_at` bytes before it.
-        let arithmetic = Arithmetic::for_file(segment.segment_bytes);
-        let mut parity = ParityWriter::new(Arc::clone(file), parity_at, parity_at, arithmetic);
+        let mut parity = ParityWriter::new(Arc::clone(file), parity_at, parity_at);
         for (offset, length) in chunks(0..parity_at, CHUNK_BYTES) {
             let mut chunk = Aligned::zeroed(length);
             file.read_direct_at(&mut chunk, offset)?;
