@@ -16,12 +16,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::due::{Basis, Decision, DueOperation};
-use crate::Lsn;
 use crate::format::to_u64;
 use crate::format::version::LEVEL_10;
 use crate::streams::operation::Operation;
 use crate::streams::retention::StreamRetention;
 use crate::streams::table::Stream;
+use crate::{Epoch, Lsn};
 
 const ROUND_INTERVAL_MS: u64 = 60_000;
 /// As Kafka's `producer.id.expiration.ms`.
@@ -37,6 +37,7 @@ const STREAMS_PER_ROUND_MAX: usize = 1 << 16;
 /// The records before `committed_lsn` were committed at `running_ms`, by `Disk::running_ms`.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
+    leader_epoch: Epoch,
     running_ms: u64,
     committed_lsn: Lsn,
 }
@@ -51,6 +52,11 @@ pub(super) struct ProducerAges {
 impl ProducerAges {
     /// Keeps the sample if a round is due, and returns whether it is.
     fn begin_round(&mut self, sample: Sample) -> bool {
+        // A table is loaded only between two leaderships, and dates its producers at LSN 0. So a
+        // sample from before must not count.
+        if self.samples.back().is_some_and(|last| last.leader_epoch != sample.leader_epoch) {
+            self.samples.clear();
+        }
         let age_ms = |other: &Sample| sample.running_ms.saturating_sub(other.running_ms);
         if self.samples.back().is_some_and(|last| age_ms(last) < ROUND_INTERVAL_MS) {
             return false;
@@ -94,10 +100,12 @@ impl StreamRetention {
     pub(in crate::streams) fn due_for_producers(&self) -> Vec<DueOperation> {
         let shared = self.log.shared();
         let committed_lsn = self.streams.committed_lsn();
-        let sample = Sample { running_ms: shared.disk.running_ms(), committed_lsn };
         let has_level_10 = shared.superblock.level().number() >= LEVEL_10;
 
         let live = self.streams.lock();
+        // Read under the lock, which a new leader holds while it loads its table.
+        let running_ms = shared.disk.running_ms();
+        let sample = Sample { leader_epoch: live.leader_epoch(), running_ms, committed_lsn };
         let table = &live.table;
         let mut state = self.expiry.lock();
         let count = table.batch_producer_count();
@@ -137,6 +145,25 @@ impl StreamRetention {
 mod tests {
     use super::*;
 
+    fn sample_at(second: u64, epoch: u64) -> Sample {
+        Sample {
+            leader_epoch: Epoch::new(epoch),
+            running_ms: second * 1000,
+            committed_lsn: Lsn::new(second),
+        }
+    }
+
+    #[test]
+    fn the_time_before_a_leadership_does_not_count() {
+        let mut ages = ProducerAges::default();
+        ages.begin_round(sample_at(0, 1));
+        ages.begin_round(sample_at(600, 2));
+        ages.begin_round(sample_at(1200, 2));
+        assert_eq!(ages.end_of_older(KEPT_MS_MIN), None);
+        ages.begin_round(sample_at(1500, 2));
+        assert_eq!(ages.end_of_older(KEPT_MS_MIN), Some(Lsn::new(600)));
+    }
+
     #[test]
     fn a_crowded_log_keeps_producers_for_a_shorter_time() {
         let kept = [0, 500, 700, 900, 2000].map(|count| kept_ms(count, 1000));
@@ -148,8 +175,7 @@ mod tests {
     fn the_samples_cover_a_day() {
         let mut ages = ProducerAges::default();
         for second in 0..200_000 {
-            let sample = Sample { running_ms: second * 1000, committed_lsn: Lsn::new(second) };
-            assert_eq!(ages.begin_round(sample), second % 60 == 0);
+            assert_eq!(ages.begin_round(sample_at(second, 1)), second % 60 == 0);
         }
         assert_eq!(ages.samples.len(), 24 * 60 + 1);
         assert_eq!(ages.end_of_older(KEPT_MS_MAX), Some(Lsn::new(199_980 - 86_400)));
