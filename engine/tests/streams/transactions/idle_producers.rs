@@ -133,6 +133,19 @@ fn only_the_time_of_one_leader_counts() {
 }
 
 #[test]
+fn the_operation_fits_into_a_short_record() {
+    let mut config = config_of(1 << 20);
+    config.record_bytes_max = 1024;
+    let leader = Leader::with(config);
+    leader.node.replica.raise_to_level_10().unwrap();
+    let first = ProducerBatch::producer_id(START_MS, 1, 0);
+    leader.run([batches("s", first..first + 100, 0)]);
+    add_streams(&leader, 0..101);
+    run_for(&leader, 24 * HOUR_MS);
+    leader.run([batches("s", first..first + 1, 7)]);
+}
+
+#[test]
 fn few_producers_and_those_of_level_9_stay() {
     let leader = Leader::new();
     leader.run([watched(0)]);

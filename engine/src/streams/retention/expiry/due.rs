@@ -76,6 +76,7 @@ pub(super) enum Decision {
     ForgetProducers {
         stream_id: Lsn,
         end_lsn: Lsn,
+        record_bytes_max: usize,
     },
     /// Operations that are appended together, and may use the reserve of a full disk.
     Bundle {
@@ -149,8 +150,8 @@ impl DueOperation {
                 let stream = stream.name.to_string();
                 is_due.then_some(Operation::Delete { stream, is_expired: true })
             }
-            Decision::ForgetProducers { stream_id, end_lsn } => {
-                forgetting(scanned_stream(&live.table, stream_id)?, end_lsn)
+            Decision::ForgetProducers { stream_id, end_lsn, record_bytes_max } => {
+                forgetting(scanned_stream(&live.table, stream_id)?, end_lsn, record_bytes_max)
             }
             Decision::Trim { stream_id, revision, limit, first_sequence, first_lsn } => {
                 let stream = scanned_stream(&live.table, stream_id)?;

@@ -32,6 +32,8 @@ const KEPT_MS_MIN: u64 = 15 * 60 * 1000;
 const FEW_PRODUCERS_MAX: usize = 10_000;
 /// Keeps an operation near 10 KiB. The other producers of the stream go in the next round.
 const PRODUCERS_PER_OPERATION_MAX: usize = 500;
+/// The digits of the greatest id, and a comma.
+const PRODUCER_BYTES_MAX: usize = 21;
 const STREAMS_PER_ROUND_MAX: usize = 1 << 16;
 
 /// The records before `committed_lsn` were committed at `running_ms`, by `Disk::running_ms`.
@@ -88,11 +90,18 @@ fn kept_ms(count: usize, count_max: usize) -> u64 {
 
 /// The operation by which a stream forgets the producers whose newest batches precede `end_lsn`.
 /// `None` if it has no such producer.
-pub(super) fn forgetting(stream: &Stream, end_lsn: Lsn) -> Option<Operation> {
+pub(super) fn forgetting(
+    stream: &Stream,
+    end_lsn: Lsn,
+    record_bytes_max: usize,
+) -> Option<Operation> {
+    let operation_for =
+        |producers| Operation::ForgetProducers { stream: stream.name.to_string(), producers };
+    let free_bytes = record_bytes_max.saturating_sub(operation_for(Vec::new()).encode().len());
+    let count_max = (free_bytes / PRODUCER_BYTES_MAX).clamp(1, PRODUCERS_PER_OPERATION_MAX);
     let idle = stream.batch_producers()?.idle_since(end_lsn);
-    let producers: Vec<u64> = idle.take(PRODUCERS_PER_OPERATION_MAX).collect();
-    let stream = stream.name.to_string();
-    (!producers.is_empty()).then_some(Operation::ForgetProducers { stream, producers })
+    let producers: Vec<u64> = idle.take(count_max).collect();
+    (!producers.is_empty()).then(|| operation_for(producers))
 }
 
 impl StreamRetention {
@@ -128,7 +137,11 @@ impl StreamRetention {
         let mut operations = Vec::new();
         self.streams.scan(|stream| {
             if stream.batch_producers().is_some_and(|all| all.shows_idle_since(end_lsn)) {
-                let decision = Decision::ForgetProducers { stream_id: stream.id, end_lsn };
+                let decision = Decision::ForgetProducers {
+                    stream_id: stream.id,
+                    end_lsn,
+                    record_bytes_max: shared.config.record_bytes_max,
+                };
                 operations.push(DueOperation { basis: Arc::clone(&basis), decision });
             }
             if operations.len() < STREAMS_PER_ROUND_MAX {
