@@ -151,7 +151,7 @@ pub struct Config {
     /// more records in transactions. An eighth above it, no stream does. Default: 256 MiB.
     pub abort_hole_bytes_max: u64,
     /// How many Kafka producers the logs of a server remember together. A producer counts once for
-    /// each of its streams, and each log gets an equal share. Default: 2,000,000.
+    /// each of its streams. Default: 2,000,000.
     pub kafka_producers_max: usize,
     /// Number of dropped segment files to keep for reuse. A log with short segments may keep more
     /// of them, within the space of this many full ones. Default: 2.

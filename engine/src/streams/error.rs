@@ -350,12 +350,12 @@ pub enum StreamError {
     #[error("the append has to wait for the disk: try again")]
     #[serde(skip)]
     Unprepared(Prerequisite),
-    /// The stream or its log has the maximum number of producers that send
+    /// The stream or its node has the maximum number of producers that send
     /// [batches](super::StreamAppend::with_batch), and can evict none. Try again later.
     #[error(
-        "cannot add a producer: the stream or its log has reached the limit of {0} Kafka \
+        "cannot add a producer: the stream or its node has reached the limit of {0} Kafka \
          producers, and all were active recently. Keep producers open instead of creating new \
-         ones. `kafka_producers_max` raises the limit of the log"
+         ones. `kafka_producers_max` raises the limit of the node"
     )]
     TooManyBatchProducers(usize),
     /// No record has the key, or one that may have it has to stay: a branch inherits it, it ends a

@@ -22,6 +22,9 @@ use crate::streams::table::{BatchProducers, Stream, StreamTable};
 /// A new leader can forget no producer for 15 minutes, and then needs a few rounds for it
 /// (IDLE-PRODUCERS-1). Until then it cannot tell whether those that fill its log have ended.
 const LIMIT_DELAY_MS: u64 = 20 * 60 * 1000;
+/// However many producers the other logs have, a log may have its equal share of the limit divided
+/// by this number. So a busy log, or one without a leader, does not lock the others out.
+const RESERVED_SHARE_DIVISOR: usize = 8;
 
 impl<'a> StreamAppend<'a> {
     /// Declares that the next `batch.records` records of this part are a batch of an idempotent
@@ -79,7 +82,7 @@ pub(super) fn find_duplicate_batch(
     Ok(None)
 }
 
-/// Refuses to let a stream remember a further producer while the log is at its limit. Below level
+/// Refuses to let a stream remember a further producer while the node is at its limit. Below level
 /// 10 and for a new leader there is no such limit, because no producer could be forgotten.
 pub(super) fn check_space_for_producers(
     live: &LiveTable,
@@ -87,8 +90,9 @@ pub(super) fn check_space_for_producers(
     shared: &LogShared,
 ) -> Result<(), StreamError> {
     let table = &live.table;
-    let producers_max = table.batch_producers_max(shared.config.kafka_producers_max);
-    if table.batch_producer_count() < producers_max
+    let producers_max = shared.config.kafka_producers_max;
+    if live.node_producer_count() < producers_max
+        || table.batch_producer_count() < producers_max / table.log_count() / RESERVED_SHARE_DIVISOR
         || shared.superblock.level().number() < LEVEL_10
         || live.led_for_ms(shared) < LIMIT_DELAY_MS
     {

@@ -308,6 +308,18 @@ impl ReplicaStreams {
         self.streams.with_table(|table| table.transactional_id_count() > 0)
     }
 
+    /// The Kafka producers that this log remembers, counted once for each of their streams.
+    #[must_use]
+    pub fn producer_count(&self) -> usize {
+        self.streams.with_table(|table| table.batch_producer_count())
+    }
+
+    /// Sets the sum of [`ReplicaStreams::producer_count`] over the other logs of this node, with
+    /// which this log shares [`Config::kafka_producers_max`](crate::Config::kafka_producers_max).
+    pub fn set_other_producer_count(&self, count: usize) {
+        self.streams.lock().other_producer_count = count;
+    }
+
     /// Lists streams like [`StreamLog::list`](super::StreamLog::list). Also returns the LSN, as
     /// [`ReplicaStreams::info`] does.
     ///

@@ -68,6 +68,9 @@ pub(super) struct LiveTable {
     leader_epoch: Epoch,
     /// When this replica last became the leader, by `Disk::running_ms`.
     led_since_ms: u64,
+    /// The Kafka producers that the other logs of this node remember. Only a leader's decisions
+    /// depend on it, so replicas need not agree.
+    pub(super) other_producer_count: usize,
     /// The space that the log's writer keeps free, so that all open transactions can end.
     reserved_bytes: u64,
 }
@@ -86,6 +89,11 @@ impl LiveTable {
     /// For how long this leader has run.
     pub(super) fn led_for_ms(&self, shared: &LogShared) -> u64 {
         shared.disk.running_ms().saturating_sub(self.led_since_ms)
+    }
+
+    /// The Kafka producers that all logs of this node remember.
+    pub(super) fn node_producer_count(&self) -> usize {
+        self.table.batch_producer_count() + self.other_producer_count
     }
 
     /// Makes this the table of the leader of `epoch`. The caller then replays the log to its end.
@@ -174,6 +182,7 @@ impl Streams {
                 refusals: RefusalCount::default(),
                 leader_epoch: Epoch::NONE,
                 led_since_ms: 0,
+                other_producer_count: 0,
             }),
             first_records: Mutex::default(),
             index: Mutex::new(index),

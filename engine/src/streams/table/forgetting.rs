@@ -7,8 +7,9 @@
 //! whatever the clocks show. Clients treat a refusal as fatal. Test:
 //! `a_forgotten_producer_continues` in tests/streams.
 //!
-//! Bounds: about `Config::kafka_producers_max` producers in all logs together, from level 10
-//! on. In the first minutes of a leader, only the limit of each stream applies.
+//! Bounds: from level 10 on, all logs together have up to an eighth more producers than
+//! `Config::kafka_producers_max`. In the first minutes of a leader, only the limit of each stream
+//! applies.
 
 use super::{BatchProducers, Producers, Stream, StreamTable};
 use crate::Lsn;
@@ -38,12 +39,10 @@ impl StreamTable {
         self.batch_producer_count
     }
 
-    /// At this [`StreamTable::batch_producer_count`], a stream accepts no further producer.
-    /// Each node has all logs, so they share `node_producers_max` equally.
-    pub(in crate::streams) fn batch_producers_max(&self, node_producers_max: usize) -> usize {
+    /// How many logs the cluster has.
+    pub(in crate::streams) fn log_count(&self) -> usize {
         // Log 1 has no entry in the list.
-        let log_count = 1 + self.logs().map_or(0, |logs| logs.list.logs.len());
-        node_producers_max / log_count
+        1 + self.logs().map_or(0, |logs| logs.list.logs.len())
     }
 
     pub(super) fn forget_producers(&mut self, lsn: Lsn, name: &str, producers: &[u64]) {

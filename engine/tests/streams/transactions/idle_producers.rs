@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::streams::server::ReplicaStreams;
+use cairnlog_engine::streams::server::{ProducerEpoch, ReplicaStreams};
 use cairnlog_engine::streams::{LogList, ProducerBatch, StreamAppend, StreamError};
 
-use super::fixture::{Leader, Writer, new_stream};
+use super::fixture::{Leader, Producer, Writer, init, new_stream};
 use crate::common::replicas::{LOG, Node};
 use crate::common::{Random, config_of};
 use crate::streams::logs::entry;
@@ -193,16 +193,25 @@ fn a_new_leader_refuses_no_producer_before_it_could_forget_some() {
     assert_eq!(leader.info("t").sequences, 0..2);
 }
 
-#[test]
-#[ignore = "slow"]
-fn new_producers_wait_at_the_limit_of_the_node() {
-    let leader = leader_of_many();
+/// It has led for so long that it enforces this limit, in a cluster with 4 logs.
+fn leader_with_limit(producers_max: usize) -> Leader {
+    let mut config = config_of(1 << 20);
+    config.kafka_producers_max = producers_max;
+    let leader = Leader::with(config);
+    leader.node.replica.raise_to_level_10().unwrap();
     leader.node.disk.pass_ms((20 * MINUTE_MS).into());
-    // With 20 logs, each gets 100,000 producers.
-    let logs = (2..=20).map(|number| entry(number, "other/", 2, 19)).collect();
-    leader.run([StreamAppend::set_logs(1, &LogList { version: 1, logs }), watched(0)]);
-    add_streams(&leader, 101..1000);
-    let refused = Err(StreamError::TooManyBatchProducers(100_000));
+    let logs = (2..=4).map(|number| entry(number, "other/", 2, 3)).collect();
+    leader.run([StreamAppend::set_logs(1, &LogList { version: 1, logs })]);
+    leader
+}
+
+#[test]
+fn new_producers_wait_at_the_limit_of_the_node() {
+    let leader = leader_with_limit(320);
+    leader.streams.set_other_producer_count(20);
+    leader.run([watched(0)]);
+    leader.run_many((0..299).map(|id| batches("s", id..id + 1, 0)));
+    let refused = Err(StreamError::TooManyBatchProducers(320));
     assert_eq!(leader.attempt(batches("t", 0..1, 0)), refused);
     leader.run([watched(1), StreamAppend::to("t").record("without a producer")]);
 
@@ -211,4 +220,31 @@ fn new_producers_wait_at_the_limit_of_the_node() {
     assert!(is_remembered(&leader, 1));
     leader.pass_ms(MINUTE_MS);
     leader.run([batches("t", 0..1, 0), watched(2)]);
+}
+
+#[test]
+fn a_log_keeps_a_few_places_when_the_others_fill_the_node() {
+    let leader = leader_with_limit(320);
+    leader.streams.set_other_producer_count(320);
+    leader.run((0..10).map(|id| batches("s", id..id + 1, 0)));
+    let refused = Err(StreamError::TooManyBatchProducers(320));
+    assert_eq!(leader.attempt(batches("s", 10..11, 0)), refused);
+
+    run_for(&leader, 15 * MINUTE_MS);
+    assert_eq!(leader.streams.producer_count(), 0, "the other logs count as crowding too");
+}
+
+#[test]
+fn transactional_ids_that_came_and_went_lock_no_new_ones_out() {
+    let leader = leader_with_limit(20);
+    for wave in 0..5 {
+        for id in wave * 20..wave * 20 + 20 {
+            let name = format!("id {id}");
+            let producer = Producer::with(&name, ProducerEpoch { producer: id, epoch: 0 });
+            let part = batches("s", id..id + 1, 0).in_transaction(&producer.transaction);
+            leader.run([init(&name, id), producer.begin(), part, producer.abort()]);
+        }
+        assert_eq!(leader.streams.producer_count(), 20);
+        run_for(&leader, 15 * MINUTE_MS);
+    }
 }

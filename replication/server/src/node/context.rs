@@ -1,6 +1,7 @@
 //! [`NodeContext`]: the settings, connections and shared state of a node, which exist whether or
 //! not its log is open.
 
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_backup::directories;
@@ -61,6 +62,7 @@ pub(crate) struct NodeContext {
     siblings: Siblings,
     cleaning_permits: Arc<Semaphore>,
     catch_up_throttle: Arc<SharedThrottle>,
+    kafka_producer_count: Arc<AtomicUsize>,
 }
 
 impl NodeContext {
@@ -85,6 +87,7 @@ impl NodeContext {
             quorum_store: OnceLock::new(),
             siblings,
             cleaning_permits: Arc::new(Semaphore::new(1)),
+            kafka_producer_count: Arc::default(),
         }
     }
 
@@ -122,6 +125,12 @@ impl NodeContext {
     pub(super) fn catch_up_throttle(&self) -> Arc<SharedThrottle> {
         let Some(first) = self.sibling(1) else { return Arc::clone(&self.catch_up_throttle) };
         Arc::clone(&first.context.catch_up_throttle)
+    }
+
+    /// The Kafka producers that all logs of the process remember. They use the counter of log 1.
+    pub(super) fn kafka_producer_count(&self) -> Arc<AtomicUsize> {
+        let Some(first) = self.sibling(1) else { return Arc::clone(&self.kafka_producer_count) };
+        Arc::clone(&first.context.kafka_producer_count)
     }
 
     /// This node's voter for the register (the epoch store). `None` before it has started, and

@@ -28,7 +28,8 @@ const ROUND_INTERVAL_MS: u64 = 60_000;
 const KEPT_MS_MAX: u64 = 24 * 3600 * 1000;
 /// Three times the default time for which librdkafka retries. Java retries for 2 minutes.
 const KEPT_MS_MIN: u64 = 15 * 60 * 1000;
-/// A log with at most this many producers forgets none: they take less than 2 MiB.
+/// A node with at most this many producers forgets none, unless its limit is near. They take less
+/// than 2 MiB.
 const FEW_PRODUCERS_MAX: usize = 10_000;
 /// Keeps an operation near 10 KiB. The other producers of the stream go in the next round.
 const PRODUCERS_PER_OPERATION_MAX: usize = 500;
@@ -79,7 +80,7 @@ impl ProducerAges {
     }
 }
 
-/// For how long a log with `count` producers keeps an idle one. The time falls evenly between half
+/// For how long a node with `count` producers keeps an idle one. The time falls evenly between half
 /// and nine tenths of `count_max`, so that the oldest producers make space first.
 fn kept_ms(count: usize, count_max: usize) -> u64 {
     let crowded_count = count_max / 10 * 9;
@@ -117,13 +118,15 @@ impl StreamRetention {
         let sample = Sample { leader_epoch: live.leader_epoch(), running_ms, committed_lsn };
         let table = &live.table;
         let mut state = self.expiry.lock();
-        let count = table.batch_producer_count();
-        let may_forget =
-            has_level_10 && count > FEW_PRODUCERS_MAX && table.first_lost_lsn().is_none();
+        let count = live.node_producer_count();
+        let count_max = shared.config.kafka_producers_max;
+        let has_many =
+            table.batch_producer_count() > 0 && count > FEW_PRODUCERS_MAX.min(count_max / 2);
+        let may_forget = has_level_10 && has_many && table.first_lost_lsn().is_none();
         if !state.producer_ages.begin_round(sample) || !may_forget {
             return Vec::new();
         }
-        let kept_ms = kept_ms(count, table.batch_producers_max(shared.config.kafka_producers_max));
+        let kept_ms = kept_ms(count, count_max);
         let Some(end_lsn) = state.producer_ages.end_of_older(kept_ms) else { return Vec::new() };
         let basis = Arc::new(Basis {
             epoch: live.leader_epoch(),

@@ -12,6 +12,7 @@
 mod cleaning;
 mod health;
 mod pace;
+mod producer_share;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -31,6 +32,7 @@ use tokio::time::Instant;
 
 use self::health::{Health, report_damaged_checkpoints};
 use self::pace::Pace;
+use self::producer_share::ProducerShare;
 use self::upkeep::Upkeep;
 use super::{CommittedLogs, Log, majority_wait};
 use crate::driver::ack_progress::AckProgress;
@@ -134,6 +136,7 @@ struct Task {
     tables: Tables,
     clock: Clock,
     health: Health,
+    producer_share: ProducerShare,
     /// False while the directory may still hold a request to fence Kafka's transactional producers,
     /// as after a restore from a snapshot of the disk.
     is_fence_settled: bool,
@@ -145,6 +148,7 @@ impl Task {
             tables: Tables::new(log.context.config.engine.segment_bytes, Pacing::SERVER),
             clock: Clock::start(),
             health: Health::default(),
+            producer_share: ProducerShare::of(log.context.kafka_producer_count()),
             is_fence_settled: false,
         }
     }
@@ -240,6 +244,7 @@ impl Task {
         }
         let streams = open_streams(log)?;
         streams.follow()?;
+        streams.set_other_producer_count(self.producer_share.exchange(streams.producer_count()));
         publish_list_of_logs(log, streams);
         log.age_limit.update(Some(streams));
 
