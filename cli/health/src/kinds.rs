@@ -156,8 +156,9 @@ kinds! {
     /// An open transaction has delayed its readers for long.
     TransactionStuck: "transaction_stuck", Attention, Log,
         "cairnlog transaction list", "run/emergencies.md#a-transaction-is-stuck";
-    /// The holes of aborted transactions are near their limit, or have reached it.
-    AbortHoles: "abort_holes", Attention, Log, "cairnlog topic list", "reference/limits.md#memory";
+    /// The holes of aborted transactions or Kafka's producers are near their limit, or at it.
+    MemoryLimit: "memory_limit", Attention, Log,
+        "cairnlog topic list", "reference/limits.md#memory";
     /// Streams do not expire, for example after a restore.
     ExpiryPaused: "expiry_paused", Attention, Log,
         "cairnlog stream resume-expiry", "reference/backups.md#after-a-restore";

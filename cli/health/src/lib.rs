@@ -15,6 +15,7 @@
 mod cluster;
 mod figures;
 mod kinds;
+mod memory_limits;
 mod outlook;
 mod problems;
 #[cfg(any(test, feature = "samples"))]

@@ -4,7 +4,9 @@ use cairnlog_client::{Restorability, Status};
 use cairnlog_engine::replica::Job;
 use serde_json::{Value, json};
 
-use super::{ClusterHealth, Kind, Replica, Verdict, format_estimate, replicas_of, settings};
+use super::{
+    ClusterHealth, Kind, Replica, Verdict, format_estimate, memory_limits, replicas_of, settings,
+};
 
 /// The failures of these jobs have their own kinds of problem.
 const JOBS_WITH_OWN_KIND: [Job; 4] =
@@ -20,8 +22,6 @@ const FREE_PERCENT_MIN_COMPACTED: u64 = 5;
 const BACKUP_AGE_MS_MAX: u64 = 5 * 60_000;
 const STANDBY_LAG_MS_MAX: u64 = 60_000;
 const TRANSACTION_AGE_MS_MAX: u64 = 15 * 60_000;
-/// The holes of aborts are a problem above this percentage of their limit.
-const ABORT_HOLES_PERCENT_MAX: u64 = 75;
 const CLEANING_WAIT_MS_MAX: u64 = 2 * 86_400_000;
 
 /// Something that is wrong with one log on one node.
@@ -88,7 +88,7 @@ impl NodeHealth {
             checker.check_jobs();
             checker.check_streams();
             checker.check_delays();
-            checker.check_abort_holes();
+            checker.check_memory_limits();
             checker.check_dates();
             checker.check_free_space(node);
             checker.check_followers();
@@ -312,19 +312,18 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports the holes of aborted transactions before their limit refuses records.
-    fn check_abort_holes(&mut self) {
+    /// Reports the limits of Kafka's state before they refuse records.
+    fn check_memory_limits(&mut self) {
         let status = self.replica.status;
         let Some(streams) = status.streams.as_ref().filter(|_| status.is_leader()) else { return };
-        let Some(bytes_max) = streams.abort_hole_bytes_max else { return };
-        let percent = streams.abort_hole_bytes.saturating_mul(100) / bytes_max.max(1);
-        if percent > ABORT_HOLES_PERCENT_MAX {
-            let text = format!(
-                "the holes of aborted transactions take {percent}% of their limit, at which \
-                 transactions are refused: set a retention for the topics with many aborts, or \
-                 raise `abort_hole_bytes_max`"
-            );
-            self.add(Kind::AbortHoles, &text);
+        if let Some(text) = memory_limits::abort_holes_warning(streams) {
+            self.add(Kind::MemoryLimit, &text);
+        }
+        // All logs of a node report the same producers.
+        if self.replica.log == 1
+            && let Some(text) = memory_limits::producers_warning(streams)
+        {
+            self.add(Kind::MemoryLimit, &text);
         }
     }
 

@@ -196,6 +196,7 @@ fn every_field_and_metric_is_on_the_page() {
         let is_verified =
             status["backup"]["verified_ms"].is_u64() && status["backup"]["listed_ms"].is_u64();
         let has_streams = status["streams"]["consumers"] == 1
+            && status["streams"]["kafka_producers_max"].is_u64()
             && metrics.contains("slow_consumer_lag_records{")
             && metrics.contains("group_lag_records{");
         let is_told = metrics.contains("cairnlog_role{role=\"leader\"} 1");

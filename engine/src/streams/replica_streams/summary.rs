@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use super::ReplicaStreams;
+use crate::format::version::LEVEL_10;
 use crate::segment_lengths::SegmentLengths;
 use crate::streams::compaction::CompactionWait;
 use crate::streams::duration_text::format_seconds;
@@ -103,6 +104,10 @@ pub struct StreamsSummary {
     pub abort_hole_bytes: u64,
     /// The limit for that size.
     pub abort_hole_bytes_max: u64,
+    /// The Kafka producers that all logs of this node remember.
+    pub kafka_producers: usize,
+    /// The limit for that number. `None` below format level 10.
+    pub kafka_producers_max: Option<usize>,
     holder: Option<Holder>,
     missed: MissedRecords,
 }
@@ -347,6 +352,9 @@ impl ReplicaStreams {
         summary.expiry_paused = !expires;
         summary.abort_hole_bytes = self.streams.with_table(StreamTable::abort_hole_bytes);
         summary.abort_hole_bytes_max = self.log.shared().config.abort_hole_bytes_max;
+        summary.kafka_producers = self.streams.lock().node_producer_count();
+        let has_limit = self.log.shared().superblock.level().number() >= LEVEL_10;
+        summary.kafka_producers_max = has_limit.then_some(self.shared().config.kafka_producers_max);
         summary.log_retain_seconds = self.log.shared().config.retain_seconds;
         if self.streams.with_table(StreamTable::has_keyed_streams) && self.leads(self.led()) {
             let since_ms = self.retention.expiry.lock().cleaning_due_since_ms;

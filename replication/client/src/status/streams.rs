@@ -47,6 +47,12 @@ pub struct StreamsStatus {
     /// The limit for that size. Version 0.1.5 has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort_hole_bytes_max: Option<u64>,
+    /// The Kafka producers that all logs of this node remember. Version 0.1.5 does not count them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka_producers: Option<u64>,
+    /// The limit for that number. There is none below format level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka_producers_max: Option<u64>,
 }
 
 /// A consumer and its lag.
@@ -133,6 +139,8 @@ impl From<StreamsSummary> for StreamsStatus {
             oldest_transaction,
             abort_hole_bytes: summary.abort_hole_bytes,
             abort_hole_bytes_max: Some(summary.abort_hole_bytes_max),
+            kafka_producers: Some(summary.kafka_producers as u64),
+            kafka_producers_max: summary.kafka_producers_max.map(|count| count as u64),
         }
     }
 }
