@@ -26,8 +26,8 @@ impl ReplicaStreams {
                 return clone_page(table.consumed_from(name, first_slot), consumers);
             }
             let slots = table.slots_from(first_slot, PAGE_STREAMS);
-            let (clones, next_id) = clone_page(slots.iter(), consumers);
-            (clones, next_id.or(slots.last().map(|last| last.id.next())))
+            let (clones, next_id) = clone_page(slots.iter().map(|slot| table.at(*slot)), consumers);
+            (clones, next_id.or(slots.last().map(|last| table.at(*last).id.next())))
         });
         let mut page = Vec::new();
         for stream in &clones {

@@ -352,8 +352,9 @@ impl Streams {
         self.with_table_and_lsn(|table| table.log_consumers(first_lsn))
     }
 
-    /// Visits all streams until `visit` breaks. The table is locked during each visit, but is
-    /// unlocked after [`ENTRIES_PER_LOCK`] entries, so the scan is not a consistent snapshot.
+    /// Visits all streams but those of transactional ids, until `visit` breaks. The table is locked
+    /// during each visit, but is unlocked after [`ENTRIES_PER_LOCK`] entries, so the scan is not a
+    /// consistent snapshot.
     pub(super) fn scan(&self, visit: impl FnMut(&Stream) -> ControlFlow<()>) {
         self.scan_from(Lsn::NONE, visit);
     }
@@ -370,8 +371,8 @@ impl Streams {
             let first_slot = live.table.count_slots_before(first_id);
             let slots = live.table.slots_from(first_slot, ENTRIES_PER_LOCK);
             let Some(last) = slots.last() else { return };
-            first_id = last.id.next();
-            for stream in slots {
+            first_id = live.table.at(*last).id.next();
+            for stream in slots.iter().map(|slot| live.table.at(*slot)) {
                 if !stream.is_deleted && visit(stream).is_break() {
                     return;
                 }

@@ -163,7 +163,7 @@ impl StreamTable {
         }
 
         let slot = self.next_slot();
-        self.streams.push(stream);
+        self.push_stream(stream);
         self.insert_name(name, slot);
         self.update_limited(slot);
         self.push_undo(lsn, Undo::Created);

@@ -359,7 +359,7 @@ impl StreamTable {
         self.hole_bytes += stream.limited_hole_bytes();
         self.transactions.add_stream(&stream);
         self.batch_producer_count += stream.batch_producer_count();
-        self.streams.push(stream);
+        self.push_stream(stream);
         self.update_topics(slot);
         self.update_limited(slot);
         Ok(())

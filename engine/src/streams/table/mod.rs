@@ -36,6 +36,7 @@ mod metadata;
 mod producers;
 mod recent;
 mod removals;
+mod scanning;
 mod shared_options;
 mod shares;
 mod size_samples;
@@ -104,6 +105,8 @@ pub(crate) struct StreamTable {
     forgotten_lsn: Lsn,
     /// In the order of their ids. Deleted streams stay until [`StreamTable::free_slots`].
     streams: Vec<Stream>,
+    /// See [`StreamTable::slots_from`].
+    scanned_slots: Vec<u32>,
     /// The slot of each stream that is not deleted.
     slots_by_name: HashMap<Arc<str>, u32>,
     /// The entries of `slots_by_name` in the order of the names, for listing.
@@ -167,6 +170,7 @@ impl StreamTable {
             settled_lsn: first_lsn,
             forgotten_lsn: Lsn::NONE,
             streams: Vec::new(),
+            scanned_slots: Vec::new(),
             slots_by_name: HashMap::new(),
             sorted_slots: BTreeMap::new(),
             topics: BTreeSet::new(),
@@ -506,20 +510,6 @@ impl StreamTable {
     pub(super) fn slowest_log_consumer(&self) -> Option<(String, Lsn)> {
         let slowest = self.log_positions().iter().min_by_key(|consumer| consumer.position.next)?;
         Some((slowest.name.to_string(), Lsn::new(slowest.position.next)))
-    }
-
-    /// The slots from `first_slot` on, including those of deleted streams. They end with the slot
-    /// at which the number of streams and consumers reaches `entries_max`.
-    pub(super) fn slots_from(&self, first_slot: usize, entries_max: usize) -> &[Stream] {
-        let slots = self.streams.get(first_slot..).unwrap_or_default();
-        let mut entries = 0;
-        for (index, stream) in slots.iter().enumerate() {
-            entries += 1 + stream.consumers.len();
-            if entries >= entries_max {
-                return &slots[..=index];
-            }
-        }
-        slots
     }
 
     /// The number of slots whose streams have a lower id.

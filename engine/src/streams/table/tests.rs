@@ -32,6 +32,7 @@ impl PartialEq for StreamTable {
             let producers = streams(table).into_iter().map(|one| one.batch_producer_count());
             assert_eq!(table.batch_producer_count(), producers.sum::<usize>());
             assert_eq!(table.consumed, ConsumedSlots::of(&table.streams));
+            assert_eq!(table.scanned_slots, scanning::scanned_slots_of(&table.streams));
             let consumed = table.streams.iter().skip(1);
             let consumed = consumed.filter(|one| one.consumers.get("c1").is_some());
             assert!(table.consumed_from("c1", 1).eq(consumed));

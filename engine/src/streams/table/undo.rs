@@ -13,6 +13,7 @@ use super::consumed::ConsumedSlots;
 use super::consumers::{ConsumerName, Position, Positions};
 use super::metadata::{DeletedName, Metadata, is_remembered};
 use super::producers::ReplacedRequest;
+use super::scanning::scanned_slots_of;
 use super::shares::Share;
 use super::size_samples::SizeSamples;
 use super::stream::Stream;
@@ -286,7 +287,7 @@ impl StreamTable {
         match entry.undo {
             Undo::Records { slot, before } => before.restore(self.at_mut(slot)),
             Undo::Created => {
-                let stream = self.streams.pop().expect("the created stream is in the last slot");
+                let stream = self.pop_stream().expect("the created stream is in the last slot");
                 assert_eq!(stream.id, entry.lsn, "TABLE-2: a rollback removes the wrong stream");
                 self.recent.add(stream.id);
                 self.remove_name(&stream.name);
@@ -373,6 +374,7 @@ impl StreamTable {
         self.streams.retain(|_| decisions.next() == Some(&true));
         self.streams.shrink_to_fit();
         self.consumed = ConsumedSlots::of(&self.streams);
+        self.scanned_slots = scanned_slots_of(&self.streams);
 
         for slot in self.undo_log.iter_mut().filter_map(|entry| entry.undo.slot_mut()) {
             *slot = new_slots[*slot as usize];

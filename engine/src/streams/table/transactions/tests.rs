@@ -194,3 +194,30 @@ fn an_id_whose_creation_is_lost_still_aborts_its_records() {
     apply(&mut table, step_of("x", TransactionStep::End(TransactionOutcome::Abort)));
     assert_eq!(table.find("a").unwrap().holes().count(), 2);
 }
+
+#[test]
+fn a_scan_visits_no_transactional_id() {
+    let mut table = StreamTable::new(Lsn::FIRST);
+    let mut expected = Vec::new();
+    for number in 0..5000 {
+        let name = stream_of_transactional_id(&number.to_string());
+        apply(&mut table, create(name.clone(), None));
+        if number % 1000 == 0 {
+            expected.push(format!("s{number}"));
+            apply(&mut table, create(format!("s{number}"), None));
+        }
+        // The deletions renumber the slots.
+        if number % 10 != 0 {
+            apply(&mut table, Operation::delete(&name));
+        }
+        table.settle(table.end_lsn());
+    }
+    assert!(table.streams.len() < 5000);
+    apply(&mut table, create("rolled back".to_owned(), None));
+    apply(&mut table, create(stream_of_transactional_id("rolled back"), None));
+    table.roll_back_unsettled();
+
+    let slots = table.slots_from(0, usize::MAX).iter();
+    let visited: Vec<String> = slots.map(|slot| table.at(*slot).name.to_string()).collect();
+    assert_eq!(visited, expected);
+}
