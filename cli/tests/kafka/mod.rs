@@ -11,6 +11,7 @@ mod cluster;
 mod consumers;
 mod epochs;
 mod fetching;
+mod forgetting;
 mod full_disk;
 mod groups;
 mod guards;

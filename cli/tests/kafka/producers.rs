@@ -19,11 +19,11 @@ use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory};
 use crate::common::{NO_PACKING, Scratch, cairnlog, of_program};
 
-fn new_producer(kafka: &mut Connection) -> i64 {
+pub(super) fn new_producer(kafka: &mut Connection) -> i64 {
     kafka.call(4, InitProducerIdRequest::default().with_transactional_id(None)).producer_id.0
 }
 
-fn record_of(producer_id: i64, sequence: i32) -> Record {
+pub(super) fn record_of(producer_id: i64, sequence: i32) -> Record {
     Record { producer_id, ..numbered("x", sequence) }
 }
 
