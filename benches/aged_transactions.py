@@ -186,6 +186,7 @@ def parse_options() -> argparse.Namespace:
     add("--partitions", type=int, default=128, help="of each topic (default: %(default)s)")
     add("--rounds", type=int, default=5, help="default: %(default)s")
     add("--measured", type=int, default=300, help="transactions in a turn of the lone producer (default: %(default)s)")
+    add("--again-after", type=int, default=0, metavar="SECONDS", help="compare a second time after this pause")
     options = parser.parse_args()
     if not 0 <= options.ids <= options.transactions:
         parser.error("--ids must be between 0 and --transactions")
@@ -206,6 +207,12 @@ def main() -> None:
             seconds = time.monotonic() - start
             with running_node("new", 2, folder, options) as new:
                 compare(client, [new, aged], options)
+                if options.again_after:
+                    before = cpu_seconds(aged.process_id)
+                    time.sleep(options.again_after)
+                    spent = cpu_seconds(aged.process_id) - before
+                    print(f"\nAfter a pause of {options.again_after} s, in which the aged node used {spent:.2f} s of CPU:\n")
+                    compare(client, [new, aged], options)
             print(f"\n{options.transactions:,} transactions with {options.ids:,} new ids took {seconds:.0f} s. No request was refused.")
             print_topics(aged)
         with running_node("aged", 1, folder, options) as restarted:
