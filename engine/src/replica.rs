@@ -47,7 +47,7 @@ pub use appending::RawError;
 pub use checkpoint_repair::{CheckpointRepair, WantedCheckpoint};
 pub use directory_reader::DirectoryReader;
 pub use lineage::NewLineage;
-pub use raw_reader::{PackedPart, Raw, RawReader};
+pub use raw_reader::{Raw, RawReader};
 pub use snapshot::{LogStart, TransferWriter};
 
 pub use crate::checkpoint::CheckpointSchedule;
@@ -55,6 +55,7 @@ pub use crate::format::superblock::{LeaderId, Missing};
 pub use crate::jobs::{Job, Jobs};
 pub use crate::log::CompactionHolds;
 pub use crate::replica::segment_repair::{SegmentRepair, SegmentRepairError, Wanted};
+pub use crate::segment::packed::PackedPart;
 pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
 pub use crate::stats::{Backlogs, JobBacklog};
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};

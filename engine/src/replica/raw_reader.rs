@@ -15,9 +15,8 @@
 //!     that it never returns data that was truncated or trimmed.
 //!     Test: `a_stream_notices_a_truncation` in the replication crate.
 //!
-//! Bounds: memory for one cursor, the requested bytes, and one more batch.
-
-use std::ops::Range;
+//! Bounds: memory for one cursor, the requested bytes, one more batch, and the compressed frames of
+//! these.
 
 use super::Replica;
 use crate::Epoch;
@@ -31,6 +30,7 @@ use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::segment::Segment;
 use crate::segment::batches::Cursor;
+use crate::segment::packed::PackedPart;
 use crate::sync::Arc;
 use crate::wal::scan::{Chain, LogPosition};
 
@@ -45,15 +45,6 @@ pub struct Raw {
     pub end: LogPosition,
     /// Segment headers and whole batches, as on disk.
     pub bytes: Vec<u8>,
-}
-
-/// A part of a [`Raw`] as a packed segment stores it.
-#[derive(Clone, Debug)]
-pub struct PackedPart {
-    /// Where it is in [`Raw::bytes`].
-    pub range: Range<usize>,
-    /// The zstd frame of those bytes.
-    pub frame: Vec<u8>,
 }
 
 /// Reads the durable log after a position.
@@ -99,6 +90,8 @@ impl OpenSegment {
         mut position: LogPosition,
         offset: u64,
     ) -> Result<Found, ReadError> {
+        // The cursor reads ahead, past `offset`.
+        self.cursor.keep_frames_from(offset);
         while self.cursor.chain.offset < offset {
             let (header, _) = self.cursor.next(disk)?;
             if header.is_compacted() && header.end_offset() > offset {
@@ -227,18 +220,13 @@ impl RawReader {
     /// The parts of `raw` that are stored as zstd frames, in order. `None` unless its segment is
     /// packed. `raw` is the last result of [`RawReader::next`], and `from` the position before it.
     #[must_use]
-    pub fn packed_parts(&self, from: LogPosition, raw: &Raw) -> Option<Vec<PackedPart>> {
-        let file = self.current.as_ref()?.cursor.packed_file()?;
+    pub fn packed_parts(&mut self, from: LogPosition, raw: &Raw) -> Option<Vec<PackedPart>> {
+        let cursor = &mut self.current.as_mut()?.cursor;
         let start = if from.segment == raw.end.segment { from.offset } else { 0 };
-        if start + to_u64(raw.bytes.len()) != raw.end.offset {
-            // The bytes leave out a gap of the segment, so the offsets of the frames do not apply.
-            return Some(Vec::new());
-        }
-        let part_of = |(offsets, frame): (Range<u64>, Vec<u8>)| PackedPart {
-            range: to_usize(offsets.start - start)..to_usize(offsets.end - start),
-            frame,
-        };
-        Some(file.zstd_frames_in(start..raw.end.offset).into_iter().map(part_of).collect())
+        // If the bytes leave out a gap of the segment, the offsets of the frames do not apply.
+        let has_gap = start + to_u64(raw.bytes.len()) != raw.end.offset;
+        let end = if has_gap { start } else { raw.end.offset };
+        cursor.take_zstd_frames(start..end)
     }
 
     fn read_next(&mut self, bytes_max: usize) -> Result<Option<Raw>, ReadError> {
@@ -253,6 +241,8 @@ impl RawReader {
         }
 
         let open = self.current.as_mut().expect("a segment is open");
+        // A new segment begins with its header.
+        open.cursor.keep_frames_from(self.position.offset - to_u64(bytes.len()));
         let remaining =
             to_usize(open.segment.extent().end_offset.saturating_sub(self.position.offset));
         // Also reserve space for the batch that crosses the limit.

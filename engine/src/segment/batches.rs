@@ -24,6 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::packed::{KeptFrames, PackedFile};
 use crate::Fault;
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
 use crate::error::is_file_content_error;
@@ -99,6 +100,8 @@ pub(crate) struct Window {
     prefetch_limit: u64,
     /// Whether a read had to wait for the disk. Only then is prefetching worth its cost.
     has_missed_cache: bool,
+    /// Empty unless the file is packed, and [`Cursor::keep_frames_from`] was called.
+    kept_frames: KeptFrames,
 }
 
 /// Why a scan stopped.
@@ -145,6 +148,7 @@ impl Window {
             prefetched_until: 0,
             prefetch_limit: 0,
             has_missed_cache: false,
+            kept_frames: KeptFrames::default(),
         }
     }
 
@@ -213,7 +217,13 @@ impl Window {
         self.filled = 0;
         self.filled = match self.path {
             ReadPath::Direct => self.file.read_direct_at(buffer, offset)?,
-            ReadPath::PageCache => self.file.read_at(&mut buffer[..size.read_bytes], offset)?,
+            ReadPath::PageCache => {
+                let bytes = &mut buffer[..size.read_bytes];
+                match PackedFile::of(&*self.file) {
+                    Some(packed) => packed.read(bytes, offset, self.path, &mut self.kept_frames)?,
+                    None => self.file.read_at(bytes, offset)?,
+                }
+            }
         };
         Ok(())
     }

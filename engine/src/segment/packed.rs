@@ -11,9 +11,10 @@
 //!      the damage, and report it or rebuild the data. Test: `damage_of_a_packed_segment`.
 //!
 //! Bounds: the table of frames, 32 KiB for 64 MiB of segment, two frames, and the stored bytes of
-//! one direct read. `cache` limits the frames that files share.
+//! one direct read. `cache` limits the frames that files share, and a reader its [`KeptFrames`].
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -67,6 +68,44 @@ struct Content {
     /// Where the bytes belong in the segment, in ascending order. Only a sparse frame has several
     /// parts.
     parts: Vec<Part>,
+}
+
+/// A part of a `Raw` as a packed segment stores it.
+#[derive(Clone, Debug)]
+pub struct PackedPart {
+    /// Where it is in `Raw::bytes`.
+    pub range: Range<usize>,
+    /// The zstd frame of those bytes.
+    pub frame: Vec<u8>,
+}
+
+/// The compressed bytes of the zstd frames that one reader has unpacked. A reader that forwards
+/// frames keeps them, so that it need not read them again. The default keeps none.
+#[derive(Debug, Default)]
+pub(crate) struct KeptFrames {
+    /// Frames are kept from this offset of the segment on.
+    start: Option<u64>,
+    /// By their offsets in the segment. Their checksums are verified.
+    stored: BTreeMap<u64, Vec<u8>>,
+}
+
+impl KeptFrames {
+    /// Keeps the frames from `offset` on, and discards earlier ones.
+    pub(super) fn start_at(&mut self, offset: u64) {
+        self.start = Some(offset);
+        self.stored = self.stored.split_off(&offset);
+    }
+
+    fn offer(&mut self, frame: &Frame, stored: Vec<u8>) {
+        if can_forward(frame) && self.start.is_some_and(|start| frame.offset >= start) {
+            self.stored.insert(frame.offset, stored);
+        }
+    }
+}
+
+/// Whether zstd alone turns a frame into the bytes of the segment.
+fn can_forward(frame: &Frame) -> bool {
+    frame.kind == FrameKind::Zstd && !frame.is_sparse()
 }
 
 /// The compressed bytes of adjacent frames, fetched by one direct read. In a virtual machine, a
@@ -197,6 +236,7 @@ impl PackedFile {
         wanted: Range<usize>,
         path: ReadPath,
         stored: &mut Option<StoredBytes>,
+        kept: &mut KeptFrames,
     ) -> io::Result<Option<Arc<Content>>> {
         let index = wanted.start;
         let frame = &self.frames[index];
@@ -217,7 +257,7 @@ impl PackedFile {
                 let bytes = stored.as_ref().and_then(|stored| stored.of(frame));
                 bytes.and_then(|bytes| Content::of(frame, bytes)).map(Arc::new)
             }
-            ReadPath::PageCache => self.unpack_once(frame)?,
+            ReadPath::PageCache => self.unpack_once(frame, kept)?,
         };
         let Some(content) = content else { return Ok(None) };
         if uses_cache {
@@ -227,43 +267,67 @@ impl PackedFile {
     }
 
     /// Unpacks a frame, unless another reader of the log has done so.
-    fn unpack_once(&self, frame: &Frame) -> io::Result<Option<Arc<Content>>> {
+    fn unpack_once(
+        &self,
+        frame: &Frame,
+        kept: &mut KeptFrames,
+    ) -> io::Result<Option<Arc<Content>>> {
         let mut slot = Arc::new(SharedFrame { frame: *frame, content: BlockingMutex::new(None) });
         if let Some(shared) = &self.shared {
-            slot = shared.find_or_keep(self.header.segment, |kept| kept.frame == *frame, slot, 1);
+            slot = shared.find_or_keep(self.header.segment, |other| other.frame == *frame, slot, 1);
         }
         let mut content = slot.content.lock();
         if content.is_none() {
             let mut stored = vec![0; to_usize(frame.bytes.into())];
             self.raw.read_at(&mut stored, frame.place)?;
             *content = Content::of(frame, &stored).map(Arc::new);
+            if content.is_some() {
+                kept.offer(frame, stored);
+            }
         }
         Ok(content.clone())
     }
 
-    /// The intact zstd frames that lie wholly within these offsets of the segment, each with its
-    /// offsets. Leaves out what cannot be read.
-    pub(crate) fn zstd_frames_in(&self, offsets: Range<u64>) -> Vec<(Range<u64>, Vec<u8>)> {
+    /// The intact zstd frames that lie wholly within these offsets of the segment, with ranges that
+    /// count from `offsets.start`. Takes them from `kept`, and reads those that another reader has
+    /// unpacked. Leaves out what cannot be read.
+    pub(super) fn zstd_frames_in(
+        &self,
+        offsets: Range<u64>,
+        kept: &mut KeptFrames,
+    ) -> Vec<PackedPart> {
         let first = self.frames.partition_point(|frame| frame.offset < offsets.start);
         let mut found = Vec::new();
         for frame in &self.frames[first..] {
             let Some(end) = frame.end().filter(|end| *end <= offsets.end) else { break };
-            if frame.kind != FrameKind::Zstd || frame.is_sparse() {
+            if !can_forward(frame) {
                 continue;
             }
-            let mut stored = vec![0; to_usize(frame.bytes.into())];
-            if self.raw.read_at(&mut stored, frame.place).is_ok()
-                && checksum(&stored) == frame.checksum
-            {
-                found.push((frame.offset..end, stored));
+            let stored = kept.stored.remove(&frame.offset).or_else(|| self.read_intact(frame));
+            if let Some(stored) = stored {
+                let range = to_usize(frame.offset - offsets.start)..to_usize(end - offsets.start);
+                found.push(PackedPart { range, frame: stored });
             }
         }
         found
     }
 
+    /// The compressed bytes of a frame; `None` if they are unreadable or damaged.
+    fn read_intact(&self, frame: &Frame) -> Option<Vec<u8>> {
+        let mut stored = vec![0; to_usize(frame.bytes.into())];
+        self.raw.read_at(&mut stored, frame.place).ok()?;
+        (checksum(&stored) == frame.checksum).then_some(stored)
+    }
+
     /// Fills `bytes` from `offset` on, and returns the number of bytes read, which is smaller only
     /// at the end of the segment.
-    fn read(&self, bytes: &mut [u8], offset: u64, path: ReadPath) -> io::Result<usize> {
+    pub(super) fn read(
+        &self,
+        bytes: &mut [u8],
+        offset: u64,
+        path: ReadPath,
+        kept: &mut KeptFrames,
+    ) -> io::Result<usize> {
         let end = self.header.segment_bytes.min(offset + to_u64(bytes.len()));
         let filled = to_usize(end.saturating_sub(offset));
         // The gaps between frames, and damaged frames, read as zeros.
@@ -275,7 +339,7 @@ impl PackedFile {
         let mut stored = None;
         for index in first..after {
             if let Some(content) =
-                self.read_and_decompress_frame(index..after, path, &mut stored)?
+                self.read_and_decompress_frame(index..after, path, &mut stored, kept)?
             {
                 content.copy_to(&mut bytes[..filled], offset);
             }
@@ -294,11 +358,11 @@ impl DiskFile for PackedFile {
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.read(bytes, offset, ReadPath::PageCache)
+        self.read(bytes, offset, ReadPath::PageCache, &mut KeptFrames::default())
     }
 
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
-        self.read(bytes, offset, ReadPath::Direct)
+        self.read(bytes, offset, ReadPath::Direct, &mut KeptFrames::default())
     }
 
     fn reads_medium(&self) -> bool {

@@ -4,6 +4,7 @@
 //! was read. If a batch is damaged, the cursor rebuilds it from parity in memory.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::{ReadPath, Window};
@@ -11,7 +12,7 @@ use crate::disk::{ALIGNMENT, Access, Disk};
 use crate::format::segment::IndexEntry;
 use crate::format::{BatchHeader, Cut, file_name};
 use crate::record::BatchBytes;
-use crate::segment::packed::PackedFile;
+use crate::segment::packed::{PackedFile, PackedPart};
 use crate::segment::parity::{Parity, rebuilt};
 use crate::segment::{Index, Segment, open_segment};
 use crate::wal::scan::Chain;
@@ -98,9 +99,17 @@ impl Cursor {
         Ok(Cursor { chain, window, segment_bytes, is_using_parity: false, start })
     }
 
-    /// The file that the batches are read from, if it is packed and needs no parity.
-    pub(crate) fn packed_file(&self) -> Option<&PackedFile> {
-        PackedFile::of(&*self.window.file).filter(|_| !self.is_using_parity)
+    /// Keeps the compressed frames from `offset` on for [`Cursor::take_zstd_frames`], and discards
+    /// earlier ones. Each call thus limits their memory to what is read until the next one.
+    pub(crate) fn keep_frames_from(&mut self, offset: u64) {
+        self.window.kept_frames.start_at(offset);
+    }
+
+    /// The intact zstd frames that lie wholly within these offsets. `None` unless the file is
+    /// packed and needs no parity.
+    pub(crate) fn take_zstd_frames(&mut self, offsets: Range<u64>) -> Option<Vec<PackedPart>> {
+        let file = PackedFile::of(&*self.window.file).filter(|_| !self.is_using_parity)?;
+        Some(file.zstd_frames_in(offsets, &mut self.window.kept_frames))
     }
 
     /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns

@@ -1,4 +1,4 @@
-//! Tests operations that the log refuses, received checkpoints, and reads after a truncation.
+//! Tests operations that the log refuses, received checkpoints, and reads for other nodes.
 
 use std::sync::Arc;
 
@@ -130,6 +130,63 @@ fn a_packed_segment_is_sent_as_it_is_stored() {
     }
     assert!(received.iter().eq(plain.iter().flat_map(|slice| &slice.bytes)));
     assert!(ready_bytes > received.len() / 2, "{ready_bytes} of {}", received.len());
+}
+
+/// What a catch-up through the packed segments of a log costs.
+#[derive(Debug, Default)]
+struct CatchUp {
+    read_bytes: u64,
+    /// The compressed length of the frames that are sent as they are stored.
+    forwarded_bytes: u64,
+}
+
+fn catch_up(storage: &Storage, disk: &SimDisk, flow: u64) -> CatchUp {
+    let peer = NodeId::new(2).expect("not 0");
+    let mut cost = CatchUp::default();
+    let bytes_before = disk.bytes_read();
+    let mut at = LogPosition::START;
+    while let Some(slice) = storage.read(peer, flow, at, 400_000).expect("it is there")
+        && let Some(parts) = slice.packed
+    {
+        at = slice.end;
+        cost.read_bytes = disk.bytes_read() - bytes_before;
+        cost.forwarded_bytes += parts.iter().map(|part| part.frame.len() as u64).sum::<u64>();
+    }
+    cost
+}
+
+#[test]
+fn a_catch_up_reads_each_packed_frame_once() {
+    let mut config = Config::with_segment_bytes(1 << 20);
+    // All reads use the disk.
+    config.feed_bytes_max = 1;
+    let disk = SimDisk::new(1);
+    let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config).expect("a new log");
+    let identity = replica.identity();
+    let leader = LeaderId { node: 1, incarnation: identity.incarnation, nonce: identity.nonce };
+    let promise = Promise { epoch: Epoch::new(1), leader };
+    let storage = Storage::new(replica);
+    storage.run(Operation::Promise(promise)).expect("nothing fails");
+    storage.run(Operation::Begin(promise)).expect("nothing fails");
+    let log = storage.replica().log();
+    for number in 0..200_u64 {
+        // These digits compress to about a half, so the frames outweigh the rest of a file.
+        let word = |index: u64| (number * 500 + index).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let words: Vec<String> = (0..500).map(|index| word(index).to_string()).collect();
+        log.append(words.concat().as_bytes()).expect("it leads");
+    }
+    storage.replica().pack_sealed_segments().expect("the disk works");
+    let file_bytes = log.archive().bytes;
+
+    let first = catch_up(&storage, &disk, 1);
+    assert!(first.read_bytes <= file_bytes, "{first:?} of {file_bytes} bytes");
+    let with_second_read = first.read_bytes + first.forwarded_bytes;
+    assert!(with_second_read > file_bytes, "the test would miss a second read: {first:?}");
+
+    // The log has cached the unpacked frames, so this reader finds none that it has kept.
+    let second = catch_up(&storage, &disk, 2);
+    assert_eq!(second.forwarded_bytes, first.forwarded_bytes);
+    assert!(second.read_bytes <= first.read_bytes, "{second:?}");
 }
 
 /// READING-1. A truncation invalidates the parts that were read ahead.
