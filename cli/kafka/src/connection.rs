@@ -61,6 +61,9 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a response may still take once this node is stranded: it has known no leader for longer
 /// than an election takes.
 const STRANDED_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long responses may still take once the server has closed its logs. Results that exist need
+/// only reach their connection. Other requests would wait for a leader that this node cannot reach.
+const STOPPED_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a closing connection discards input. Unread input would make the kernel discard the
 /// last responses.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -313,9 +316,17 @@ async fn respond(
     mut replies: mpsc::Receiver<Queued>,
     output: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
+    let mut stopped = pin!(async {
+        broker.stopped().await;
+        sleep(STOPPED_TIMEOUT).await;
+    });
     while let Some(queued) = replies.recv().await {
         let Queued { reply, share: _share, account, started, fetches } = queued;
-        let reply = close_if_stranded(broker, reply).await;
+        let reply = tokio::select! {
+            biased;
+            reply = close_if_stranded(broker, reply) => reply,
+            () = &mut stopped => Reply::Close,
+        };
         match &reply {
             Reply::Frame(frame, _) => {
                 account.finish(started, usize::from(frame.has_error), frame.len());

@@ -1,5 +1,7 @@
 //! How clients find topics and coordinators, and learn what the server does not have.
 
+use std::time::{Duration, Instant};
+
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -10,6 +12,7 @@ use kafka_protocol::messages::{
     CreateAclsRequest, CreateTopicsRequest, DeleteAclsRequest, DeleteTopicsRequest,
     DescribeAclsRequest, FindCoordinatorRequest, MetadataRequest,
 };
+use rustix::process::Signal;
 
 use super::client::{Connection, fetch_request, record, records_in, text, topic};
 use super::{run, start};
@@ -140,4 +143,24 @@ fn acls_are_refused() {
     assert_eq!(kafka.call(3, create).results[0].error_code, disabled);
     let delete = DeleteAclsRequest::default().with_filters(vec![DeleteAclsFilter::default()]);
     assert_eq!(kafka.call(3, delete).filter_results[0].error_code, disabled);
+}
+
+/// A server whose log is closed knows no leader, but must not wait for an election.
+#[test]
+#[ignore = "alone: bounds the time of a request"]
+fn a_stopped_server_keeps_no_client_waiting() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+
+    node.signal(Signal::TERM);
+    let mut sent_at = Instant::now();
+    while kafka.try_call(11, use_of("a")).is_some() {
+        sent_at = Instant::now();
+    }
+    let waited = sent_at.elapsed();
+    assert!(waited < Duration::from_secs(1), "the last request has waited {waited:?}");
+    drop(kafka);
+    assert_eq!(node.wait(), Some(0));
 }
