@@ -77,6 +77,9 @@ pub struct Backlogs {
     pub parity: JobBacklog,
     /// Segments that could be packed now.
     pub packing: JobBacklog,
+    /// Segments that could be compacted now. `None` unless a routine round of compaction is at work
+    /// on a nearly full disk, and nothing holds it back.
+    pub compaction: Option<JobBacklog>,
     /// Whether the log needs packing to keep its disk from filling.
     pub is_space_short: bool,
     /// Whether the operator has limited the rate of these jobs.
@@ -88,7 +91,7 @@ pub struct Backlogs {
 pub struct JobBacklog {
     /// What the job has yet to do.
     pub waiting_bytes: u64,
-    /// What it has done in this process.
+    /// Rises by what the job does. Only the difference between two values has a meaning.
     pub done_bytes: u64,
 }
 

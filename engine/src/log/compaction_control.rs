@@ -12,6 +12,7 @@ use std::ops::Range;
 use crate::directory::superblock::SuperblockStore;
 use crate::jobs::{Job, Jobs};
 use crate::segment::Segment;
+use crate::stats::JobBacklog;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex, Weak};
 use crate::{Config, Log, Lsn, LsnRange};
@@ -48,6 +49,8 @@ pub(crate) struct CompactionBacklog {
     pub(crate) numbers: Range<u64>,
     /// Whether the segments of the next round wait already.
     pub(crate) is_behind: bool,
+    /// See [`Backlogs::compaction`](crate::stats::Backlogs::compaction).
+    pub(crate) for_backpressure: Option<JobBacklog>,
 }
 
 /// The state that compaction shares with the rest of an open log.

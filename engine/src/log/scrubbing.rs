@@ -32,7 +32,7 @@ impl Log {
 ///
 /// These methods may change in any release.
 impl Log {
-    /// The work that parity and packing have yet to do. Does not wait for the disk.
+    /// The work that parity, packing and compaction have yet to do. Does not wait for the disk.
     #[must_use]
     pub fn backlogs(&self) -> Backlogs {
         self.shared.background_jobs.backlogs()

@@ -38,6 +38,8 @@ pub(crate) struct Segments {
     unsealed: Mutex<BTreeSet<u64>>,
     /// Sealed segments that may still lack a digest or parity.
     unprotected: Mutex<BTreeSet<u64>>,
+    /// How often a segment has left `unprotected` by getting its digest and parity.
+    protections_count: Mutex<u64>,
     /// The calls of [`Segments::get`], for tests of costs.
     #[cfg(test)]
     pub(crate) lookups: std::sync::atomic::AtomicU64,
@@ -223,6 +225,11 @@ impl Segments {
         self.unprotected.lock().len() as u64
     }
 
+    /// Rises with each segment that is protected, also if packing or compaction has done that.
+    pub(crate) fn protections_count(&self) -> u64 {
+        *self.protections_count.lock()
+    }
+
     /// Stores the digest of a sealed segment, and whether it has a parity file.
     pub(crate) fn handle_protected(
         &self,
@@ -235,7 +242,8 @@ impl Segments {
         if table.get(&segment.number()).is_some_and(|current| Arc::ptr_eq(current, segment)) {
             segment.handle_protected(digest, has_parity);
             self.census.lock().count(segment);
-            self.unprotected.lock().remove(&segment.number());
+            let was_unprotected = self.unprotected.lock().remove(&segment.number());
+            *self.protections_count.lock() += u64::from(was_unprotected);
         }
     }
 

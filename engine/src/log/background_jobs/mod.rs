@@ -306,18 +306,17 @@ impl BackgroundJobs {
 
     /// See `Log::backlogs`.
     pub(super) fn backlogs(&self) -> Backlogs {
-        let (appended_bytes, protected_count) = {
-            let counters = self.counters.lock();
-            (counters.batch_bytes, counters.segments_protected)
-        };
+        let appended_bytes = self.counters.lock().batch_bytes;
+        let segments = self.reads.segments();
         let in_bytes = |waiting: u64, done: u64| JobBacklog {
             waiting_bytes: waiting * self.config.segment_bytes,
             done_bytes: done * self.config.segment_bytes,
         };
         Backlogs {
             appended_bytes,
-            parity: in_bytes(self.reads.segments().unprotected_count(), protected_count),
+            parity: in_bytes(segments.unprotected_count(), segments.protections_count()),
             packing: in_bytes(self.packing.due_count(), self.packing.finished_count()),
+            compaction: self.compaction.due_job().and(self.compaction.backlog().for_backpressure),
             is_space_short: self.packing.is_space_short(),
             is_rate_chosen: self.rate_limiter.chosen_rate().is_some(),
         }

@@ -16,7 +16,7 @@ fn a_cycle_does_not_visit_the_segments_that_wait_for_compaction() {
     }
     let shared = log.shared();
     shared.seal_now().unwrap();
-    let backlog = CompactionBacklog { segments: 296, numbers: 1..297, is_behind: false };
+    let backlog = CompactionBacklog { segments: 296, numbers: 1..297, ..Default::default() };
     shared.compaction.set_backlog(backlog);
 
     let segments = shared.reads.segments();

@@ -53,6 +53,11 @@ impl TableCheck {
         Ok(TableCheck { table: ReplayedTable::new(table, checkpoint_lsn), checkpoint_lsn })
     }
 
+    /// The end of the records that are replayed.
+    pub(super) fn end_lsn(&self) -> Lsn {
+        self.table.end_lsn()
+    }
+
     /// Replays the next segment. Returns true once the checkpoint has passed the check.
     pub(super) fn step(&mut self, shared: &LogShared, view: &View) -> Result<bool, CompactionWait> {
         if self.table.end_lsn() < self.checkpoint_lsn {

@@ -19,6 +19,11 @@ pub(super) struct ConsumerListing {
 }
 
 impl ConsumerListing {
+    /// The position of the slowest consumer in the last listing, if there was a listing.
+    pub(super) fn consumed_lsn(&self) -> Option<Lsn> {
+        (self.consumed_lsn != Lsn::NONE).then_some(self.consumed_lsn)
+    }
+
     /// The name of a consumer that has not read up to `lsn`. Lists the consumers, unless all had
     /// passed that LSN in the last listing.
     pub(super) fn consumer_before(

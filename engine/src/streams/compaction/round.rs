@@ -75,7 +75,7 @@ pub(super) struct Round {
     /// Set if the checkpoint is ahead of the log.
     pub(super) later: Option<LaterRound>,
     pub(super) surveyed: SurveyedSegments,
-    consumers: ConsumerListing,
+    pub(super) consumers: ConsumerListing,
     has_rewritten: bool,
     /// The first segment that the round could not finish.
     pub(super) obstacle: Option<Obstacle>,
@@ -135,6 +135,16 @@ impl Round {
     /// The number of segments that are not finished.
     pub(super) fn segments_left(&self) -> u64 {
         (self.unread.len() + self.chosen.len()) as u64
+    }
+
+    /// The most surveys and rewrites that are left.
+    pub(super) fn segment_steps_left(&self) -> u64 {
+        (2 * self.unread.len() + self.chosen.len()) as u64
+    }
+
+    /// How far the check of the checkpoint has come, while it runs.
+    pub(super) fn checked_lsn(&self) -> Option<Lsn> {
+        self.check.as_ref().map(TableCheck::end_lsn)
     }
 
     /// The number of the segment that is next, as far as the round goes in order.
