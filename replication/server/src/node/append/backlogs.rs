@@ -1,5 +1,5 @@
 //! Slows appends while background work falls behind them. A backlog is the bytes that wait for
-//! parity, for packing, or to be sent to a follower. This file measures the backlogs for
+//! parity, packing or compaction, or to be sent to a follower. This file measures the backlogs for
 //! [`Backpressure`], delays appends as that decides, and describes both for operators.
 //!
 //! The backup has no part in this, so a slow store never delays an append.
@@ -21,7 +21,7 @@ use crate::ticks;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// A backlog may grow by this much, so that bursts pass.
 const TOLERATED_BYTES: u64 = 1 << 30;
-/// The same for packing, while it has to keep the disk from filling.
+/// The same for packing and compaction, while they have to keep the disk from filling.
 const TOLERATED_BYTES_ON_SHORT_DISK: u64 = 128 << 20;
 /// These amounts are for segments of this length. Jobs work on whole segments, so longer ones need
 /// more.
@@ -104,6 +104,9 @@ impl Backlogs {
                 tolerated_bytes,
                 jobs.is_space_short,
             ));
+            if let Some(job) = jobs.compaction {
+                backlogs.push(of_job(Work::Compaction, job, TOLERATED_BYTES_ON_SHORT_DISK, true));
+            }
         }
 
         // A new node is a learner until it has caught up, and the log lacks its copy meanwhile.
@@ -148,6 +151,7 @@ fn describe(backlog: &Backlog) -> String {
     let work = match backlog.work {
         Work::Parity => "parity".to_owned(),
         Work::Packing => "compression".to_owned(),
+        Work::Compaction => "compaction".to_owned(),
         Work::CatchUp(node_id) => format!("node {node_id}"),
     };
     format!("{work} does not keep up with the appends ({} MiB behind)", backlog.waiting_bytes >> 20)
