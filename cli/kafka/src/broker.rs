@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::cluster::{Address, Cluster, View};
 use super::configs::Retention;
+use super::epoch_requests::EpochRequests;
 use super::names::{partition_of_stream, topic_of_stream};
 use super::produce::Descriptions;
 use super::refusal::{Refusal, needs_operator};
@@ -119,6 +120,8 @@ pub(super) struct Broker {
     pub(super) known_ids: KnownIds,
     /// Held during a search for the names of topic ids.
     pub(super) id_search: AsyncMutex<()>,
+    /// The requests that Metadata sends to the leaders of logs.
+    pub(super) epoch_requests: EpochRequests,
     /// When each recent warning was logged.
     warned: Mutex<HashMap<String, Instant>>,
     /// A lock for each topic that a request is changing.
@@ -143,6 +146,7 @@ impl Broker {
             partitions: Descriptions::default(),
             known_ids: KnownIds::default(),
             id_search: AsyncMutex::new(()),
+            epoch_requests: EpochRequests::default(),
             warned: Mutex::default(),
             topic_locks: Mutex::default(),
         }

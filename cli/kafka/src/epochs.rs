@@ -52,9 +52,9 @@ fn epoch_of(serial: u32) -> i32 {
 pub(super) async fn epoch_for_metadata(client: &Client, log: u32) -> i32 {
     // The request outlives the wait. Otherwise this node would never learn the epoch of a slow
     // leader, which would refuse the earlier one in each Fetch.
-    let request = tokio::spawn(request_epoch(Arc::clone(&client.broker), log));
-    match timeout(METADATA_WAIT, request).await {
-        Ok(Ok(Some(epoch))) => epoch,
+    let request = request_epoch(Arc::clone(&client.broker), log);
+    match timeout(METADATA_WAIT, client.broker.epoch_requests.share(log, request)).await {
+        Ok(Some(epoch)) => epoch,
         _ => epoch_of(client.streams().last_known_serial(log).unwrap_or(SERIAL_BASE)),
     }
 }

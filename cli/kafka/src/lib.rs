@@ -27,6 +27,7 @@
 //! | `restoring`, `remnants` | topics that a restore has not finished, or that lack partition 0 |
 //! | `producers` | the ids and epochs of producers |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
+//! | `epoch_requests` | bounds the requests to leaders for their epochs |
 //! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
 //! | `partitioner` | the partition for a key |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
@@ -41,6 +42,7 @@ mod cluster;
 mod config_names;
 mod configs;
 mod connection;
+mod epoch_requests;
 mod epochs;
 mod fetch;
 mod groups;
