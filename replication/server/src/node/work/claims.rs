@@ -21,11 +21,13 @@
 //!      `a_late_worker_cannot_touch_the_next_claim`.
 //!  CLAIMS-5. A leader that accepts the claims of another leader behaves as the previous leader
 //!      would have. Test: `passed_claims_continue`.
+//!  CLAIMS-6. [`Leases`] has exactly the held claims, so no request inspects all claims. The tests
+//!      check that after each change.
 //!
 //! Bounds: [`ENTRIES_MAX`]. Beyond it, the queues are dropped, and built again when they are
 //! needed. Held claims stay, and have a limit of their own: [`Claims::HELD_MAX`].
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use cairnlog_client::wire::claims::PassedClaim;
@@ -63,6 +65,17 @@ struct ConsumerWork {
     queues: HashMap<StreamSelector, WorkQueue>,
     /// The last claim of each stream, until its records are committed.
     last_claims: HashMap<Arc<str>, LastClaim>,
+    leases: Leases,
+}
+
+/// The held claims of a consumer, in the order in which they expire.
+#[derive(Debug, Default)]
+struct Leases(BTreeSet<Lease>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Lease {
+    expires_ms: u64,
+    stream: Arc<str>,
 }
 
 /// The streams that may have work, in the order in which workers get them.
@@ -82,7 +95,8 @@ struct WorkQueue {
 #[derive(Debug, Default)]
 struct LastClaim {
     claim: Claim,
-    /// When the claim expires. `None` if it has expired, or was released or committed.
+    /// When the claim expires. `None` if it has expired, or was released or committed. Only
+    /// [`Leases`] changes it.
     expires_ms: Option<u64>,
     /// The duration of the lease. A commit of some of the claimed records renews the lease for this
     /// long.
@@ -148,9 +162,31 @@ impl LastClaim {
         };
         next.has_failed_alone = has_same_start && self.claim.has_failed_alone;
     }
+}
 
-    fn extend(&mut self, now_ms: u64) {
-        self.expires_ms = Some(now_ms.saturating_add(self.length_ms));
+impl Leases {
+    /// Lets `last`, the claim of `stream`, expire at the given time.
+    fn hold_until(&mut self, stream: &Arc<str>, last: &mut LastClaim, expires_ms: u64) {
+        self.end(stream, last);
+        last.expires_ms = Some(expires_ms);
+        self.0.insert(Lease { expires_ms, stream: Arc::clone(stream) });
+    }
+
+    fn extend(&mut self, stream: &Arc<str>, last: &mut LastClaim, now_ms: u64) {
+        let expires_ms = now_ms.saturating_add(last.length_ms);
+        self.hold_until(stream, last, expires_ms);
+    }
+
+    fn end(&mut self, stream: &Arc<str>, last: &mut LastClaim) {
+        if let Some(expires_ms) = last.expires_ms.take() {
+            self.0.remove(&Lease { expires_ms, stream: Arc::clone(stream) });
+        }
+    }
+
+    /// A stream whose claim is due to expire.
+    fn first_expired(&self, now_ms: u64) -> Option<Arc<str>> {
+        let lease = self.0.first().filter(|lease| lease.expires_ms <= now_ms)?;
+        Some(Arc::clone(&lease.stream))
     }
 }
 
@@ -196,13 +232,7 @@ impl Claims {
 
     /// Whether workers hold so many claims that they must get no further one.
     pub(super) fn is_full(&self) -> bool {
-        // Each request asks, so the claims are inspected only if there are enough of them.
-        let count: usize = self.consumers.values().map(|work| work.last_claims.len()).sum();
-        if count < Claims::HELD_MAX {
-            return false;
-        }
-        let last_claims = self.consumers.values().flat_map(|work| work.last_claims.values());
-        last_claims.filter(|last| last.is_held()).count() >= Claims::HELD_MAX
+        self.consumers.values().map(|work| work.leases.0.len()).sum::<usize>() >= Claims::HELD_MAX
     }
 
     /// Claims from now on belong to this epoch.
@@ -250,12 +280,14 @@ impl Claims {
                 Ok(Found::Commands(claim)) => {
                     // A trim may have removed the records of a claim. Its worker can still commit.
                     if last.claim.id != claim.id || !last.holds(claim.from) {
+                        consumer.leases.end(&stream, last);
                         consumer.last_claims.remove(&stream);
                         commands.push(claim);
                     }
                     continue;
                 }
                 Ok(Found::Nothing) => {
+                    consumer.leases.end(&stream, last);
                     consumer.last_claims.remove(&stream);
                     continue;
                 }
@@ -266,6 +298,7 @@ impl Claims {
             };
             if last.claim.id != claim.id {
                 // There was no claim, or it was for an earlier stream with the same name.
+                consumer.leases.end(&stream, last);
                 *last = LastClaim::default();
             } else if last.holds(claim.from) {
                 // Another worker still holds these records (CLAIMS-1).
@@ -277,7 +310,7 @@ impl Claims {
             claim.holder = Some(format!("{}-{}", self.epoch, self.granted_count));
             last.claim = claim.clone();
             last.length_ms = wanted.seconds.saturating_mul(1000);
-            last.extend(now_ms);
+            consumer.leases.extend(&stream, last, now_ms);
             return Ok(Some(claim));
         }
     }
@@ -318,10 +351,10 @@ impl Claims {
 
         last.length_ms = length_ms;
         if length_ms > 0 {
-            last.extend(now_ms);
+            consumer.leases.extend(&stream, last, now_ms);
             return true;
         }
-        last.expires_ms = None;
+        consumer.leases.end(&stream, last);
         // A release is not a failed attempt. If a client retries the release, it counts once.
         if was_held {
             last.claim.attempt = last.claim.attempt.saturating_sub(1);
@@ -357,12 +390,14 @@ impl Claims {
     pub(super) fn import(&mut self, passed: Vec<PassedClaim>, now_ms: u64) {
         for PassedClaim { held, left_ms, length_ms, failed_to } in passed {
             let claim = Claim::from(held);
-            let expires_ms = left_ms.map(|left_ms| now_ms.saturating_add(left_ms));
             let consumer = self.consumers.entry(claim.consumer.clone()).or_default();
             let stream = Arc::from(&*claim.stream);
-            consumer
-                .last_claims
-                .insert(stream, LastClaim { claim, expires_ms, length_ms, failed_to });
+            let last = consumer.last_claims.entry(Arc::clone(&stream)).or_default();
+            consumer.leases.end(&stream, last);
+            *last = LastClaim { claim, expires_ms: None, length_ms, failed_to };
+            if let Some(left_ms) = left_ms {
+                consumer.leases.hold_until(&stream, last, now_ms.saturating_add(left_ms));
+            }
         }
     }
 
@@ -387,7 +422,8 @@ impl Claims {
     /// claim, the claim is renewed for the remaining records.
     pub(super) fn handle_commit(&mut self, stream: &str, consumer: &str, next: u64, now_ms: u64) {
         let Some(consumer) = self.consumers.get_mut(consumer) else { return };
-        if let Some(last) = consumer.last_claims.get_mut(stream) {
+        let stream: Arc<str> = Arc::from(stream);
+        if let Some(last) = consumer.last_claims.get_mut(&stream) {
             if last.holds(next) {
                 if next > last.claim.from {
                     last.claim.from = next;
@@ -398,32 +434,28 @@ impl Claims {
                     last.claim.omitted = 0;
                     last.claim.attempt = 1;
                     last.claim.has_failed_alone = false;
-                    last.extend(now_ms);
+                    consumer.leases.extend(&stream, last, now_ms);
                 }
                 return;
             }
-            last.expires_ms = None;
+            consumer.leases.end(&stream, last);
             if last.failed_to <= next {
-                consumer.last_claims.remove(stream);
+                consumer.last_claims.remove(&stream);
             }
         }
-        consumer.enqueue(&Arc::from(stream), |_| true);
+        consumer.enqueue(&stream, |_| true);
     }
 
     /// Ends the claims that have expired, and queues their streams.
     pub(super) fn expire(&mut self, now_ms: u64) {
         for consumer in self.consumers.values_mut() {
-            let mut expired = Vec::new();
-            for (stream, last) in &mut consumer.last_claims {
-                if last.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
-                    last.expires_ms = None;
-                    last.failed_to = last.failed_to.max(last.claim.to);
-                    last.claim.has_failed_alone |= last.claim.record_count() == 1;
-                    expired.push(Arc::clone(stream));
-                }
-            }
-            for stream in &expired {
-                consumer.enqueue(stream, |_| true);
+            while let Some(stream) = consumer.leases.first_expired(now_ms) {
+                let last = consumer.last_claims.get_mut(&stream);
+                let last = last.expect("CLAIMS-6: each lease has its claim");
+                consumer.leases.end(&stream, last);
+                last.failed_to = last.failed_to.max(last.claim.to);
+                last.claim.has_failed_alone |= last.claim.record_count() == 1;
+                consumer.enqueue(&stream, |_| true);
             }
         }
     }

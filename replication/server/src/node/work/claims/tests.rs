@@ -36,17 +36,32 @@ impl Workplace {
         let wanted = ClaimOptions::of_folder("c", "");
         let mut claims = self.claims.borrow_mut();
         claims.expire(now_ms);
-        claims.grant_next(&wanted, now_ms, find, describe, &mut Vec::new()).unwrap()
+        let claim = claims.grant_next(&wanted, now_ms, find, describe, &mut Vec::new()).unwrap();
+        assert_leases_match(&claims);
+        claim
     }
 
     fn commit(&self, claim: &Claim, to: u64, now_ms: u64) {
         self.streams.borrow_mut().get_mut(&claim.stream).unwrap().0 = to;
         self.claims.borrow_mut().handle_commit(&claim.stream, "c", to, now_ms);
+        assert_leases_match(&self.claims.borrow());
     }
 
     fn renew_or_release(&self, claim: &Claim, length_ms: u64, now_ms: u64) -> bool {
         let claim = Claim { consumer: "c".to_owned(), ..claim.clone() };
-        self.claims.borrow_mut().renew_or_release(&claim, length_ms, now_ms)
+        let is_held = self.claims.borrow_mut().renew_or_release(&claim, length_ms, now_ms);
+        assert_leases_match(&self.claims.borrow());
+        is_held
+    }
+}
+
+/// CLAIMS-6.
+fn assert_leases_match(claims: &Claims) {
+    for consumer in claims.consumers.values() {
+        let held = consumer.last_claims.iter().filter_map(|(stream, last)| {
+            Some(Lease { expires_ms: last.expires_ms?, stream: Arc::clone(stream) })
+        });
+        assert_eq!(consumer.leases.0, held.collect::<BTreeSet<_>>());
     }
 }
 
@@ -224,6 +239,31 @@ fn held_and_released_claims_have_a_limit() {
     assert!(claims.renew_or_release(&claim_of(0), 2000, 0), "a held claim can be renewed");
     claims.expire(1000);
     assert!(!claims.is_full());
+}
+
+/// CLAIMS-6. A trim or a deletion can remove the records that a worker holds.
+#[test]
+fn a_claim_that_is_forgotten_leaves_no_lease() {
+    let of_successor = Claim { id: "2".to_owned(), to: 1, ..Claim::default() };
+    for (found, lease_count) in [
+        (Found::Nothing, 0),
+        (Found::Commands(of_successor.clone()), 0),
+        (Found::Records(of_successor), 1),
+    ] {
+        let workplace = Workplace::default();
+        workplace.append("a", 1);
+        workplace.claim(0).unwrap();
+        let mut claims = workplace.claims.take();
+        claims.handle_new_records(&Arc::from("a"), |_| false);
+
+        let wanted = ClaimOptions::of_folder("c", "");
+        let search = |_: Option<&str>| SearchPage { streams: Vec::new(), last_name: None };
+        let mut found = Some(found);
+        let read = |_: &str, _| found.take().ok_or("the stream is read once");
+        claims.grant_next(&wanted, 5, search, read, &mut Vec::new()).unwrap();
+        assert_leases_match(&claims);
+        assert_eq!(claims.consumers["c"].leases.0.len(), lease_count);
+    }
 }
 
 /// IDLE-WORKERS-1.
