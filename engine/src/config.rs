@@ -120,9 +120,6 @@ pub struct Config {
     /// drops no segment for this reason. On a node whose backup restores the last day, `None`
     /// stands for 30 minutes instead.
     pub undo_seconds: Option<u64>,
-    /// Let an unset [`undo_seconds`](Config::undo_seconds) stand for a day in any log. The command
-    /// `cairnlog serve` sets this.
-    pub uses_default_undo_window: bool,
     /// Write zeros ahead of the end of the log while its writes are small, so that a durable append
     /// changes no metadata of the file system. This about halves the time of a lone append. Large
     /// writes gain nothing from zeros, and get none. Default: true.
@@ -242,7 +239,6 @@ impl Default for Config {
             retain_disk_bytes: None,
             retain_seconds: None,
             undo_seconds: None,
-            uses_default_undo_window: false,
             prewrites_segments: true,
             prewrite_bytes: 512 << 10,
             pack: false,
@@ -317,10 +313,7 @@ impl Config {
     /// Whether a setting depends on the age of records. If so, the time that passes while the log
     /// is closed matters too.
     pub(crate) fn depends_on_record_age(&self) -> bool {
-        let undo_window_ends = match self.undo_seconds {
-            Some(seconds) => seconds < u64::MAX,
-            None => self.uses_default_undo_window,
-        };
+        let undo_window_ends = self.undo_seconds.is_some_and(|seconds| seconds < u64::MAX);
         self.retain_seconds.is_some()
             || undo_window_ends
             || self.compact == Some(true)

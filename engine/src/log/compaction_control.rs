@@ -132,9 +132,7 @@ impl CompactionControl {
     pub(crate) fn undo_seconds(&self, config: &Config) -> Option<u64> {
         // A program that pauses compaction may not know the undo window of the log's owner.
         let compacts = self.is_on() && config.compact != Some(false);
-        let has_default = compacts
-            || config.uses_default_undo_window
-            || self.uses_default_undo_window.load(Ordering::Acquire);
+        let has_default = compacts || self.uses_default_undo_window.load(Ordering::Acquire);
         config.undo_seconds.or(has_default.then_some(Config::UNDO_SECONDS_DEFAULT))
     }
 

@@ -47,7 +47,7 @@ impl Run {
         let disk = SimDisk::new(1);
         let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
         // As a server has them.
-        config.uses_default_undo_window = true;
+        config.undo_seconds = Some(Config::UNDO_SECONDS_DEFAULT);
         config.packs_by_default = true;
         config.compact = Some(true);
         let log = StreamLog::open_on(sim(&disk), config).unwrap();

@@ -68,6 +68,7 @@ pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     config.backup_verify_interval = args.backup_verify_interval_seconds.map(Duration::from_secs);
     config.compact_new = args.compact_new.is_on();
     config.engine = engine_config(args);
+    config.is_undo_window_default = args.undo_seconds.is_none();
     config.degrade_after = args.degrade_after_ms.map(Duration::from_millis);
 
     set_if_given(
@@ -107,8 +108,7 @@ fn check_kafka(args: &ServeArgs) -> Result<(), &'static str> {
 
 fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {
     let mut config = args.limits.config();
-    config.undo_seconds = args.undo_seconds;
-    config.uses_default_undo_window = true;
+    config.undo_seconds = args.undo_seconds.or(Some(cairnlog_engine::Config::UNDO_SECONDS_DEFAULT));
     config.compact = args.compact.map(Switch::is_on);
     // Packing compresses old segments.
     config.pack = args.pack == Some(Switch::On);

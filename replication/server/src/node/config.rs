@@ -114,6 +114,10 @@ pub struct ServerConfig {
     /// to any time within this period. Should be the same on all nodes. Default: `None`, the backup
     /// keeps everything.
     pub backup_keep_for: Option<Duration>,
+    /// Whether `engine.undo_seconds` is only the default of `cairnlog serve`, so that a backup may
+    /// shorten the undo window.
+    #[doc(hidden)]
+    pub is_undo_window_default: bool,
     /// The leader reads each object of the backup back once, and again at this interval. With zero,
     /// it only checks that the objects exist. Default: `None`, which is 30 days, or zero for a
     /// bucket in which a version before 0.1.3 has begun the backup.
@@ -176,6 +180,7 @@ impl ServerConfig {
             backup: None,
             backup_interval: Duration::from_secs(2),
             backup_keep_for: None,
+            is_undo_window_default: false,
             backup_verify_interval: None,
             compact_new: true,
             coordination: Coordination::Manual,

@@ -94,8 +94,15 @@ fn equal_values_are_reported_alike() {
     assert_eq!(reported("--kafka-keep-for 2h"), reported("--kafka-keep-for 7200"));
     let defaults = "--backup-to file:///b/ --backup-interval-seconds 2000ms --heartbeat-ms 40 \
         --backup-verify-interval-seconds 30d --coordination manual --kafka-partitions 1 \
-        --round-trip-ms 20 --segment-bytes 64MiB --undo-seconds 24h --etcd-key /unused";
+        --round-trip-ms 20 --segment-bytes 64MiB --etcd-key /unused";
     assert_eq!(reported(defaults), reported("--backup-to /b"));
+    assert_eq!(reported("--undo-seconds 24h"), reported(""));
+}
+
+/// A backup shortens only the default undo window.
+#[test]
+fn a_configured_day_is_not_the_default_undo_window() {
+    assert_ne!(reported("--backup-to /b --undo-seconds 24h"), reported("--backup-to /b"));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use cairnlog_backup::{BackupUrl, ScrubSettings};
 use cairnlog_client::status::settings::{SettingDifference, SharedSettings};
 use cairnlog_client::transport::PeerConnection;
+use cairnlog_engine::Config;
 use cairnlog_protocol::node_id::NodeId;
 
 use super::facts::Facts;
@@ -182,10 +183,6 @@ impl ServerConfig {
         }
 
         let engine = &self.engine;
-        // Version 0.1.5 reports the default as a number.
-        let default_undo_seconds = engine
-            .uses_default_undo_window
-            .then_some(cairnlog_engine::Config::UNDO_SECONDS_DEFAULT);
         settings.extend([
             ("round_trip_ms", in_ms(self.round_trip).to_string()),
             ("degrade_after_ms", value_or_none(self.degrade_after.map(in_ms))),
@@ -194,7 +191,7 @@ impl ServerConfig {
             ("retain_bytes", value_or_none(engine.retain_bytes)),
             ("retain_disk_bytes", value_or_none(engine.retain_disk_bytes)),
             ("retain_seconds", value_or_none(engine.retain_seconds)),
-            ("undo_seconds", value_or_none(engine.undo_seconds.or(default_undo_seconds))),
+            ("undo_seconds", value_or_none(engine.undo_seconds)),
             ("level_max", value_or_none(engine.level_max)),
             ("abort_hole_bytes_max", engine.abort_hole_bytes_max.to_string()),
             ("kafka_producers_max", engine.kafka_producers_max.to_string()),
@@ -208,6 +205,16 @@ impl ServerConfig {
                 ("backup_keep_for", value_or_none(self.backup_keep_for.map(in_seconds))),
                 ("backup_verify_interval_seconds", in_seconds(verify_interval)),
             ]);
+            // A backup shortens the default window, but not a configured day. `undo_seconds` is the
+            // same number for both, because 0.1.5 compares it.
+            if engine.undo_seconds == Some(Config::UNDO_SECONDS_DEFAULT) {
+                let value = if self.is_undo_window_default {
+                    "default".to_owned()
+                } else {
+                    Config::UNDO_SECONDS_DEFAULT.to_string()
+                };
+                settings.push(("undo_seconds@2", value));
+            }
         }
         settings
     }
@@ -257,8 +264,6 @@ fn fitted(value: String) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::Config;
-
     use super::*;
 
     fn differences(own: &ServerConfig, other: &ServerConfig) -> Vec<SettingDifference> {
@@ -286,6 +291,21 @@ mod tests {
         let kept = with_backup("/srv/logs").with_backup_keep_for(Duration::from_secs(60));
         let [found] = &differences(&kept, &ServerConfig::new(""))[..] else { panic!("not one") };
         assert_eq!(found.setting, "backup_to");
+    }
+
+    #[test]
+    fn the_default_undo_window_differs_from_a_day_only_with_a_backup() {
+        for (mut day, count) in [(with_backup("/srv/logs"), 1), (ServerConfig::new(""), 0)] {
+            day.engine.undo_seconds = Some(Config::UNDO_SECONDS_DEFAULT);
+            let mut default = day.clone();
+            default.is_undo_window_default = true;
+            assert_eq!(differences(&default, &day).len(), count);
+
+            let mut hour = day;
+            hour.engine.undo_seconds = Some(3600);
+            let [found] = &differences(&default, &hour)[..] else { panic!("not one") };
+            assert_eq!(found.setting, "undo_seconds");
+        }
     }
 
     #[test]

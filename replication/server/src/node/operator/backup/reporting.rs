@@ -77,7 +77,7 @@ impl ServerBackup {
         let writer = findings.and_then(|findings| findings.writer.as_ref());
         let scrub = state.scrub.as_ref();
         covered_lsns(&Evidence {
-            undo_seconds: config.engine.undo_seconds,
+            undo_seconds: config.engine.undo_seconds.filter(|_| !config.is_undo_window_default),
             keep_for: config.backup_keep_for,
             is_restorable,
             findings,
