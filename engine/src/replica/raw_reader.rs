@@ -304,13 +304,17 @@ impl Replica {
         RawReader::over(View::Live(Arc::clone(self.shared())), from)
     }
 
+    /// If this replica leads and `number` is its active segment, lets the next batch begin a new
+    /// one. Another replica can repair that segment only after it is sealed. Does not wait for the
+    /// disk.
+    pub fn end_segment(&self, number: u64) {
+        self.shared().state.lock().writer.end_segment(number);
+    }
+
     /// Reads a sealed segment from a position up to the offset `to`, for
     /// [`SegmentRepair::supply`](crate::replica::SegmentRepair::supply) on another replica. Returns
     /// whole batches, up to the one that reaches `bytes_max` bytes. For offset 0, returns the
     /// header. `None` if the segment is not sealed here or does not contain the position.
-    ///
-    /// Only a sealed segment can be repaired. So if the range lies in the active segment of a
-    /// leader, its next batch begins a new segment.
     ///
     /// # Errors
     /// The segment cannot be read, for example because it is damaged here too.
@@ -322,10 +326,7 @@ impl Replica {
     ) -> Result<Option<Vec<u8>>, ReadError> {
         let segment = match self.shared().reads.segments().get(from.segment) {
             Some(segment) if segment.is_sealed() => segment,
-            _ => {
-                self.shared().state.lock().writer.end_segment(from.segment);
-                return Ok(None);
-            }
+            _ => return Ok(None),
         };
         if from.offset == 0 {
             let header = &segment.header;

@@ -36,6 +36,10 @@ use super::message::Message;
 use super::node_id::NodeId;
 use super::view::Voters;
 
+/// A [`Message::AskRange`] with this number asks the leader to seal the segment, and gets no
+/// response. It is no message of its own, because 0.1.5 closes the connection at an unknown one.
+/// That release responds with a range, which is ignored: the numbers of repairs begin at 1.
+const SEAL_REQUEST_NUMBER: u64 = 0;
 /// Maximum number of digests in a message.
 pub const DIGESTS_MAX: usize = 128;
 /// Maximum size of a *part*, the portion of a byte range that one message carries. Larger messages
@@ -68,6 +72,8 @@ pub enum RepairTask {
     /// Looks up whether the log wants a checkpoint, and which segments are damaged. Results:
     /// [`AntiEntropy::handle_wanted_checkpoint`] if it does, then [`AntiEntropy::handle_damaged`].
     FindDamage,
+    /// Ends a segment that a peer has to repair, if this node leads and still writes to it.
+    EndSegment(u64),
     /// Reads or repairs a segment.
     RunJob(Job),
     /// Reports a new mismatch, or a known mismatch for which the blamed node has changed.
@@ -244,6 +250,9 @@ impl AntiEntropy {
             }
             Message::Digests { from: first_segment, digests } => {
                 self.tasks.push_back(RepairTask::Compare { peer: from, first_segment, digests });
+            }
+            Message::AskRange { number: SEAL_REQUEST_NUMBER, at, .. } => {
+                self.tasks.push_back(RepairTask::EndSegment(at.segment));
             }
             Message::AskRange { number, at, to, skip } => {
                 self.read_for(from, Job::ReadRange(from, RangeRequest { number, at, to, skip }));

@@ -256,7 +256,7 @@ layout! {
         },
         /// Anti-entropy: requests a part of a sealed segment that is damaged on the sender.
         22 => AskRange {
-            /// Number of the request.
+            /// Number of the request. 0 requests no data, but that the leader seals the segment.
             number: u64,
             /// Where the part starts. Offset 0 is before the segment header.
             at: LogPosition,

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_engine::replica::{LogPosition, Wanted};
 
-use super::{AntiEntropy, Job, PART_BYTES_MAX, RANGE_BYTES_MAX, RepairTask};
+use super::{AntiEntropy, Job, PART_BYTES_MAX, RANGE_BYTES_MAX, RepairTask, SEAL_REQUEST_NUMBER};
 use crate::message::Message;
 use crate::node_id::NodeId;
 
@@ -162,12 +162,10 @@ impl AntiEntropy {
     }
 
     /// Has the leader seal its active segment, which is damaged here and cannot be repaired before.
-    /// A request for a range of that segment does this. No repair has the number 0, so the
-    /// responses are ignored.
     pub fn request_seal(&mut self, segment: u64) {
         let at = LogPosition { segment, ..LogPosition::START };
         for peer in self.peers.keys() {
-            let message = Message::AskRange { number: 0, at, to: 0, skip: 0 };
+            let message = Message::AskRange { number: SEAL_REQUEST_NUMBER, at, to: 0, skip: 0 };
             self.tasks.push_back(RepairTask::Send(*peer, message));
         }
     }

@@ -94,6 +94,25 @@ fn only_peers_with_the_same_log() {
     assert_eq!(tasks(&mut anti_entropy), [], "the peer has another log now");
 }
 
+#[test]
+fn a_request_to_seal_displaces_no_request_for_a_range() {
+    let mut sender = anti_entropy(1);
+    sender.request_seal(4);
+    let Some(RepairTask::Send(_, seal)) = sender.poll_task() else { panic!("no message") };
+
+    let mut receiver = anti_entropy(1);
+    for number in [1, 2] {
+        let message = Message::AskRange { number, at: place(512), to: 1024, skip: 0 };
+        receiver.handle_message(5, node(2), message);
+    }
+    assert_eq!(tasks(&mut receiver).len(), 1);
+    receiver.handle_message(5, node(2), seal);
+    assert_eq!(tasks(&mut receiver), [RepairTask::EndSegment(4)]);
+    receiver.handle_range_read(node(2));
+    let queued = RangeRequest { number: 2, at: place(512), to: 1024, skip: 0 };
+    assert_eq!(tasks(&mut receiver), [RepairTask::RunJob(Job::ReadRange(node(2), queued))]);
+}
+
 /// Invariant DIGEST-3.
 #[test]
 fn one_range_at_a_time() {

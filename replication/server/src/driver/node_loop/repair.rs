@@ -43,6 +43,7 @@ impl NodeLoop {
                 self.anti_entropy.handle_damaged(now_ms, &damaged);
                 self.fetch_checkpoint_if_full();
             }
+            RepairTask::EndSegment(number) => replica.end_segment(number),
             RepairTask::RunJob(job) => {
                 if matches!(job, Job::GiveUp { was_denied: true }) && replica.log().has_streams() {
                     // The peers may have dropped the segment as dead (the engine's RECLAIM-7).
