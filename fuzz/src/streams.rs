@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::Log;
+use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::SimDisk;
 use cairnlog_engine::streams::server::{
     ClientConnection, InTransaction, ProducerEpoch, TransactionRequest,
@@ -44,7 +45,7 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-/// The files of a log in which the streams take turns.
+/// The files of a log at level 10, in which the streams take turns.
 fn image() -> &'static BTreeMap<String, Vec<u8>> {
     static FILES: OnceLock<BTreeMap<String, Vec<u8>>> = OnceLock::new();
     FILES.get_or_init(|| {
@@ -59,6 +60,10 @@ fn image() -> &'static BTreeMap<String, Vec<u8>> {
             }
         }
         log.close().expect("nothing fails");
+        let (replica, _) =
+            Replica::open_on(Arc::new(disk.clone()), config()).expect("nothing fails");
+        replica.raise_to_level_10().expect("nothing fails");
+        replica.close().expect("nothing fails");
         disk.files().into_iter().map(|name| (name.clone(), disk.read_file(&name))).collect()
     })
 }
@@ -131,6 +136,10 @@ fn check_operation(bytes: &[u8]) {
 
     let written = disk_with(|_, _| {});
     let log = open(&written).expect("nothing is damaged");
+    // The operation may continue or forget this producer.
+    let batch = ProducerBatch::new(PRODUCER.producer, PRODUCER.epoch, 0, 1);
+    log.append_all(&[StreamAppend::to("a").record("batch").with_batch(batch)])
+        .expect("there is room");
     // A later watermark would have the checksum of the overwritten batch.
     let watermark = written.read_file("watermark");
     log.append_all(&[StreamAppend::to("a").marked(&mark)]).expect("there is room");
