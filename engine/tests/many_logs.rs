@@ -9,19 +9,24 @@ use std::sync::Arc;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::errors::{AppendError, ChangeError};
+use cairnlog_engine::errors::{AppendError, ChangeError, OpenError};
 use cairnlog_engine::sim::{OperationKind, SimDisk};
 use cairnlog_engine::{Config, Log, Lsn};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const LOGS: usize = 100;
-const DESCRIPTORS_PER_LOG: usize = 4;
 const SHARED_THREADS: usize = 2;
 const WAKE_UPS_PER_SECOND_MAX: u64 = 20;
 static RECORD: [u8; 20_000] = [7; 20_000];
 
 fn descriptors() -> usize {
     fs::read_dir("/proc/self/fd").unwrap().count()
+}
+
+/// An idle log keeps its directory and its active segment open, and on overlayfs its lock file.
+fn descriptors_per_log(directory: &Path) -> usize {
+    let is_overlay = rustix::fs::statfs(directory).unwrap().f_type == 0x794c_7630;
+    if is_overlay { 3 } else { 2 }
 }
 
 /// The threads of this process, without the kernel's workers for io_uring.
@@ -90,7 +95,7 @@ fn idle_logs_are_cheap_and_independent() {
             });
         }
         wait_until("the logs are idle", || {
-            descriptors() <= descriptors_before + LOGS * DESCRIPTORS_PER_LOG
+            descriptors() <= descriptors_before + LOGS * descriptors_per_log(&root)
                 && threads() <= threads_before + SHARED_THREADS
         });
     }
@@ -100,6 +105,8 @@ fn idle_logs_are_cheap_and_independent() {
         sleep(Duration::from_secs(1));
         wake_ups().abs_diff(count_before) <= WAKE_UPS_PER_SECOND_MAX
     });
+    let second_writer = Log::open(root.join("0"), config()).map(drop);
+    assert!(matches!(second_writer, Err(OpenError::Locked(_))), "{second_writer:?}");
     wake_without_descriptors(&logs[LOGS - 1]);
     remove_closed_files(&logs[LOGS - 2], &root.join((LOGS - 2).to_string()));
 

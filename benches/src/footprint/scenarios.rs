@@ -97,7 +97,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
             Cost {
                 title: "500 idle logs: descriptors",
                 unit: Unit::Count,
-                goals: &[at_most(2000.0, Unit::Count)],
+                goals: &[at_most(1000.0, Unit::Count)],
             },
             Cost {
                 title: "500 idle logs: wake-ups in a second",

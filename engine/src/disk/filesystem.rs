@@ -14,4 +14,4 @@ use other as system;
 pub use system::{check_locks, direct_block_bytes, has_copies};
 pub(super) use system::{choose_copy_on_write, may_read_old_copies, shared_bytes};
 #[cfg(target_os = "linux")]
-pub(super) use system::{has_lasting_inode, supports_dsync};
+pub(super) use system::{has_lasting_inode, map_keeps_lock, supports_dsync};

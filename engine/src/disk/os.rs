@@ -32,6 +32,8 @@ mod self_test;
 mod unix;
 #[cfg(windows)]
 mod windows;
+#[cfg(target_os = "linux")]
+mod writer_lock;
 
 pub(crate) use descriptor::into_reopen_error;
 pub(super) use file::OsFile;

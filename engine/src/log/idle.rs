@@ -1,8 +1,9 @@
 //! Returns the descriptors, the memory and the spare files of an idle log to the system.
 //!
-//! The log keeps its directory, its locks and the active segment open, so an append needs no new
-//! descriptor. A replica keeps all its descriptors, because it must be able to store a promise when
-//! clients have taken all others. It also keeps its tail cache, for the readers of its server.
+//! The log keeps its locks, and its directory and the active segment stay open, so an append needs
+//! no new descriptor. A replica keeps all its descriptors, because it must be able to store a
+//! promise when clients have taken all others. It also keeps its tail cache, for the readers of its
+//! server.
 //!
 //! Threads: the one that runs maintenance.
 

@@ -30,6 +30,10 @@ const DSYNC_FILE_SYSTEMS: [u64; 2] = [EXT4, XFS];
 /// File systems on which a closed file keeps its inode number. FAT and FUSE may assign a new one.
 const LASTING_INODE_FILE_SYSTEMS: [u64; 7] = [EXT4, XFS, BTRFS, ZFS, F2FS, TMPFS, OVERLAY];
 
+/// File systems on which a memory map keeps the `flock` of a closed descriptor. On overlayfs, a map
+/// refers to the underlying file instead.
+const MAP_KEEPS_LOCK_FILE_SYSTEMS: [u64; 6] = [EXT4, XFS, BTRFS, ZFS, F2FS, TMPFS];
+
 /// The magic number of the file system of a file.
 fn file_system_magic(file: &File) -> Option<u64> {
     rustix::fs::fstatfs(file).ok().and_then(|found| u64::try_from(found.f_type).ok())
@@ -43,6 +47,11 @@ pub(in crate::disk) fn supports_dsync(directory: &File) -> bool {
 /// Whether a file is known to keep its inode number while it is closed.
 pub(in crate::disk) fn has_lasting_inode(file: &File) -> bool {
     file_system_magic(file).is_some_and(|magic| LASTING_INODE_FILE_SYSTEMS.contains(&magic))
+}
+
+/// Whether a memory map of a file is known to keep its `flock` after the descriptor is closed.
+pub(in crate::disk) fn map_keeps_lock(file: &File) -> bool {
+    file_system_magic(file).is_some_and(|magic| MAP_KEEPS_LOCK_FILE_SYSTEMS.contains(&magic))
 }
 
 /// Fails if the locks of a file system also block reads and writes. On SMB, a reader's lock makes

@@ -18,6 +18,17 @@ impl LockedFile {
         let lock = FileLock::default();
         Ok(lock.try_lock(&file, mode)?.then(|| LockedFile { file, lock }))
     }
+
+    #[cfg(target_os = "linux")]
+    pub(super) fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Closes the descriptor. The lock stays while a copy of it or a map of the file exists.
+    #[cfg(target_os = "linux")]
+    pub(super) fn close_without_unlock(mut self) {
+        self.lock = FileLock::default();
+    }
 }
 
 impl Drop for LockedFile {

@@ -169,6 +169,24 @@ fn the_lock_outlives_its_file() {
     disk.lock().unwrap();
 }
 
+/// LOCK-1. Every release takes these two locks, and `flock(1)` takes one of them.
+#[cfg(unix)]
+#[test]
+fn each_lock_alone_excludes_a_writer() {
+    let scratch = Scratch::new("each-lock");
+    let disk = OsDisk::open(&scratch.0, true, BackendChoice::Blocking).unwrap();
+    for path in [scratch.0.join(LOCK_NAME), scratch.0.clone()] {
+        let held = disk.lock().unwrap();
+        let other = File::open(&path).unwrap();
+        assert!(other.try_lock_shared().is_err(), "{path:?} is not locked");
+        drop(held);
+
+        other.lock().unwrap();
+        assert_eq!(disk.lock().err().map(|e| e.kind()), Some(io::ErrorKind::WouldBlock));
+        other.unlock().unwrap();
+    }
+}
+
 #[test]
 fn the_self_test_leaves_zeros() {
     let scratch = Scratch::new("selftest");

@@ -11,12 +11,14 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{AtFlags, Dir, FallocateFlags, FileType, Mode, OFlags, Stat, fstat, stat, statat};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::locked_file::LockedFile;
+#[cfg(target_os = "linux")]
+use super::writer_lock;
 use super::{FileKind, LOCK_NAME, LockMode, OpenMode, require_regular_file};
 use crate::disk::error_codes::NoInodes;
 use crate::disk::filesystem::check_locks;
@@ -50,6 +52,11 @@ impl Directory {
     #[cfg(target_os = "linux")]
     pub(super) fn as_file(&self) -> &File {
         &self.file
+    }
+
+    /// Opens this directory once more. The result shares no lock with other descriptors.
+    pub(super) fn open_again(&self) -> io::Result<File> {
+        self.open_at(".", OFlags::DIRECTORY)
     }
 
     /// Opens a regular file (OS-3).
@@ -111,7 +118,7 @@ impl Directory {
     }
 
     /// Takes the writer's lock, which is held until the returned value is dropped.
-    pub(super) fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+    pub(super) fn lock(self: &Arc<Self>) -> io::Result<Box<dyn Any + Send + Sync>> {
         check_locks(&self.file)?;
         let file = self.open_lock_file(OFlags::RDWR | OFlags::CREATE)?;
         let file =
@@ -119,8 +126,10 @@ impl Directory {
 
         // If the lock file is removed while it is held, the lock on the directory still excludes a
         // second writer.
-        let directory = self.open_at(".", OFlags::DIRECTORY)?;
-        match LockedFile::try_new(directory, LockMode::Exclusive) {
+        match LockedFile::try_new(self.open_again()?, LockMode::Exclusive) {
+            #[cfg(target_os = "linux")]
+            Ok(Some(directory)) => Ok(writer_lock::hold(self, directory, file)),
+            #[cfg(not(target_os = "linux"))]
             Ok(Some(directory)) => Ok(Box::new((directory, file))),
             Ok(None) => Err(io::ErrorKind::WouldBlock.into()),
             // If the file system cannot lock a directory, the lock file has to suffice.
@@ -131,8 +140,7 @@ impl Directory {
     pub(super) fn is_locked(&self) -> io::Result<bool> {
         // A shared lock, so that two readers that check at once do not mistake each other for a
         // writer.
-        let directory = self.open_at(".", OFlags::DIRECTORY)?;
-        if matches!(LockedFile::try_new(directory, LockMode::Shared), Ok(None)) {
+        if matches!(LockedFile::try_new(self.open_again()?, LockMode::Shared), Ok(None)) {
             return Ok(true);
         }
 

@@ -63,6 +63,14 @@ fn config() -> Config {
     Config::with_segment_bytes(64 << 10)
 }
 
+/// Whether a descriptor of this process has an exclusive `flock`.
+#[cfg(target_os = "linux")]
+fn has_exclusive_lock() -> bool {
+    let descriptors = std::fs::read_dir("/proc/self/fdinfo").unwrap().flatten();
+    let mut texts = descriptors.filter_map(|entry| std::fs::read_to_string(entry.path()).ok());
+    texts.any(|text| text.lines().any(|line| line.contains("FLOCK") && line.contains("WRITE")))
+}
+
 fn check_log(directory: &Path) {
     let (log, _) = Log::open(directory, config()).unwrap();
     log.append(b"before").unwrap();
@@ -86,7 +94,11 @@ fn check_log(directory: &Path) {
     });
     ticket.wait().unwrap();
     let log = in_child(log, |log| {
+        #[cfg(target_os = "linux")]
+        assert!(has_exclusive_lock());
         drop(log);
+        #[cfg(target_os = "linux")]
+        assert!(!has_exclusive_lock(), "LOCK-2: the lock would outlast the parent");
         let (own, _) = Log::open(directory.with_extension("child"), config()).unwrap();
         own.append(b"a log of the child works").unwrap();
     });
