@@ -38,19 +38,35 @@ pub struct WatchedRecords {
 impl WatchedRecords {
     /// Whether no watched record has died. False if the ranges cannot be decoded.
     pub fn are_alive(&self, live: &LivingRecords) -> bool {
+        self.all(|range| {
+            if range.is_creation() { live.has_stream(range.stream_id) } else { live.has_all(range) }
+        })
+    }
+
+    /// Whether records are watched, and `is_dead` holds for each of their ranges. False if the
+    /// creation of a stream is watched, or the ranges cannot be decoded.
+    pub fn are_dead(&self, is_dead: impl Fn(LiveRange) -> bool) -> bool {
+        !self.encoded.is_empty() && self.all(|range| !range.is_creation() && is_dead(range))
+    }
+
+    fn all(&self, holds: impl Fn(LiveRange) -> bool) -> bool {
         let mut decoder = Decoder::new(&self.encoded);
         let mut previous_id = Lsn::NONE;
         while decoder.left() > 0 {
             let Some(range) = take_range(&mut decoder, previous_id) else { return false };
-            let is_creation = range.first_sequence == range.end_sequence;
-            let is_alive =
-                if is_creation { live.has_stream(range.stream_id) } else { live.has_all(range) };
-            if !is_alive {
+            if !holds(range) {
                 return false;
             }
             previous_id = range.stream_id;
         }
         true
+    }
+}
+
+impl LiveRange {
+    /// An empty range stands for the creation of its stream.
+    fn is_creation(self) -> bool {
+        self.first_sequence == self.end_sequence
     }
 }
 

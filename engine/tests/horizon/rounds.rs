@@ -97,6 +97,13 @@ impl Leader {
         self.commit();
     }
 
+    fn trim(&self, stream: &str, first_sequence: u64) {
+        let mut appends = [StreamAppend::to(stream).trimming(first_sequence)];
+        self.streams.prepare(&mut appends).unwrap();
+        let [append] = appends;
+        self.append(append);
+    }
+
     /// Appends 16,000 bytes that do not compress.
     fn append_noise(&self, stream: &str) {
         let mut random = Random(self.node.log().end_lsn().get());
@@ -364,6 +371,36 @@ fn surveyed_segments_are_rewritten_once_their_records_die() {
     leader.append(StreamAppend::to("doomed").deleting());
     segments_read_by_next_round(&leader);
     assert_eq!(leader.streams.compaction().segments_compacted, 3);
+}
+
+/// A log after its first round. Most of its oldest segment was trimmed more than a day ago.
+fn log_with_expiring_segment() -> Leader {
+    let leader = Leader::open(SimDisk::new(1), config());
+    leader.append(StreamAppend::to_log().compacting());
+    leader.fill("expiring", 4);
+    assert_eq!(segments_read_by_next_round(&leader), 0);
+    leader.trim("expiring", 24);
+    leader.checkpoint();
+    leader.node.disk.pass_ms(24 * 3600 * 1000);
+    leader.append(to("kept").record("later"));
+    leader
+}
+
+#[test]
+fn a_segment_that_is_about_to_be_dropped_is_not_rewritten() {
+    let leader = log_with_expiring_segment();
+    leader.trim("expiring", 36);
+    let status = leader.compact();
+    assert_eq!((status.horizon_lsn, status.segments_compacted), (Lsn::NONE, 0));
+    assert_eq!(status.waits_for, None);
+
+    segments_read_by_next_round(&leader);
+    assert!(leader.node.log().first_lsn() > Lsn::FIRST);
+}
+
+#[test]
+fn the_oldest_segment_is_rewritten_if_a_record_keeps_it() {
+    assert_eq!(log_with_expiring_segment().compact().segments_compacted, 1);
 }
 
 /// SURVEYED-1.

@@ -4,7 +4,8 @@
 //! A routine round is due daily, and sooner when the newly dead bytes reach an eighth of the
 //! live ones. A round leaves up to a third of a file dead, so the disk holds at most about 1.6
 //! times the live bytes. A round is also due when they reach a quarter of the free space, and on
-//! request. Bytes that were dropped with their segments do not count (`dead_bytes`).
+//! request. Bytes that were dropped with their segments do not count (`dead_bytes`). A round that
+//! nobody waits for may postpone a few segments whose last records are about to die (`round`).
 //!
 //! The horizon is the LSN of the checkpoint by which records were last removed; no round uses an
 //! older one. An erasure removes all that was dead at its `end_lsn`. An obstacle is the first
@@ -22,6 +23,10 @@ use crate::sync::Arc;
 
 /// The longest time between two routine rounds.
 pub(super) const ROUND_INTERVAL_MS: u64 = 24 * 3600 * 1000;
+/// A round may postpone one segment for this many that the live records would fill.
+const LIVE_SEGMENTS_PER_POSTPONEMENT: u64 = 32;
+/// In a short log, it may still postpone this many.
+const POSTPONEMENTS_MIN: u64 = 4;
 
 /// What the earlier rounds have done.
 #[derive(Debug, Default)]
@@ -160,16 +165,29 @@ impl Compactor {
             let dead_bytes = history.dead_bytes.advance(usage, appended_bytes);
             let due_bytes = (live.bytes / 8).min(self.shared.space.measure().headroom_bytes / 4);
             if recent.is_none() || dead_bytes >= due_bytes {
+                let postponements = self.postponements_max(history, live.bytes);
                 history.last = Some(LastRound { checkpoint_lsn: lsn, started_ms: now_ms });
                 history.dead_bytes = DeadBytes::none_at(usage);
                 // If the round fails, it is resumed.
                 history.obstacle = Some(Obstacle { segment: 0, wait: CompactionWait::Checkpoint });
-                return Ok(Some(Round::new(Purpose::Routine, live, self.segments_within(0, lsn))));
+                let mut round = Round::new(Purpose::Routine, live, self.segments_within(0, lsn));
+                round.postponements_left = postponements;
+                return Ok(Some(round));
             }
         }
         let Some(obstacle) = &history.obstacle else { return Ok(None) };
         let segments = self.segments_within(self.resume(obstacle, Purpose::Routine)?, lsn);
         Ok(Some(Round::new(Purpose::Routine, read_live()?, segments)))
+    }
+
+    /// How many segments the next routine round may postpone. 0 if somebody waits for their space.
+    fn postponements_max(&self, history: &History, live_bytes: u64) -> u64 {
+        let is_requested = history.last.is_none() || self.pending_request().is_some();
+        if is_requested || self.inputs.lock().is_nearly_full {
+            return 0;
+        }
+        let live_segments = live_bytes / self.shared.config.segment_bytes;
+        POSTPONEMENTS_MIN.max(live_segments / LIVE_SEGMENTS_PER_POSTPONEMENT)
     }
 
     /// After a round has ended, the LSN up to which all segments are compacted by a checkpoint that

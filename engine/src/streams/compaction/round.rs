@@ -6,6 +6,9 @@
 //! Routine rounds skip it until one of a sample of its records, the watched ones, dies
 //! (`surveyed`).
 //!
+//! Records that expire die over several rounds. A round postpones a segment whose remaining records
+//! have died since its checkpoint, so that the segment is rewritten once, or is dropped instead.
+//!
 //! Invariants
 //!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.
 //!      Only a checkpoint that is ahead of the log cannot be checked (`later`).
@@ -29,12 +32,13 @@ use crate::disk::is_lack_of_inodes;
 use crate::error::is_full;
 use crate::events::event;
 use crate::format::checkpoint::Kind;
-use crate::format::living::LivingRecords;
+use crate::format::living::{LiveRange, LivingRecords};
 use crate::format::watched::WatchedRecords;
 use crate::log::scrubber::Cause;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::compacting::{EMPTY_FILE_BYTES, Estimate};
+use crate::streams::table::StreamTable;
 use crate::sync::Arc;
 
 /// Why a round runs.
@@ -75,6 +79,8 @@ pub(super) struct Round {
     /// Set if the checkpoint is ahead of the log.
     pub(super) later: Option<LaterRound>,
     pub(super) surveyed: SurveyedSegments,
+    /// How many more segments the round may postpone.
+    pub(super) postponements_left: u64,
     pub(super) consumers: ConsumerListing,
     has_rewritten: bool,
     /// The first segment that the round could not finish.
@@ -91,6 +97,7 @@ impl Round {
             check: None,
             later: None,
             surveyed: SurveyedSegments::default(),
+            postponements_left: 0,
             consumers: ConsumerListing::default(),
             has_rewritten: false,
             obstacle: None,
@@ -198,6 +205,16 @@ impl Round {
             // An interrupted round has compacted it by this checkpoint.
             return;
         }
+        let watched = self.surveyed.take_outdated(&segment).unwrap_or_default();
+        if self.postponements_left > 0
+            && !self.are_dead(&watched)
+            && compactor.streams.with_table(|table| are_dead_in(table, &watched))
+        {
+            self.postponements_left -= 1;
+            // The next round finds this entry outdated again.
+            self.surveyed.add(shared, &segment, watched);
+            return;
+        }
         match shared.compressor.estimate_compaction(&segment, &self.live.records) {
             Ok(estimate) if self.is_worthwhile(&estimate) => {
                 let is_longer =
@@ -207,6 +224,13 @@ impl Round {
             Ok(estimate) => self.note_surveyed(shared, &segment, estimate.watched),
             Err(error) => self.handle_error(shared, &segment, &error),
         }
+    }
+
+    /// Whether all watched records are dead in the checkpoint of the round.
+    fn are_dead(&self, watched: &WatchedRecords) -> bool {
+        watched.are_dead(|range| {
+            !self.live.records.has_any(range.stream_id, range.first_sequence..range.end_sequence)
+        })
     }
 
     /// Notes that a routine round would not rewrite a segment. It asks for more gain than the other
@@ -326,6 +350,14 @@ impl Round {
         };
         self.note_obstacle(segment, wait);
     }
+}
+
+/// Whether all watched records are trimmed or deleted in `table`, and no branch can have them.
+fn are_dead_in(table: &StreamTable, watched: &WatchedRecords) -> bool {
+    watched.are_dead(|LiveRange { stream_id, end_sequence, .. }| {
+        let stream = table.find_by_id(stream_id);
+        stream.is_none_or(|one| end_sequence <= one.first_sequence && !table.has_branches(one))
+    })
 }
 
 /// The longest new file for which a routine round replaces one of this length (ROUND-2).

@@ -6,7 +6,8 @@
 //! surveyed until its file changes, or one of a sample of its live records dies
 //! (`format::watched`). An entry refers to no checkpoint, and is compared with the present log in
 //! each round. So a truncation, a repair or an older version need not update it. Records that a
-//! rollback revives only lower the gain.
+//! rollback revives only lower the gain. An entry whose watched records have begun to die is
+//! outdated, and still tells the round how far that has gone.
 //!
 //! Invariants
 //!  SURVEYED-1. An entry only makes a routine round leave a segment out. An erasure, and a round on
@@ -16,6 +17,7 @@
 //! Bounds: one entry for each segment, in memory only during a round, or on a full follower.
 //! Crash: leaves an earlier file or none, which only repeats work.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use crate::directory::files::{NewFile, read_blocks};
@@ -42,6 +44,8 @@ const UNSAVED_BYTES_PER_ENTRY: u64 = 16 << 10;
 #[derive(Debug, Default)]
 pub(super) struct SurveyedSegments {
     entries: SurveyedEntries,
+    /// The watched records of the outdated entries, by the number of their segment.
+    outdated: BTreeMap<u64, WatchedRecords>,
     /// Whether the entries differ from those in the file.
     is_changed: bool,
     /// The length of the segments that were surveyed since the file was written.
@@ -59,25 +63,40 @@ impl SurveyedSegments {
     pub(super) fn still_valid(self, shared: &LogShared, live: &LivingRecords) -> Self {
         let mut entries = self.entries;
         let stored_count = entries.len();
+        let mut outdated = BTreeMap::new();
         entries.retain(|number, entry| {
             let Some(segment) = shared.reads.segments().get(*number) else { return false };
+            if entry.fingerprint != fingerprint(&segment) {
+                return false;
+            }
             // An earlier round may have had a later checkpoint, with streams that this one lacks.
             let is_later = segment.extent().end_lsn > live.horizon_lsn();
-            entry.fingerprint == fingerprint(&segment)
-                && (is_later || entry.watched.are_alive(live))
+            let holds = is_later || entry.watched.are_alive(live);
+            if !holds {
+                outdated.insert(*number, entry.watched.clone());
+            }
+            holds
         });
         let is_changed = entries.len() < stored_count;
-        SurveyedSegments { entries, is_changed, unsaved_bytes: 0 }
+        SurveyedSegments { entries, outdated, is_changed, unsaved_bytes: 0 }
     }
 
-    /// Adds the entry that the pass for packing or parity has left with a segment, if it holds.
-    /// The segment must end at or before the checkpoint of `live`.
+    /// Adds the entry that the pass for packing or parity has left with a segment. The segment must
+    /// end at or before the checkpoint of `live`.
     pub(super) fn adopt(&mut self, segment: &Segment, live: &LivingRecords) {
-        if let Some(watched) = segment.take_watched().filter(|watched| watched.are_alive(live)) {
+        let Some(watched) = segment.take_watched() else { return };
+        if watched.are_alive(live) {
             let entry = SurveyedEntry { fingerprint: fingerprint(segment), watched };
             self.entries.insert(segment.number(), entry);
             self.is_changed = true;
+        } else {
+            self.outdated.insert(segment.number(), watched);
         }
+    }
+
+    /// Takes the watched records of a segment whose entry is outdated.
+    pub(super) fn take_outdated(&mut self, segment: &Segment) -> Option<WatchedRecords> {
+        self.outdated.remove(&segment.number())
     }
 
     pub(super) fn has(&self, segment: &Segment) -> bool {
