@@ -15,7 +15,6 @@ use std::io;
 
 use super::Segment;
 use super::batches::Window;
-use super::packed::PackedFile;
 use super::rewriter::{Rewritten, Storage, begin_rewrite, finish_rewrite};
 use crate::Fault;
 use crate::directory::files::Target;
@@ -119,14 +118,12 @@ pub(crate) fn write_compacted<'a>(
     if old.all.finish() != known_digest {
         return Err(Fault::Digest.into());
     }
-    let rewritten = finish_rewrite(file, rewriter, segment, progress)?;
 
-    let unreadable = || io::Error::other("the compacted file does not have the live records");
-    let packed = PackedFile::open(Arc::clone(&rewritten.file)).ok_or_else(unreadable)?;
     let mut new = Digests::new(live);
-    for_each_batch(segment, Arc::new(packed), progress, |header, batch| new.add(header, batch))?;
+    let mut read_back = |header: &BatchHeader, batch: &[u8]| new.add(header, batch);
+    let rewritten = finish_rewrite(file, rewriter, segment, progress, &mut read_back)?;
     if new.live.finish() != old.live.finish() {
-        return Err(unreadable());
+        return Err(io::Error::other("the compacted file does not have the live records"));
     }
     Ok((rewritten, new.all.finish()))
 }

@@ -33,6 +33,9 @@ use crate::wal::scan::Chain;
 /// Size of each write.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
+/// Gets each batch that is read back from a new file. An error fails the rewrite.
+pub(super) type ReadBack<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
+
 /// Writes one segment to a new file.
 #[derive(Debug)]
 pub(crate) struct Rewriter {
@@ -84,7 +87,7 @@ pub(crate) fn rewrite<'a>(
 ) -> io::Result<Rewritten<'a>> {
     let (file, mut rewriter) = begin_rewrite(target, &segment.header, storage, segment.digest())?;
     rewriter.copy(&mut Window::direct(source), segment.extent().end_offset, progress)?;
-    finish_rewrite(file, rewriter, segment, progress)
+    finish_rewrite(file, rewriter, segment, progress, &mut |_, _| Ok(()))
 }
 
 /// Creates the new file of a sealed segment. A packed one is finished only if its records have
@@ -115,6 +118,7 @@ pub(super) fn finish_rewrite<'a>(
     mut rewriter: Rewriter,
     segment: &Segment,
     progress: &dyn Fn(u64) -> io::Result<()>,
+    read_back: ReadBack<'_>,
 ) -> io::Result<Rewritten<'a>> {
     if !rewriter.extent.has_bounds_of(&segment.extent()) {
         return Err(io::Error::other(
@@ -124,7 +128,8 @@ pub(super) fn finish_rewrite<'a>(
     }
     let is_packed = rewriter.packer.is_some();
     // `progress` may interrupt the copy, but not this last step, so its errors are ignored.
-    rewriter.finish(&segment.header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
+    let progress = |bytes| drop(progress(bytes));
+    rewriter.finish_with(&segment.header, Sealing::Sealed, &progress, read_back)?;
     let (_, trailer) = footer(&segment.header, &rewriter.extent, &rewriter.index);
     let survey = is_packed.then(|| rewriter.surveyor.finish_packed());
     Ok(Rewritten { file, summary: Summary { trailer, extent: rewriter.extent }, survey })
@@ -233,6 +238,17 @@ impl Rewriter {
         sealing: Sealing,
         progress: &dyn Fn(u64),
     ) -> io::Result<()> {
+        self.finish_with(header, sealing, progress, &mut |_, _| Ok(()))
+    }
+
+    /// Like [`Rewriter::finish`], and passes the batches of the new file to `read_back`.
+    fn finish_with(
+        &mut self,
+        header: &SegmentHeader,
+        sealing: Sealing,
+        progress: &dyn Fn(u64),
+        read_back: ReadBack<'_>,
+    ) -> io::Result<()> {
         self.flush()?;
         let mut block = Aligned::zeroed(to_usize(header.block_bytes.into()));
         header.encode(&mut block);
@@ -258,10 +274,13 @@ impl Rewriter {
 
         let mut read_extent = Extent::empty(header);
         let mut chain = Chain::at_segment(header, self.chain.cut);
-        Window::direct(Arc::clone(&file)).scan(&mut chain, |batch, _| {
-            read_extent.extend(batch);
+        let mut window = Window::direct(Arc::clone(&file));
+        while let Ok((batch, bytes)) = window.next_batch(&chain)? {
+            read_back(&batch, bytes)?;
+            read_extent.extend(&batch);
+            chain.advance(&batch);
             progress(batch.length.into());
-        })?;
+        }
         let index = is_sealed.then_some(&self.index);
         if read_extent == self.extent
             && check_header_and_footer(&*file, header, &read_extent, index)?.is_none()

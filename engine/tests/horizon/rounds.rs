@@ -403,6 +403,21 @@ fn the_oldest_segment_is_rewritten_if_a_record_keeps_it() {
     assert_eq!(log_with_expiring_segment().compact().segments_compacted, 1);
 }
 
+/// The old file is read for the estimate, for the check and for the rewrite. The new one, of half
+/// the length, is read for its parity, and once to verify it.
+#[test]
+fn a_compacted_file_is_read_back_once() {
+    let leader = Leader::with(config());
+    while leader.node.log().stats().segments < 5 {
+        leader.append_noise("kept");
+        leader.append_noise("doomed");
+    }
+    leader.append(StreamAppend::to("doomed").deleting());
+    let segments_read = segments_read_by_next_round(&leader);
+    assert_eq!(leader.streams.compaction().segments_compacted, 4);
+    assert!(segments_read <= 17, "{segments_read}");
+}
+
 /// SURVEYED-1.
 #[test]
 fn an_erasure_reads_surveyed_segments_too() {
