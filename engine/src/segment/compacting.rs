@@ -36,15 +36,30 @@ pub(crate) type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 /// What compacting a segment would achieve.
 #[derive(Debug)]
 pub(crate) struct Estimate {
+    /// Only a lower bound if the segment was not read.
     pub(crate) dead_records: u64,
     /// The length of the file now.
     pub(crate) file_bytes: u64,
     /// The expected length of the new file.
     pub(crate) new_file_bytes: u64,
-    /// A sample of the live records. The estimate is outdated once one of them is dead.
-    pub(crate) watched: WatchedRecords,
+    /// A sample of the live records. The estimate is outdated once one of them is dead. `None` if
+    /// the segment was not read.
+    pub(crate) watched: Option<WatchedRecords>,
     /// The digest of the records that were read, if the segment had none.
     pub(crate) digest: Option<Digest>,
+}
+
+impl Estimate {
+    /// The estimate for a segment in which all records seem to be dead.
+    pub(crate) fn of_dead(segment: &Segment) -> Estimate {
+        Estimate {
+            dead_records: 1,
+            file_bytes: segment.file_bytes(),
+            new_file_bytes: EMPTY_FILE_BYTES,
+            watched: None,
+            digest: None,
+        }
+    }
 }
 
 /// Reads a segment, and predicts the result of [`write_compacted`].
@@ -81,7 +96,7 @@ pub(crate) fn estimate(
         dead_records: compactor.removed_records(),
         file_bytes: segment.file_bytes(),
         new_file_bytes: EMPTY_FILE_BYTES + new_bytes,
-        watched: sampler.finish(),
+        watched: Some(sampler.finish()),
         digest: digest.map(DigestWriter::finish),
     })
 }

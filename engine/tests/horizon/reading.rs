@@ -97,10 +97,10 @@ fn a_segment_that_expires_whole_is_read_once() {
     }
 }
 
-/// Compaction reads a file to estimate the gain, to check the checkpoint, and to rewrite it.
+/// Compaction reads such a file to check the checkpoint, and to rewrite it.
 #[test]
-fn a_segment_that_is_rewritten_is_read_three_more_times() {
-    for (config, percent_max) in [(plain(), 340), (packed(), 185)] {
+fn a_dead_segment_that_is_rewritten_is_read_two_more_times() {
+    for (config, percent_max) in [(plain(), 215), (packed(), 115)] {
         let measured = Measured::new(config);
         measured.seal();
         measured.log.delete(STREAM).unwrap();

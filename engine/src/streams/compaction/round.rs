@@ -12,8 +12,8 @@
 //! Invariants
 //!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.
 //!      Only a checkpoint that is ahead of the log cannot be checked (`later`).
-//!  ROUND-2. A routine round rewrites a file only if a third of it can go. So it writes at most two
-//!      bytes for each byte that it frees.
+//!  ROUND-2. A routine round rewrites a file only if a third of it can go, or all its watched
+//!      records are dead. So it writes at most two bytes for each byte that it frees.
 //!  ROUND-3. A round ends, and an erasure counts as done, only when no segment is left.
 
 use std::collections::VecDeque;
@@ -197,7 +197,7 @@ impl Round {
             return;
         }
         if is_too_short_to_gain(&segment) && self.purpose == Purpose::Routine {
-            self.note_surveyed(shared, &segment, WatchedRecords::default());
+            self.note_surveyed(shared, &segment, None);
             return;
         }
         if segment.extent().horizon_lsn >= self.checkpoint_lsn() && self.purpose == Purpose::Routine
@@ -206,8 +206,9 @@ impl Round {
             return;
         }
         let watched = self.surveyed.take_outdated(&segment).unwrap_or_default();
+        let seems_dead = self.are_dead(&watched);
         if self.postponements_left > 0
-            && !self.are_dead(&watched)
+            && !seems_dead
             && compactor.streams.with_table(|table| are_dead_in(table, &watched))
         {
             self.postponements_left -= 1;
@@ -215,7 +216,14 @@ impl Round {
             self.surveyed.add(shared, &segment, watched);
             return;
         }
-        match shared.compressor.estimate_compaction(&segment, &self.live.records) {
+        // Records without a stream are not watched, and a rewrite needs the digest.
+        let is_known = segment.has_only_streams() && segment.digest().is_some();
+        let estimate = if seems_dead && is_known && self.purpose == Purpose::Routine {
+            Ok(Estimate::of_dead(&segment))
+        } else {
+            shared.compressor.estimate_compaction(&segment, &self.live.records)
+        };
+        match estimate {
             Ok(estimate) if self.is_worthwhile(&estimate) => {
                 let is_longer =
                     |(other, _): &(Estimate, _)| other.new_file_bytes > estimate.new_file_bytes;
@@ -235,10 +243,19 @@ impl Round {
 
     /// Notes that a routine round would not rewrite a segment. It asks for more gain than the other
     /// kinds of rounds, so their findings hold for it too.
-    fn note_surveyed(&mut self, shared: &LogShared, segment: &Segment, watched: WatchedRecords) {
-        let watched =
-            if is_too_short_to_gain(segment) { WatchedRecords::default() } else { watched };
-        self.surveyed.add(shared, segment, watched);
+    ///
+    /// Without `watched`, the next round reads the segment, unless it is too short to gain.
+    fn note_surveyed(
+        &mut self,
+        shared: &LogShared,
+        segment: &Segment,
+        watched: Option<WatchedRecords>,
+    ) {
+        if is_too_short_to_gain(segment) {
+            self.surveyed.add(shared, segment, WatchedRecords::default());
+        } else if let Some(watched) = watched {
+            self.surveyed.add(shared, segment, watched);
+        }
     }
 
     fn is_worthwhile(&self, estimate: &Estimate) -> bool {
