@@ -418,6 +418,22 @@ fn a_compacted_file_is_read_back_once() {
     assert!(segments_read <= 17, "{segments_read}");
 }
 
+#[test]
+fn a_round_starts_when_an_eighth_has_died() {
+    let leader = Leader::with(config());
+    leader.fill("kept", 11);
+    leader.fill("first", 1);
+    leader.fill("second", 2);
+    leader.fill("kept", 1);
+    segments_read_by_next_round(&leader);
+    for (stream, is_due) in [("first", false), ("second", true)] {
+        leader.append(StreamAppend::to(stream).deleting());
+        leader.checkpoint();
+        leader.pass_undo_window();
+        assert_eq!(leader.compact().segments_compacted > 0, is_due, "{stream}");
+    }
+}
+
 /// SURVEYED-1.
 #[test]
 fn an_erasure_reads_surveyed_segments_too() {
