@@ -94,4 +94,40 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
         )],
         test: "all::replica::gaps::erased_records_are_not_sent_from_memory",
     },
+    Mutation {
+        what: "full follower: the last segment is never sealed",
+        edits: &[(
+            "log/maintenance/seal.rs",
+            "|| end_if_stuck(self, maintenance, &segment)",
+            "|| (false && end_if_stuck(self, maintenance, &segment))",
+        )],
+        test: "all::replica::full::a_full_follower_frees_its_last_segment",
+    },
+    Mutation {
+        what: "full follower: a segment is sealed that a leader may continue",
+        edits: &[(
+            "log/maintenance/seal.rs",
+            "|| !is_continued_elsewhere()",
+            "|| (false && !is_continued_elsewhere())",
+        )],
+        test: "all::replica::full::a_follower_seals_nothing_that_a_leader",
+    },
+    Mutation {
+        what: "full follower: a sealed last segment is never reopened",
+        edits: &[(
+            "replica/appending.rs",
+            "if !continues_segment ||",
+            "if true || !continues_segment ||",
+        )],
+        test: "all::replica::full::a_segment_without_a_successor_can_be_continued",
+    },
+    Mutation {
+        what: "full follower: a dead last segment is dropped",
+        edits: &[(
+            "log/checkpoints/needed.rs",
+            ".min(committed_lsn).min(kept_lsn)",
+            ".min(committed_lsn).min(kept_lsn.max(Lsn::MAX))",
+        )],
+        test: "all::replica::full::a_follower_keeps_its_last_segment",
+    },
 ];

@@ -191,4 +191,36 @@ pub(super) const ROUNDS: &[Mutation] = &[
         )],
         test: "all::clock::a_time_that_is_no_longer_stored_does_not_count",
     },
+    Mutation {
+        what: "rounds: a backup leaves an undo window of 10 minutes",
+        edits: &[(
+            "streams/retention/reclaim.rs",
+            "trusted_ms.saturating_sub(SHORT_UNDO_MS)",
+            "trusted_ms.saturating_sub(SHORT_UNDO_MS / 3)",
+        )],
+        test: "all::horizon::rounds::a_deletion_stays_for_the_short_window",
+    },
+    Mutation {
+        what: "rounds: a backup does not shorten the undo window",
+        edits: &[(
+            "streams/retention/reclaim.rs",
+            "trusted_ms.saturating_sub(SHORT_UNDO_MS)",
+            "trusted_ms.saturating_sub(SHORT_UNDO_MS * 48)",
+        )],
+        test: "all::horizon::rounds::a_backup_shortens_the_undo_window",
+    },
+    Mutation {
+        what: "rounds: the log still relies on a backup that has failed",
+        edits: &[(
+            "log/compaction_control.rs",
+            "*self.shared.compaction.restorable_lsns.lock() = restorable_lsns;",
+            "if restorable_lsns.is_some() { *self.shared.compaction.restorable_lsns.lock() = restorable_lsns; }",
+        )],
+        test: "all::horizon::rounds::a_deletion_stays_for_the_short_window",
+    },
+    Mutation {
+        what: "rounds: a round waits until half has died",
+        edits: &[("streams/compaction/planning.rs", "(live.bytes / 8)", "(live.bytes / 2)")],
+        test: "all::horizon::rounds::a_round_starts_when_an_eighth",
+    },
 ];

@@ -161,4 +161,36 @@ pub(super) const STREAMING: &[Mutation] = &[
         )],
         test: "all::streams::transactions::idle_producers::only_the_time_of_one_leader_counts",
     },
+    Mutation {
+        what: "batches: level 9 gets produce_batches",
+        edits: &[(
+            "streams/append/planner/batches.rs",
+            "if has_level &&",
+            "if (has_level || true) &&",
+        )],
+        test: "all::streams::joint_batches::levels_9_and_10_store",
+    },
+    Mutation {
+        what: "batches: an operation joins the batches of two producers",
+        edits: &[("streams/append/planner/batches.rs", "&& last.producer == producer", "")],
+        test: "all::streams::joint_batches::levels_9_and_10_store",
+    },
+    Mutation {
+        what: "batches: an operation joins any number of batches",
+        edits: &[(
+            "streams/append/planner/batches.rs",
+            "last.batches.len() < BATCHES_MAX",
+            "last.batches.len() != BATCHES_MAX * 1000",
+        )],
+        test: "all::streams::joint_batches::many_batches_fit_any_limit",
+    },
+    Mutation {
+        what: "batches: only the first batch of an operation is applied",
+        edits: &[(
+            "streams/table/apply.rs",
+            "for placed in &operation.batches {",
+            "for placed in operation.batches.iter().take(1) {",
+        )],
+        test: "all::streams::joint_batches::levels_9_and_10_store",
+    },
 ];

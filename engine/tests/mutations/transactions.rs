@@ -339,4 +339,31 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         )],
         test: "unit::no_share_outlives",
     },
+    Mutation {
+        what: "transactions: the holes of aborts have no limit",
+        edits: &[(
+            "streams/append/hole_limit.rs",
+            "if log_bytes < bytes_max {",
+            "if log_bytes < bytes_max.max(u64::MAX) {",
+        )],
+        test: "all::streams::transactions::limits::aborts_stop_at_the_limit",
+    },
+    Mutation {
+        what: "transactions: a stream with few holes is refused with the others",
+        edits: &[(
+            "streams/append/hole_limit.rs",
+            "bytes_max.saturating_add(bytes_max / 8)",
+            "bytes_max",
+        )],
+        test: "all::streams::transactions::limits::streams_with_many_holes_are_refused",
+    },
+    Mutation {
+        what: "transactions: the limit of holes refuses an offset",
+        edits: &[(
+            "streams/append/hole_limit.rs",
+            "!part.records.is_empty()",
+            "!part.records.is_empty() || true",
+        )],
+        test: "all::streams::transactions::limits::aborts_stop_at_the_limit",
+    },
 ];

@@ -42,6 +42,7 @@ mod space;
 mod survival;
 mod tokens;
 mod transactions_kafka;
+mod undo_window;
 
 use mutation::{Kind, Mutation, Subject};
 
@@ -77,6 +78,7 @@ static REPLICATION: Subject = Subject {
         retention::RETENTION,
         space::SPACE,
         survival::SURVIVAL,
+        undo_window::UNDO_WINDOW,
         keys_clusters::KEYS_CLUSTERS,
     ],
 };
