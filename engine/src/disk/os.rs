@@ -18,7 +18,8 @@
 //!  OS-5. Names are resolved in the directory that was opened, even if it was moved since.
 //!      `is_in_place` reports the move. Test: `a_moved_directory_stays_the_same_log`.
 //!  OS-6. A lock ends when the process that took it drops it, even if a child has a copy of the
-//!      descriptor. A drop in a forked child releases nothing. Tests:
+//!      descriptor. The exception is a child that was forked while `lock` ran: on Linux it holds
+//!      the lock file until it execs or ends. A drop in a forked child releases nothing. Tests:
 //!      `a_dropped_lock_ends_although_its_descriptor_has_a_copy`,
 //!      `a_forked_child_changes_nothing_and_does_not_hang`.
 
