@@ -1,11 +1,13 @@
-//! Restores onto small disks.
+//! The disk space that backups and restores take on a node.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::{back_up, refusal, restore};
 use crate::common::mounted::{Mounted, free_bytes};
-use crate::common::serving::{Node, serve_directory, text};
-use crate::common::{Random, Scratch, assert_code, cairnlog, feed, stdout_of};
+use crate::common::serving::{Node, eventually, serve_directory, serve_in_own_session, text};
+use crate::common::{Random, Scratch, append, assert_code, cairnlog, feed, stdout_of};
 
 /// The small disks hold many segments of this size.
 const SEGMENTS: [&str; 2] = ["--segment-bytes", "256KiB"];
@@ -73,9 +75,9 @@ fn a_restore_without_enough_space_names_the_remedy() {
     let disk = Mounted::in_memory(scratch.path(), 16 << 20);
     let (directory, ballast) = (&*disk.folder().join("log"), disk.folder().join("ballast"));
     let leave_free = |bytes: u64| {
-        std::fs::write(&ballast, b"").unwrap();
+        fs::write(&ballast, b"").unwrap();
         let length = usize::try_from(free_bytes(disk.folder()) - bytes).unwrap();
-        std::fs::write(&ballast, vec![1; length]).unwrap();
+        fs::write(&ballast, vec![1; length]).unwrap();
     };
 
     leave_free(1 << 20);
@@ -90,7 +92,39 @@ fn a_restore_without_enough_space_names_the_remedy() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("run the command again"), "{said}");
 
-    std::fs::remove_file(&ballast).unwrap();
+    fs::remove_file(&ballast).unwrap();
     assert_code(&restore(directory, url).output().unwrap(), 0);
     assert!(super::read(directory) == lines);
+}
+
+#[test]
+fn a_finished_copy_keeps_no_replaced_segment_open() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    append(&scratch.log(), "first\n");
+    // The first copy is the last one, as on a node that stops leading.
+    let flags = ["--backup-to", url.to_str().unwrap(), "--backup-interval-seconds", "3600"];
+    let node = serve_in_own_session(&scratch.log(), &[&SEGMENTS[..], &flags].concat());
+    eventually("the first copy", || match node.rounds_of("backup") {
+        Some(1..) => Ok(()),
+        _ => Err(node.status()),
+    });
+
+    let segment = scratch.log().join("00000000000000000001.seg");
+    let inode = || fs::metadata(&segment).unwrap().ino();
+    let plain_inode = inode();
+    let lines = format!("{}\n", "x".repeat(10_000)).repeat(250);
+    assert_code(&feed(&mut node.client("append"), lines.as_bytes()), 0);
+    eventually("a packed segment", || {
+        if inode() == plain_inode { Err(node.status()) } else { Ok(()) }
+    });
+    eventually("no open descriptor of the replaced file", || {
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", node.id())).unwrap();
+        let mut files = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+        match files.find(|file| file.to_string_lossy().ends_with("1.seg (deleted)")) {
+            Some(file) => Err(file.display().to_string()),
+            None => Ok(()),
+        }
+    });
+    node.stop();
 }

@@ -382,6 +382,8 @@ impl BackupThread {
         let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
         self.source.required_log()?.backup.state.lock().is_expected = expects_backup;
         let result = self.copy_or_look(input, expects_backup);
+        // If this node stops leading, it may never read again.
+        self.source.close_segment();
         if let Err(error) = &result {
             self.stop_if_replaced(error);
         }

@@ -32,6 +32,12 @@ impl ServerSource {
         ServerSource::new(Weak::new())
     }
 
+    /// Closes the segment of the last read. An open one keeps its disk space after it is replaced
+    /// or deleted.
+    pub(super) fn close_segment(&mut self) {
+        self.reading = CachedRawReader::default();
+    }
+
     /// `None` if the server is shutting down, and does not wait for a last copy.
     pub(super) fn open_log(&self) -> Option<Arc<Log>> {
         let log = self.log.upgrade()?;
