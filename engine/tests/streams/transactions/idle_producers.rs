@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::streams::server::{ProducerEpoch, ReplicaStreams};
+use cairnlog_engine::streams::server::{ProducerEpoch, ReplicaStreams, TransactionRequest};
 use cairnlog_engine::streams::{LogList, ProducerBatch, StreamAppend, StreamError};
 
 use super::fixture::{Leader, Producer, Writer, init, new_stream};
@@ -247,4 +247,22 @@ fn transactional_ids_that_came_and_went_lock_no_new_ones_out() {
         assert_eq!(leader.streams.producer_count(), 20);
         run_for(&leader, 15 * MINUTE_MS);
     }
+}
+
+/// IDLE-PRODUCERS-2.
+#[test]
+fn an_open_transaction_keeps_its_producer() {
+    let leader = leader_with_limit(20);
+    let request =
+        TransactionRequest::Init { timeout_ms: HOUR_MS, new_producer: WATCHED, known: None };
+    let producer = Producer::with("slow", ProducerEpoch { producer: WATCHED, epoch: 0 });
+    let batch = || watched(0).in_transaction(&producer.transaction);
+    leader.run([StreamAppend::to_transactional_id("slow", request), producer.begin(), batch()]);
+    leader.run((0..19).map(|id| batches("s", id..id + 1, 0)));
+
+    run_for(&leader, 15 * MINUTE_MS);
+    assert_eq!(leader.streams.producer_count(), 1);
+    leader.run([batch()]);
+    assert_eq!(leader.info("s").sequences, 0..20, "the retry is recognized");
+    leader.run([producer.commit()]);
 }

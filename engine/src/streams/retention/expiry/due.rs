@@ -151,7 +151,8 @@ impl DueOperation {
                 is_due.then_some(Operation::Delete { stream, is_expired: true })
             }
             Decision::ForgetProducers { stream_id, end_lsn, record_bytes_max } => {
-                forgetting(scanned_stream(&live.table, stream_id)?, end_lsn, record_bytes_max)
+                let stream = scanned_stream(&live.table, stream_id)?;
+                forgetting(&live.table, stream, end_lsn, record_bytes_max)
             }
             Decision::Trim { stream_id, revision, limit, first_sequence, first_lsn } => {
                 let stream = scanned_stream(&live.table, stream_id)?;

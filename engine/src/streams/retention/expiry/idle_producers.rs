@@ -9,9 +9,12 @@
 //! neither an outage nor a wrong date counts. Test: `only_the_time_of_one_leader_counts` in
 //! tests/streams.
 //!
+//! Invariant IDLE-PRODUCERS-2. A stream forgets no producer whose transaction is open there,
+//! because the commit would show a retry twice. Test: `an_open_transaction_keeps_its_producer`.
+//!
 //! Bounds: one sample for each [`ROUND_INTERVAL_MS`] of [`KEPT_MS_MAX`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ use crate::format::to_u64;
 use crate::format::version::LEVEL_10;
 use crate::streams::operation::Operation;
 use crate::streams::retention::StreamRetention;
-use crate::streams::table::Stream;
+use crate::streams::table::{Stream, StreamTable};
 use crate::{Epoch, Lsn};
 
 const ROUND_INTERVAL_MS: u64 = 60_000;
@@ -92,6 +95,7 @@ fn kept_ms(count: usize, count_max: usize) -> u64 {
 /// The operation by which a stream forgets the producers whose newest batches precede `end_lsn`.
 /// `None` if it has no such producer.
 pub(super) fn forgetting(
+    table: &StreamTable,
     stream: &Stream,
     end_lsn: Lsn,
     record_bytes_max: usize,
@@ -101,8 +105,15 @@ pub(super) fn forgetting(
     let free_bytes = record_bytes_max.saturating_sub(operation_for(Vec::new()).encode().len());
     let count_max = (free_bytes / PRODUCER_BYTES_MAX).clamp(1, PRODUCERS_PER_OPERATION_MAX);
     let idle = stream.batch_producers()?.idle_since(end_lsn);
-    let producers: Vec<u64> = idle.take(count_max).collect();
+    let open = producers_in_transactions(table, stream);
+    let producers: Vec<u64> = idle.filter(|id| !open.contains(id)).take(count_max).collect();
     (!producers.is_empty()).then(|| operation_for(producers))
+}
+
+/// The producers of the transactions that are open in a stream (IDLE-PRODUCERS-2).
+fn producers_in_transactions(table: &StreamTable, stream: &Stream) -> BTreeSet<u64> {
+    let ids = stream.shares().iter().filter_map(|(key, _)| table.transactional_id_by_key(key));
+    ids.map(|(_, state)| state.owner.current.producer).collect()
 }
 
 impl StreamRetention {
