@@ -11,8 +11,8 @@ use cairnlog_engine::{Config, Lsn};
 use cairnlog_format::segment::{Trailer, file_name};
 
 use super::gaps::{commit_and_checkpoint, copy, kept_records, streams_of, submit};
-use crate::common::config_of;
 use crate::common::replicas::{LOG, Node};
+use crate::common::{Random, config_of};
 
 /// Ten rounds fill a segment.
 const ROUNDS: usize = 80;
@@ -292,6 +292,52 @@ impl SmallFollower {
 #[test]
 fn a_full_follower_frees_its_last_segment() {
     SmallFollower::new(vec![deletion(), compaction()]).assert_catches_up("without a fault");
+}
+
+/// A node whose segments begin short, as by default. It may shorten its reserve for a segment.
+fn open_growing(number: u64) -> Node {
+    let mut config: Config = config_of(SEGMENT_BYTES);
+    config.starts_small = Some(true);
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    config.undo_seconds = Some(86_400);
+    Node::open_with(number, SimDisk::new(number), config)
+}
+
+/// Some of these disks hold a second segment of full length only without a part of the reserve.
+#[test]
+fn a_follower_keeps_the_reserve_that_compacts_its_last_segment() {
+    const KEPT_RECORDS: usize = 50;
+    let mut leader = open_growing(1);
+    leader.lead(1);
+    ReplicaStreams::switch_on(&leader.replica).unwrap();
+    let streams = streams_of(&leader);
+    streams.lead(Epoch::new(1)).unwrap();
+    submit(&leader, &streams, compaction());
+    let to = |name| StreamAppend::to(name).creating(StreamSettings::default());
+    let mut random = Random(1);
+    for _ in 0..KEPT_RECORDS {
+        let noise: Vec<u8> = (0..1000).flat_map(|_| random.next().to_le_bytes()).collect();
+        submit(&leader, &streams, to("kept").record(&noise));
+        for _ in 0..3 {
+            submit(&leader, &streams, to("doomed").record(&[5; 16_000]));
+        }
+    }
+    submit(&leader, &streams, deletion());
+    commit_and_checkpoint(&leader);
+
+    for free_bytes in (SEGMENT_BYTES / 4 * 10..SEGMENT_BYTES / 4 * 13).step_by(16 << 10) {
+        let follower = open_growing(2);
+        follower.promise_to(&leader);
+        follower.disk.set_free_bytes(Some(free_bytes));
+        follower.disk.report_space();
+        let cluster = SmallFollower { leader, follower };
+        for _ in 0..3 * cluster.leader.place().segment {
+            cluster.free_and_follow();
+        }
+        assert_eq!(cluster.follower.place(), cluster.leader.place(), "{free_bytes} bytes");
+        leader = cluster.leader;
+    }
 }
 
 #[test]

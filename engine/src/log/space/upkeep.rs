@@ -131,7 +131,9 @@ impl SpaceManager {
     /// shrink. See [`reserve_length::least_bytes`].
     ///
     /// A follower does not choose the length of a segment that the leader has begun. So it keeps
-    /// only enough to rewrite a sealed segment, or an eighth of the last one if that is more.
+    /// only enough to rewrite a sealed segment, or an eighth of the last one if that is more. But
+    /// it keeps as much as a leader while it may have to compact a last segment of full length:
+    /// with two of these and a shorter reserve, it could free neither.
     fn least_reserve_bytes(&self, purpose: Purpose, segment_bytes: u64) -> Option<u64> {
         if !reserve_length::may_shrink(&self.config, self.log_shape()) {
             return None;
@@ -144,8 +146,10 @@ impl SpaceManager {
         // The file is shorter if a full follower has compacted it.
         let active_bytes = active.header.segment_bytes;
         let least = |longest, bytes| reserve_length::least_bytes(&self.config, longest, bytes);
+        let may_compact_last =
+            self.compaction.is_on() && active.file_bytes() >= self.config.segment_bytes;
         Some(match purpose {
-            Purpose::CatchUp => {
+            Purpose::CatchUp if !may_compact_last => {
                 let for_active_bytes = active_bytes.min(self.config.fork_reserve_bytes) / 8;
                 least(sealed_bytes, for_active_bytes).min(self.reserve.goal_bytes())
             }
