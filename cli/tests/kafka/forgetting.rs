@@ -72,7 +72,8 @@ fn a_forgotten_producer_neither_fails_nor_duplicates() {
 
     let mut sequence = 0;
     let mut has_had_all = false;
-    while !has_had_all || producer_count(&node) != Some(1) {
+    // The busy producer and that of the open transaction stay.
+    while !has_had_all || producer_count(&node) != Some(2) {
         assert!(sequence < 3000, "{}", node.status());
         // The node closes a connection that looks idle.
         kafka = Connection::to(&node);
