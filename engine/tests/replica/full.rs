@@ -1,6 +1,6 @@
 //! A follower whose disk is full frees it by a checkpoint of the leader, which is ahead of its log.
 
-use std::io::Read;
+use std::io::{Read, Write};
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::ChangeError;
@@ -338,6 +338,57 @@ fn a_follower_keeps_the_reserve_that_compacts_its_last_segment() {
         assert_eq!(cluster.follower.place(), cluster.leader.place(), "{free_bytes} bytes");
         leader = cluster.leader;
     }
+}
+
+/// RESERVE-6. Without compaction and packing, only a snapshot can free such a follower.
+#[test]
+fn a_follower_without_its_reserve_keeps_space_for_a_snapshot() {
+    const SHORT_BYTES: u64 = 512 << 10;
+    let open = |number, disk| {
+        let mut config: Config = config_of(8 << 20);
+        config.starts_small = Some(true);
+        config.log_id = Some(LOG);
+        config.lineage_id = Some(LOG + 1);
+        Node::open_with(number, disk, config)
+    };
+    let [leader, start] = [1, 2].map(|number| open(number, SimDisk::new(number)));
+    leader.lead(1);
+    start.promise_to(&leader);
+    ReplicaStreams::switch_on(&leader.replica).unwrap();
+    let streams = streams_of(&leader);
+    streams.lead(Epoch::new(1)).unwrap();
+    let append_until_segment = |number| {
+        while leader.place().segment < number {
+            let append = StreamAppend::to("doomed").creating(StreamSettings::default());
+            submit(&leader, &streams, append.record(&[5; 16_000]));
+        }
+    };
+    append_until_segment(3);
+    follow(&start, &leader);
+    // As for a quorum with little space. That segment is shorter than the follower's reserve.
+    leader.replica.shorten_next_segment(4, SHORT_BYTES);
+    append_until_segment(4);
+    assert_eq!(leader.disk.read_file(&file_name(4)).len() as u64, SHORT_BYTES);
+
+    let mut caught_up_count = 0;
+    for free_bytes in (SHORT_BYTES..SHORT_BYTES + (192 << 10)).step_by(4 << 10) {
+        // A power cut can leave the reserve with any length.
+        let disk = start.disk.after(PowerCut::KeepingAll);
+        disk.write_file("fork.reserve", &[]);
+        disk.remove_file(&file_name(4));
+        disk.set_free_bytes(Some(free_bytes));
+        disk.report_space();
+        let follower = open(2, disk);
+        follow(&follower, &leader);
+        caught_up_count += u64::from(follower.place() == leader.place());
+
+        let stored = follower.replica.take_transfer(leader.place().lsn).and_then(|mut transfer| {
+            transfer.write_all(&[7; 100]).unwrap();
+            transfer.finish()
+        });
+        assert!(stored.is_ok(), "{free_bytes} bytes: {stored:?}");
+    }
+    assert!(caught_up_count > 0);
 }
 
 #[test]

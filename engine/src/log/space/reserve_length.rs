@@ -12,6 +12,9 @@
 //!  RESERVE-5. A long segment can be freed only after a next one has begun. So a small log leaves
 //!      space for that next one in its reserve, and gives this part up when it is needed. Test:
 //!      `a_deletion_always_leads_to_free_space`.
+//!  RESERVE-6. No segment of a small replica takes the space for the checkpoint of a snapshot,
+//!      which may be all that can free its disk. Test:
+//!      `a_follower_without_its_reserve_keeps_space_for_a_snapshot`.
 
 use crate::Config;
 use crate::disk::ALIGNMENT;
@@ -19,6 +22,8 @@ use crate::segment_lengths::SegmentLengths;
 
 /// A log with at most this many segments has nothing to pack.
 const NEW_LOG_SEGMENTS_MAX: usize = 2;
+/// The configured reserve, divided by this number, holds the checkpoint of a short log.
+const SNAPSHOT_DIVISOR: u64 = 32;
 
 /// What the reserve depends on, besides the settings.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +87,12 @@ pub(super) fn may_shrink(config: &Config, log: LogShape) -> bool {
 pub(super) fn least_bytes(config: &Config, longest_file_bytes: u64, segment_bytes: u64) -> u64 {
     let for_rewrite_bytes = config.fork_reserve_bytes.min(longest_file_bytes) / 8 * 5;
     let bytes = for_rewrite_bytes.max(config.fork_reserve_bytes.min(segment_bytes));
+    bytes - bytes % ALIGNMENT as u64
+}
+
+/// What a log that `may_shrink` reserves in any case (RESERVE-6).
+pub(super) fn snapshot_bytes(config: &Config) -> u64 {
+    let bytes = config.fork_reserve_bytes / SNAPSHOT_DIVISOR;
     bytes - bytes % ALIGNMENT as u64
 }
 

@@ -90,6 +90,8 @@ impl SpaceManager {
         // A small replica shrinks its reserve to `least_bytes` if the segment fits only then
         // (RESERVE-5).
         if let Some(least_bytes) = self.least_reserve_bytes(purpose, segment_bytes) {
+            let snapshot_bytes = reserve_length::snapshot_bytes(&self.config);
+            let least_bytes = least_bytes.max(snapshot_bytes);
             let total_bytes = self.bytes_for_rewrite();
             if total_bytes < segment_bytes + least_bytes {
                 // A report of no free space at all is not trusted: root may still be able to write,
@@ -97,6 +99,10 @@ impl SpaceManager {
                 let is_certain = total_bytes > self.reserve.held_bytes();
                 if need != Need::Optional && is_certain {
                     return Err(io::ErrorKind::StorageFull.into());
+                }
+                // RESERVE-6.
+                if is_certain && self.reserve.goal_bytes() < snapshot_bytes {
+                    return self.reserve.set_goal(snapshot_bytes);
                 }
             } else if total_bytes < segment_bytes + bytes.max(self.reserve.goal_bytes()) {
                 return self.reserve.set_goal(least_bytes);
