@@ -10,12 +10,15 @@
 //!
 //! - PAUSE-1. The first refusal is never delayed: the leader then learns which records this node
 //!   has stored. Test: `a_refusal_waits_for_space`.
-//! - PAUSE-2. Later refusals wait until there is free space. If the log refuses records although
+//! - PAUSE-2. Later refusals wait for free space. If the log refuses records although
 //!   there seems to be free space, they also wait for a time that doubles up to [`PAUSE_MS_MAX`].
 //!   Test: `the_pause_grows`.
 //! - PAUSE-3. One more refusal is sent when the leader has committed this node's last records. Only
 //!   a flow commits them here, and a full log compacts only if all of it is committed.
 //!   Test: `a_full_log_learns_of_a_late_commit`.
+//! - PAUSE-4. A log that stays full sends a refusal every [`FULL_PAUSE_MS`]. The leader may have
+//!   dropped the segment that does not fit, and offers a snapshot only for a new flow.
+//!   Test: `a_full_log_asks_for_a_new_flow_now_and_then`.
 //!
 //! Times are milliseconds of the event loop's clock.
 
@@ -29,6 +32,9 @@ const PAUSE_MS_MIN: u64 = 100;
 
 /// Upper bound of the delay, which doubles with each further refusal.
 const PAUSE_MS_MAX: u64 = 60_000;
+
+/// How long a refusal waits for free space.
+const FULL_PAUSE_MS: u64 = 10_000;
 
 /// A refusal, and the connection to which it belongs.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,6 +59,8 @@ pub(super) struct RefusalPause {
     /// The end of the durable records at the last refusal.
     durable: Option<LogPosition>,
     waiting: Option<Refusal>,
+    /// When the waiting refusal arose.
+    refused_ms: u64,
     /// The earliest time to send the waiting refusal.
     due_ms: u64,
     /// The connection and the end of the log at the last refusal that was sent for PAUSE-3.
@@ -68,6 +76,7 @@ impl RefusalPause {
         self.repeats = if has_progress { 0 } else { self.repeats.saturating_add(1) };
 
         self.waiting = Some(refusal);
+        self.refused_ms = now_ms;
         self.due_ms = now_ms + self.pause_ms();
     }
 
@@ -112,7 +121,9 @@ impl RefusalPause {
             self.due_ms = now_ms + PAUSE_MS_MIN;
         }
         // The first refusal is sent even if the log is full (PAUSE-1).
-        let may_send = free_space == FreeSpace::Available || self.repeats == 0;
+        let is_first = self.repeats == 0;
+        let is_overdue = now_ms >= self.refused_ms + FULL_PAUSE_MS;
+        let may_send = free_space == FreeSpace::Available || is_first || is_overdue;
         if may_send && self.due_ms <= now_ms { self.waiting.take() } else { None }
     }
 }
@@ -138,15 +149,31 @@ mod tests {
         pause.handle_refusal(1000, end(5), refusal(1));
         assert_eq!(pause.poll(1000, FreeSpace::Exhausted), Some(refusal(1)), "PAUSE-1");
         pause.handle_refusal(1100, end(5), refusal(2));
-        assert_eq!(pause.poll(900_000, FreeSpace::Exhausted), None);
-        assert_eq!(pause.poll(900_000, FreeSpace::Available), Some(refusal(2)));
+        assert_eq!(pause.poll(9000, FreeSpace::Exhausted), None);
+        assert_eq!(pause.poll(9000, FreeSpace::Available), Some(refusal(2)));
         assert!(!pause.is_waiting());
-        pause.handle_refusal(900_100, end(6), refusal(3));
+        pause.handle_refusal(9100, end(6), refusal(3));
         assert_eq!(
-            pause.poll(900_100, FreeSpace::Exhausted),
+            pause.poll(9100, FreeSpace::Exhausted),
             Some(refusal(3)),
             "records were stored meanwhile"
         );
+    }
+
+    #[test]
+    fn a_full_log_asks_for_a_new_flow_now_and_then() {
+        let mut pause = RefusalPause::default();
+        let mut now_ms = 0;
+        let mut pauses = Vec::new();
+        for flow in 0..4 {
+            pause.handle_refusal(now_ms, end(5), refusal(flow));
+            let mut times_ms = (now_ms..now_ms + PAUSE_MS_MAX).step_by(100);
+            let sent_ms = times_ms.find(|at| pause.poll(*at, FreeSpace::Exhausted).is_some());
+            let sent_ms = sent_ms.expect("it is sent");
+            pauses.push(sent_ms - now_ms);
+            now_ms = sent_ms;
+        }
+        assert_eq!(pauses, [0, FULL_PAUSE_MS, FULL_PAUSE_MS, FULL_PAUSE_MS]);
     }
 
     #[test]
