@@ -52,8 +52,12 @@ kcat "${login[@]}" -X ssl.ca.location=company/root/cert.pem -C -t orders.load -e
 # The certificate of an application has only its entry's permissions, and none over QUIC.
 if echo a | kcat -F billing.conf -P -t payments; then fail "the certificate may append to payments"; fi
 cp tls/client/{ca.pem,names.toml} company/billing
-timeout 4 cairnlog stream list --tls-dir company/billing 2>refused || true
-grep -q 'billing.example.com.* is not permitted' refused
+cairnlog stream list --tls-dir company/billing 2>refused &
+lister=$!
+eventually grep -q 'billing.example.com.* is not permitted' refused
+# It may have given up already.
+kill $lister || true
+if wait $lister; then fail "the certificate may list streams"; fi
 
 if [[ -n ${TEST_KAFKA_JARS:-} ]]; then
     echo 'a date' | java -cp "$TEST_KAFKA_JARS/*" org.apache.kafka.tools.ConsoleProducer --bootstrap-server "$brokers" \
