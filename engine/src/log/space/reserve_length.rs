@@ -12,8 +12,8 @@
 //!  RESERVE-5. A long segment can be freed only after a next one has begun. So a small log leaves
 //!      space for that next one in its reserve, and gives this part up when it is needed. Test:
 //!      `a_deletion_always_leads_to_free_space`.
-//!  RESERVE-6. No segment of a small replica takes the space for the checkpoint of a snapshot,
-//!      which may be all that can free its disk. Test:
+//!  RESERVE-6. A small replica reserves space for the checkpoint of a snapshot before it creates an
+//!      ordinary segment. A snapshot may be the only way to free its disk. Test:
 //!      `a_follower_without_its_reserve_keeps_space_for_a_snapshot`.
 
 use crate::Config;
@@ -90,7 +90,7 @@ pub(super) fn least_bytes(config: &Config, longest_file_bytes: u64, segment_byte
     bytes - bytes % ALIGNMENT as u64
 }
 
-/// What a log that `may_shrink` reserves in any case (RESERVE-6).
+/// The length below which a log that `may_shrink` does not shorten its reserve (RESERVE-6).
 pub(super) fn snapshot_bytes(config: &Config) -> u64 {
     let bytes = config.fork_reserve_bytes / SNAPSHOT_DIVISOR;
     bytes - bytes % ALIGNMENT as u64
