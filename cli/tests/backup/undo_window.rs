@@ -180,7 +180,7 @@ fn without_a_backup_the_window_stays() {
 
 #[test]
 #[ignore = "slow"]
-fn a_late_backup_covers_only_what_it_has() {
+fn a_backup_without_a_listing_since_the_start_leaves_the_window() {
     let site = Site::new();
     site.write_orders(None);
     // The server made its last copy before the deletion. A lease names it by its directory.
@@ -194,10 +194,10 @@ fn a_late_backup_covers_only_what_it_has() {
     drop(source);
     site.delete_orders(None);
 
-    // The store can be read, but takes no new manifest.
+    // The store can be read, but takes no new manifest. The scrub runs only after a copy.
     fs::remove_file(site.url().join("lock")).unwrap();
     fs::create_dir(site.url().join("lock")).unwrap();
-    site.assert_rollback_works(&["short"]);
+    site.assert_rollback_works(&["unchecked"]);
 }
 
 #[test]

@@ -59,6 +59,9 @@ pub(super) struct Evidence<'a> {
     pub(super) is_own_lease: bool,
     /// Whether verification knows of an object that a restore cannot read.
     pub(super) has_unreadable_objects: bool,
+    /// Whether the scrub's results predate this server's start, and no other leader renews them.
+    /// A probe sees only a few objects, so damage from the downtime is not known yet.
+    pub(super) awaits_listing: bool,
     /// The oldest record of the log.
     pub(super) first_lsn: Lsn,
     pub(super) now_ms: u64,
@@ -78,7 +81,7 @@ pub(super) fn covered_lsns(evidence: &Evidence<'_>) -> Result<LsnRange, Doubt> {
     if evidence.has_unreadable_objects {
         return Err(Doubt::Damaged);
     }
-    if evidence.probe_age.is_none_or(|age| age > PROBE_AGE_MAX) {
+    if evidence.awaits_listing || evidence.probe_age.is_none_or(|age| age > PROBE_AGE_MAX) {
         return Err(Doubt::Unchecked);
     }
     if !evidence.is_own_lease {
@@ -124,6 +127,7 @@ mod tests {
             probe_age: Some(Duration::from_secs(60)),
             is_own_lease: true,
             has_unreadable_objects: false,
+            awaits_listing: false,
             first_lsn: Lsn::new(5),
             now_ms: 2 * DAY_MS,
         }
@@ -149,6 +153,7 @@ mod tests {
             (Evidence { is_restorable: false, ..good }, Doubt::NotRestorable),
             (Evidence { findings: None, ..good }, Doubt::NotRestorable),
             (Evidence { has_unreadable_objects: true, ..good }, Doubt::Damaged),
+            (Evidence { awaits_listing: true, ..good }, Doubt::Unchecked),
             (Evidence { probe_age: None, ..good }, Doubt::Unchecked),
             (Evidence { probe_age: Some(2 * PROBE_AGE_MAX), ..good }, Doubt::Unchecked),
             (Evidence { is_own_lease: false, ..good }, Doubt::AnotherWriter),

@@ -70,12 +70,14 @@ impl ServerBackup {
         let is_restorable = self.is_restorable() && self.is_first_log_restorable();
         let mut writers = self.context.peers.backup_writers();
         let first_lsn = self.storage.replica().log().first_lsn();
+        let follows = self.handle.led().is_none() && self.has_leader();
 
         let state = self.state.lock();
         writers.push(state.writer.clone());
         let findings = state.observations.findings.as_ref();
         let writer = findings.and_then(|findings| findings.writer.as_ref());
         let scrub = state.scrub.as_ref();
+        let listed_ms = scrub.and_then(|scrub| scrub.listed_ms);
         covered_lsns(&Evidence {
             undo_seconds: config.engine.undo_seconds.filter(|_| !config.is_undo_window_default),
             keep_for: config.backup_keep_for,
@@ -84,6 +86,7 @@ impl ServerBackup {
             probe_age: state.observations.intact_at.map(|time| time.elapsed()),
             is_own_lease: writer.is_some_and(|writer| writers.contains(writer)),
             has_unreadable_objects: scrub.is_none_or(ScrubState::has_unreadable_objects),
+            awaits_listing: !follows && listed_ms.is_none_or(|time_ms| time_ms < state.started_ms),
             first_lsn,
             now_ms: now_ms(),
         })

@@ -41,7 +41,7 @@ fn a_batch_that_fills_the_reserved_end_does_not_block_the_deletion() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn five_nodes_settle_with_two_full_and_two_replaced() {
     let layout = Layout::GROWN;
     let capacities = [7, 7, 7, 4, 4].map(|segments| segments * layout.segment_bytes).to_vec();
