@@ -374,7 +374,7 @@ fn packing_goes_on_beside_appends() {
 
 /// C3, with packing and the reuse of files.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_at_every_operation_of_packing() {
     let run = |disk: &SimDisk, model: &mut Model| -> Result<(), crate::common::Stopped> {
         let log = model.open(disk, &packing())?;

@@ -300,7 +300,7 @@ fn parity_is_removed_with_its_segment() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_while_parity_is_written() {
     let run = |disk: &SimDisk| -> Option<()> {
         let (log, _) = open(disk).ok()?;

@@ -64,14 +64,14 @@ fn a_cut_at_every_operation_with_several_writes_in_flight() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_cut_at_every_operation_with_one_write_in_flight() {
     cut_everywhere(1);
 }
 
 /// C8. A second power cut during each operation of a recovery.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn crash_during_recovery() {
     let config = config();
     let operations = operations_of_workload(&config, 4);

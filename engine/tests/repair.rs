@@ -490,7 +490,7 @@ fn a_power_cut_during_a_repair() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_during_a_repair_from_parity() {
     let ClosedLog { disk: damaged, end, .. } = closed_log(Parity::On);
     for segment in [2, 3] {
@@ -503,7 +503,7 @@ fn a_power_cut_during_a_repair_from_parity() {
 /// C9: parity can rebuild one part of a segment, but not another. A power cut during the repair
 /// loses no further records.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_during_a_partial_repair_from_parity() {
     let mut config = config(Parity::On);
     config.segment_bytes = 8 << 20;

@@ -120,7 +120,7 @@ fn a_log_can_be_truncated_repeatedly() {
 /// Cuts the power at every operation of a truncation: between batches, in the middle of one, and
 /// across segments. Every second time it also cuts the power during recovery.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_at_every_operation_of_a_truncation() {
     let config = config();
     let FilledLog { disk, log, .. } = new_log(&config);

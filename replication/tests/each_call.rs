@@ -121,7 +121,7 @@ fn sweep_backups(failing: Failing) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn each_call_of_the_disk_fails_in_a_backup() {
     sweep_backups(Failing::Disk);
 }
@@ -158,7 +158,7 @@ fn for_each_restore(run: impl Fn(&str, &FailingStore, RestoreOptions, &Streams))
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn each_call_of_the_disk_fails_in_a_restore() {
     for_each_restore(|name, store, options, streams| {
         sweep(
@@ -177,7 +177,7 @@ fn each_call_of_the_disk_fails_in_a_restore() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn each_call_of_the_store_fails_in_a_restore() {
     for_each_restore(|name, store, options, streams| {
         sweep(
@@ -204,7 +204,7 @@ fn damaged_backup(fixture: &Fixture) -> FailingStore {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn each_call_of_the_store_fails_in_a_salvage() {
     let fixture = Fixture::new(Form::Plain);
     for (name, store) in [

@@ -26,7 +26,7 @@ async fn client_of(folder: &Path, configs: &[ServerConfig]) -> Client {
 
 /// LISTING-1.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
+#[ignore = "long"]
 async fn large_notes_do_not_shorten_a_list() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = electing(folder.path(), 3);

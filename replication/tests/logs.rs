@@ -31,7 +31,7 @@ clocked_tests!(
     a_log_that_was_cut_back_gets_the_newest_list,
     #[ignore = "slow"]
     every_node_has_every_log,
-    #[ignore = "slow"]
+    #[ignore = "long"]
     members_change_in_all_logs,
     #[ignore = "slow"]
     two_nodes_and_a_witness_have_several_logs,

@@ -256,7 +256,7 @@ fn disturb(cluster: &mut Cluster, progress: &Progress) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn the_store_survives_kills() {
     if let Ok(description) = env::var(NODE_VARIABLE) {
         return run_node(&description);

@@ -400,7 +400,7 @@ fn a_server_uses_new_keys_at_once() {
 
 /// Object Lock, cold storage, no right to delete, and conditions that are ignored.
 #[test]
-#[ignore = "needs moto"]
+#[ignore = "long: needs moto"]
 fn a_bucket_says_what_it_does_not_do() {
     let moto = Moto::start();
     let scratch = Scratch::new();

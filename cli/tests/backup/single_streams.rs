@@ -458,7 +458,7 @@ fn further_copies_continue_at_the_point_of_the_directory() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn streams_that_exceed_the_memory_leave_no_files() {
     let place = Place::new();
     place.change(&[], |log| {

@@ -76,7 +76,7 @@ fn a_member_that_is_down_blocks_only_an_erasure() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_removed_node_blocks_nothing() {
     let mut cluster = new_cluster();
     cluster.kill(2);

@@ -194,7 +194,7 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_lost_leader_is_replaced_beside_a_full_follower() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 8 << 20);
@@ -240,7 +240,7 @@ fn last_segment_file(directory: &Path) -> u64 {
 
 /// Row D24 of FAULTS.md.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_replaced_node_has_space_for_the_records_of_all_logs() {
     const SEGMENT_BYTES: u64 = 1 << 20;
     let slowly = ["--catch-up-bytes-per-second", "2MiB"];
@@ -385,7 +385,7 @@ fn full_disks_take_deletions_with_default_segments() {
 }
 
 #[test]
-#[ignore = "needs root and the last release"]
+#[ignore = "long: needs root and the last release"]
 fn full_followers_of_the_last_release_take_deletions() {
     let disks = SmallDisks::new(&[2, 3]);
     disks.fill_and_free(&["first", "second", "third"]);
@@ -396,7 +396,7 @@ fn full_followers_of_the_last_release_take_deletions() {
 /// 8 MiB, which followers take from their reserves. For the third one it may be 16 MiB, which
 /// nothing frees on their disks, so it is upgraded first.
 #[test]
-#[ignore = "needs root and the last release"]
+#[ignore = "long: needs root and the last release"]
 fn full_disks_take_deletions_while_the_leader_is_upgraded() {
     let mut disks = SmallDisks::new(&[1]);
     disks.fill_and_free(&["first"]);
@@ -412,7 +412,7 @@ fn full_disks_take_deletions_while_the_leader_is_upgraded() {
 
 /// The other logs have freed nothing themselves, and their next segments are too long by now.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_deletion_in_one_log_lets_the_others_go_on() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 64 << 20);

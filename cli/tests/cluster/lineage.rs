@@ -20,7 +20,7 @@ fn append_to_survivor(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &st
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_survivor_continues_and_old_nodes_join_it() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);

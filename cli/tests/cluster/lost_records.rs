@@ -420,7 +420,7 @@ impl Drop for Readers {
 
 /// K15.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn the_table_of_lost_records_holds() {
     let mut rows = Rows::of_manual();
     let scratch = Scratch::new();

@@ -60,7 +60,7 @@ fn a_file_is_on_every_node() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_follower_dies_and_comes_back() {
     let mut cluster = three_nodes();
     let load = Load::start(cluster.client("append", &[1, 2, 3]));
@@ -361,7 +361,7 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
 /// Rows D6 and K9: damage beyond parity on one node, the leader included, is repaired from the
 /// other nodes, while the node runs or after a restart.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn d6_damage_on_one_node_is_repaired_from_the_others() {
     for (parity, number, restarts) in [("on", 2, false), ("off", 1, false), ("on", 3, true)] {
         // The test damages and compares the bytes of a sealed segment.
@@ -415,7 +415,7 @@ fn d6_damage_on_one_node_is_repaired_from_the_others() {
 
 /// The segment is far from full, so only the follower's request makes the leader seal it.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_running_follower_repairs_its_newest_segment() {
     let mut cluster = Cluster::manual(Loopback, &[]);
     let lines = numbered_lines("line", 20, 100);

@@ -381,7 +381,7 @@ fn a_server_that_is_only_cut_off_is_not_replaced() {
 
 /// Neither the refusal nor the wait after a crash takes as long as the interval of the backup.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_server_that_rarely_copies_still_shows_that_it_runs() {
     let single = Single::new();
     single.append(&["s"], "one\n");

@@ -137,7 +137,7 @@ fn a_new_standby_is_ready_only_with_the_records() {
 
 /// STANDBY-1.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn only_a_standby_serves_topics_without_a_leader() {
     let mut cluster = new_cluster(&[]);
     cluster.add_log(2, "far/");

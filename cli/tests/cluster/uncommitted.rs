@@ -136,7 +136,7 @@ fn a_degraded_leader_serves_committed_records_over_http() {
 
 /// With manual coordination, the old leader learns nothing while the other nodes are suspended.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_deposed_leader_does_not_blame_the_backup() {
     let store = Scratch::new();
     let url = store.path().join("backup");

@@ -71,7 +71,7 @@ fn bench_drops_nothing_of_others() {
 
 /// Also in a log that `bench` has used before.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn bench_knows_where_its_own_records_end() {
     let scratch = Scratch::new();
     let bench = || {

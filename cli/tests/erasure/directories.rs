@@ -89,7 +89,7 @@ fn a_consumer_of_a_directory_is_named() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn dead_for_erases_only_after_that_time() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

@@ -132,7 +132,7 @@ fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn the_next_leader_continues_a_removal() {
     let mut cluster = compacting_cluster(&SEGMENT);
     let kept = fill(cluster.client("append", &ALL), "shop", 5100);

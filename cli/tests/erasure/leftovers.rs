@@ -60,7 +60,7 @@ fn write_topic(directory: &Path) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn other_partitions_are_listed_until_they_are_deleted() {
     without_and_with_a_server(write_topic, |log| {
         printed(log.command("stream erase visits~old").args(PATIENT), 0);
@@ -128,7 +128,7 @@ fn serve_with_backup(scratch: &Scratch, name: &str) -> String {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn remembered_backups_are_listed_until_they_are_named() {
     for is_running in [false, true] {
         let scratch = Scratch::new();
@@ -194,7 +194,7 @@ fn a_backup_that_only_a_follower_remembers_is_listed() {
 
 /// The routine scan runs once a second, so it seldom falls between the expiry and the erasure.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_server_trims_before_it_erases() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

@@ -306,7 +306,7 @@ fn a_witness_is_not_asked() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn an_erasure_waits_for_a_consumer_across_a_failover() {
     let mut cluster = compacting_cluster(&[]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);

@@ -78,7 +78,7 @@ fn write_branches(scratch: &Scratch) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn the_next_command_fails_while_a_branch_keeps_records() {
     for has_server in [false, true] {
         let scratch = Scratch::new();

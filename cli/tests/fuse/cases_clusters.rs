@@ -61,7 +61,7 @@ fn d5_a_leader_on_a_full_disk_is_replaced() {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d18_a_leader_on_a_slow_disk_is_replaced() {
     let delay = Duration::from_millis(300);
     let fault = |mount: &Mount| mount.device.faults(|faults| faults.delay = Some(delay));
@@ -71,7 +71,7 @@ fn d18_a_leader_on_a_slow_disk_is_replaced() {
 /// A follower with a full disk hears its leader but stores no records. Its readers are sent to
 /// another node.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -94,7 +94,7 @@ fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
 /// A sector in the newest segment of a follower stays unreadable. The follower fetches its records
 /// from the leader.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d4_a_node_with_an_unreadable_sector_recovers() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -132,7 +132,7 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
 /// A sector in the node's voting state stays unreadable. The node votes again, and another node may
 /// fail.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d4_a_voter_with_an_unreadable_sector_recovers() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -165,7 +165,7 @@ fn d4_a_voter_with_an_unreadable_sector_recovers() {
 
 /// Each write and each sync takes 100 ms, on all nodes.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d18_nodes_on_slow_disks_elect_a_leader() {
     under_each_driver(|backend| {
         let mounts = [(); 3].map(|()| Mount::that_hangs(Way::Cached));

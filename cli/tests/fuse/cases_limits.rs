@@ -225,7 +225,7 @@ fn d21_emfile() {
 
 /// Commands that only read must not report damage when they cannot open a file.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d21_emfile_is_no_damage() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);

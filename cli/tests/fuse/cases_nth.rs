@@ -148,7 +148,7 @@ fn d1_short_writes_are_completed() {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d3_each_sync_fails() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Sync, EIO, backend);
@@ -165,7 +165,7 @@ fn d3_c7_each_sync_of_the_directory_fails() {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d4_reads_fail() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Read, EIO, backend);
@@ -175,7 +175,7 @@ fn d4_reads_fail() {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d4_opens_fail() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Open, EIO, backend);
@@ -244,7 +244,7 @@ fn c2_c3_the_power_goes_in_syncs() {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn c5_c7_c9_the_power_goes_in_each_directory_change() {
     under_each_driver(|backend| {
         for operation in [

@@ -274,7 +274,7 @@ fn d19_a_server_on_a_hung_disk_goes_on() {
 
 /// The disk of log 2 hangs. Log 1 goes on, and the server still stops in order.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d19_a_hung_second_disk_stops_one_log() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);

@@ -64,7 +64,7 @@ fn send_checkpoint(sender: &Path, receiver: &Path) {
 
 /// VISIBLE-4.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_node_that_lacks_last_values_returns_no_state() {
     // Node 3 must fall behind by several segments.
     let mut cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--compact", "on"]].concat());

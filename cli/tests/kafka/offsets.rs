@@ -95,7 +95,7 @@ fn any_offset_comes_back() {
 
 /// EVICTION-1, at the limit of consumers and at that of metadata.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn throwaway_groups_make_room() {
     for (count, crowd, metadata) in [(1100, 400, String::new()), (100, 16, "m".repeat(4096))] {
         let scratch = Scratch::new();

@@ -29,7 +29,7 @@ pub(super) fn record_of(producer_id: i64, sequence: i32) -> Record {
 
 /// Row K12 of FAULTS.md.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_retry_is_recognized_after_many_producers_and_a_failover() {
     let mut cluster = Cluster::manual(Loopback, &KAFKA);
     create_topic(&cluster.nodes[&1], "a");

@@ -72,7 +72,7 @@ impl Drop for Tail {
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n9_a_client_continues_after_a_lost_link() {
     let cluster = three_nodes(&SEGMENT);
     let tail = Tail::start(&cluster, Host::Client);

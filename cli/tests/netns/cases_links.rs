@@ -78,7 +78,7 @@ fn n1_long_packets_are_lost() {
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn large_writes_are_compressed_for_the_followers() {
     const RECORD_BYTES: usize = 100_000;
     let cluster = three_nodes(&[]);
@@ -110,7 +110,7 @@ const BACKLOG_BYTES: u64 = 48 << 20;
 const MEMORY_BYTES: u64 = 40 << 20;
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n7_a_slow_follower_delays_no_append() {
     let cluster = three_nodes(&SLOW_FLAGS);
     let producer = Producer::with(&cluster, "a", Host::Client, SLOW_RECORD_BYTES);
@@ -167,7 +167,7 @@ fn n7_a_slow_follower_delays_no_append() {
 
 /// Rows N7 and I6.
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n7_a_slow_reader_takes_no_memory() {
     let cluster = three_nodes(&SLOW_FLAGS);
     let producer = Producer::with(&cluster, "a", Host::Other, SLOW_RECORD_BYTES);

@@ -91,7 +91,7 @@ fn n5_a_leader_without_followers_acknowledges_nothing_until_they_return() {
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n5_an_isolated_follower_delays_no_append() {
     let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
@@ -256,7 +256,7 @@ fn n10_a_paused_leader_becomes_a_follower() {
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n5_an_isolated_node_cannot_be_promoted() {
     let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);

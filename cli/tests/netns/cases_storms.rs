@@ -69,7 +69,7 @@ fn disturb(cluster: &mut Cluster<Network>, random: &mut Random) {
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n1_n5_n6_n10_k1_k2_k7_a_storm() {
     let mut cluster = three_nodes(&SEGMENT);
     let mut random = match number("CAIRNLOG_STORM_SEED") {

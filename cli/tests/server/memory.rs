@@ -83,7 +83,7 @@ async fn storm(
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_storm_stays_below_the_bound() {
     let scratch = Scratch::new();
     let mut command = cairnlog("serve", &scratch.log());

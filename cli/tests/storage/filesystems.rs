@@ -117,13 +117,13 @@ fn compaction_frees_a_full_ext4() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn compaction_frees_a_full_xfs() {
     compaction_frees("xfs");
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn compaction_frees_a_full_btrfs() {
     compaction_frees("btrfs");
 }

@@ -80,7 +80,7 @@ fn printed_lsns_survive_with_the_blocking_driver() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn printed_lsns_survive_with_the_portable_driver() {
     printed_lsns_survive("portable", ROUNDS);
 }

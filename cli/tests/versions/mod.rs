@@ -101,7 +101,7 @@ fn lead(cluster: &Cluster<Loopback>, number: usize) {
 
 /// Each node in turn is the old one. The leader is killed each time, whatever its version.
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "long: needs the last release"]
 fn k10_nodes_of_two_versions_lose_nothing() {
     let released = released();
     // Each version must open the sealed segments of the other, and the test compares them.

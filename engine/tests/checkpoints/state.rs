@@ -566,7 +566,7 @@ fn a_panic_in_apply_stops_the_state() {
 /// C9: a power cut at every operation of a workload with checkpoints, trims, segment changes and
 /// reopens.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_during_checkpoints() {
     let run = |disk: &SimDisk, acknowledged: &mut u64| -> Result<(), StateError> {
         for _ in 0..2 {

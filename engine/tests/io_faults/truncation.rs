@@ -103,7 +103,7 @@ fn each_fails(kind: OperationKind, error: io::ErrorKind) -> u64 {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn each_operation_of_a_truncation_fails() {
     let mut failures = 0;
     for kind in KINDS {

@@ -550,7 +550,7 @@ fn a_few_cleaned_streams_agree_with_their_oracles() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_cleaned_stream_agrees_with_its_oracle() {
     let cases = number_in("CAIRNLOG_CASES").unwrap_or(1000);
     let totals = run_cases(number_in("CAIRNLOG_SEED").unwrap_or(1), cases);

@@ -417,7 +417,7 @@ fn the_sizes_have_each_stream_once_although_the_table_is_unlocked() {
 /// Every six hours, 100 streams begin. One stays for ever, and the others expire. Nothing is called
 /// but appends.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn files_level_off_with_few_long_lived_streams() {
     const UNDO_HOURS: u64 = 24;
     const APPENDS_PER_HOUR: u64 = 12;

@@ -105,7 +105,7 @@ fn interrupt_copies(fixture: &Fixture, source: &mut dyn Source) -> usize {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn an_interrupted_copy_through_gaps_leaves_the_last_complete_one() {
     let fixture = erased_ahead_of_its_backup();
     interrupt_copies(&fixture, &mut fixture.source());

@@ -297,7 +297,7 @@ fn a_failed_copy_keeps_the_object_that_another_one_is_about_to_list() {
 
 /// Appends, trims and deletes at random, between copies, prunes and erasures.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_backup_has_the_live_records_of_its_twin() {
     let seeds = std::env::var("CAIRNLOG_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {

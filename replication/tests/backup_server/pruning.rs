@@ -16,7 +16,7 @@ use crate::common::clocked::clocked_tests;
 use crate::common::{start_again, until};
 
 clocked_tests!(
-    #[ignore = "slow"]
+    #[ignore = "long"]
     a_backup_levels_off_without_an_operator,
     a_failed_prune_is_reported,
 );

@@ -247,7 +247,7 @@ fn check_gaps(mut gaps: Vec<Duration>) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn k4_all_nodes_restart_and_elect_a_leader() {
     // The test compares sealed segments.
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
@@ -311,7 +311,7 @@ fn hand_over(cluster: &Cluster<Loopback>, leader: usize) {
 /// Row K10: each node is stopped and started again, as for an upgrade. A leader hands over first.
 /// No append fails.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn k10_nodes_are_restarted_one_after_the_other() {
     // With short segments, a restarted node catches up across several of them.
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);

@@ -152,19 +152,19 @@ fn streams_in(directory: &Path) -> [String; 2] {
 
 /// RECOVER-1, RECOVER-2
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "long: needs strace"]
 fn a_recovery_survives_a_kill_at_each_step() {
     Disaster::wrong_records().kill_at_each_step(1);
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "long: needs strace"]
 fn an_upload_survives_a_kill_at_each_step() {
     Disaster::lagging_backup().kill_at_each_step(3);
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "long: needs strace"]
 fn a_restore_into_an_empty_directory_survives_a_kill_at_each_step() {
     Disaster::lost_directory().kill_at_each_step(3);
 }

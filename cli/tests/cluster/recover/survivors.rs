@@ -110,7 +110,7 @@ fn the_plan_has_the_end_that_an_unfinished_catch_up_leaves() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn half_a_snapshot_is_refused_and_the_backup_replaces_it() {
     for has_gaps in [false, true] {
         let single = Single::new();

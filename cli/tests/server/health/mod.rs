@@ -101,7 +101,7 @@ fn a_log_that_is_closed_on_one_node_shows_everywhere() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_second_disk_that_fills_up_after_a_start_is_named() {
     let scratch = Scratch::new();
     let disk = Mounted::new(scratch.path(), "xfs");

@@ -31,19 +31,19 @@ const VICTIM: usize = 1;
 const PAUSE: Duration = Duration::from_millis(300);
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_cluster_with_a_flipped_bit() {
     for_each_file(3, Damage::FlippedBit, check_cluster);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_cluster_with_a_short_file() {
     for_each_file(3, Damage::CutShort, check_cluster);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_cluster_with_a_missing_file() {
     for_each_file(3, Damage::Missing, check_cluster);
 }
@@ -55,13 +55,13 @@ fn a_single_server_with_a_flipped_bit() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_single_server_with_a_short_file() {
     for_each_file(1, Damage::CutShort, check_single_server);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_single_server_with_a_missing_file() {
     for_each_file(1, Damage::Missing, check_single_server);
 }

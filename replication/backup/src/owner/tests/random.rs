@@ -223,14 +223,14 @@ fn every_history_restores_its_own_records() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn every_history_restores_its_own_records_with_more_seeds() {
     let count = std::env::var("CAIRNLOG_CASES").map_or(12, |count| count.parse().unwrap());
     (1..=count).for_each(|seed| run_seed(seed, Kills::Sometimes));
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn every_history_survives_a_kill_at_each_request() {
     (1000..1002).for_each(|seed| run_seed(seed, Kills::AtEachRequest));
 }
