@@ -291,6 +291,7 @@ mod tests {
             body_checksum: 0,
             checksum: 0,
             lost: None,
+            has_bundles: false,
         };
         (header, vec![0; HEADER_BYTES + 48])
     }

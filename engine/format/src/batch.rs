@@ -5,7 +5,8 @@
 //! log.
 //!
 //! A batch is a header, its records, its runs, and padding to a block boundary. A run assigns
-//! consecutive records to a producer or a stream. FORMAT.md describes each kind of batch.
+//! consecutive records to a producer or a stream. FORMAT.md describes each kind of batch. A server
+//! may store consecutive records as one compressed bundle: see `entries`.
 //!
 //! Compaction removes the records that are dead (deleted, trimmed or expired) in one checkpoint,
 //! whose LSN is the horizon. A gap is a range of later batches that a compacted batch or a lost
@@ -23,15 +24,15 @@ mod records;
 
 use std::ops::Range;
 
-pub use self::records::{RecordPlace, Records};
+pub use self::records::{RecordPlace, Records, bundle_prefix};
 pub use self::records::{places_by_lengths, record_offsets, record_places, record_prefix};
 use super::bytes::{checksum, round_up, to_u32, to_usize};
 use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
 use super::stream_runs::is_stream_run;
 use super::version::{
-    Fault, FormatLevel, LEVEL_COMPACTION, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION,
-    VERSION_LOST_RANGE, VERSION_MIN, flags_of_level, is_high_level,
+    Fault, FormatLevel, LEVEL_10, LEVEL_COMPACTION, LEVEL_PLAIN, LEVEL_STREAMS, MAGIC_BATCH,
+    VERSION, VERSION_LOST_RANGE, VERSION_MIN, flags_of_level, is_high_level,
 };
 use crate::{Epoch, Lsn, layout};
 
@@ -47,6 +48,8 @@ const CHECKSUM_AT: usize = HEADER_BYTES - 4;
 const VERSION_AT: usize = 4;
 /// Offset of the flags of the level, which follow the kind.
 const FLAGS_AT: usize = 7;
+/// Set beside the flags of the level in a batch that may have bundles.
+const FLAG_BUNDLES: u8 = 4;
 /// Encoded size of a run. All its fields have a fixed size, so the minimum is the exact size.
 const RUN_BYTES: usize = ProducerRun::BYTES_MIN;
 
@@ -124,6 +127,9 @@ layout! {
         pub checksum: u32 as Apart,
         /// Where the log resumes, if this batch is a lost range or is compacted.
         pub lost: Option<Lost> as Apart,
+        /// Whether the payload may have bundles. `record_count` and the runs count their records,
+        /// and `payload_bytes` their stored length.
+        pub has_bundles: bool as Apart,
     }
 }
 
@@ -234,9 +240,15 @@ impl BatchHeader {
         let has_gap = matches!(header.kind, Kind::LostRange | Kind::Compacted);
         header.lost = if has_gap { Some(decoder.take()?) } else { None };
         let rest = decoder.bytes(decoder.left())?;
-        let has_unknown_flags = fields[FLAGS_AT] & !flags_of_level(version) != 0;
+        header.has_bundles = version >= LEVEL_10.into() && fields[FLAGS_AT] & FLAG_BUNDLES != 0;
+        let has_unknown_flags = fields[FLAGS_AT] & !flags_of_level(version) != header.own_flags();
         let reserved_is_zero = !has_unknown_flags && rest.iter().all(|b| *b == 0);
         if reserved_is_zero && header.fields_are_valid() { Ok(header) } else { Err(Fault::Field) }
+    }
+
+    /// The flags that describe the batch, and not the level of its log.
+    fn own_flags(&self) -> u8 {
+        if self.has_bundles { FLAG_BUNDLES } else { 0 }
     }
 
     /// Bytes of the records and runs.
@@ -253,10 +265,13 @@ impl BatchHeader {
         let length = to_usize(u64::from(self.length));
         let payload_bytes = self.payload_len();
         let prefix_bytes = to_usize(u64::from(self.record_count)) * RECORD_PREFIX_BYTES;
+        // A record in a bundle can take less than a length prefix, until it is expanded.
+        let expanded_bytes_max = if self.has_bundles { LENGTH_MAX } else { payload_bytes };
         let sizes_are_valid = self.length.is_multiple_of(BLOCK_BYTES_MIN)
             && length <= LENGTH_MAX
             && HEADER_BYTES + payload_bytes <= length
-            && prefix_bytes + self.runs_len() <= payload_bytes;
+            && self.runs_len() <= payload_bytes
+            && prefix_bytes + self.runs_len() <= expanded_bytes_max;
         let position_is_valid = self.base_lsn >= Lsn::FIRST
             && all_below_count_max([self.base_lsn.get(), self.offset, self.segment])
             && (1..COUNT_MAX).contains(&self.epoch.get());
@@ -269,7 +284,7 @@ impl BatchHeader {
         let count_matches_kind = match self.kind {
             Kind::Records => self.record_count > 0,
             Kind::Compacted => true,
-            Kind::EpochStart | Kind::LostRange => self.record_count == 0,
+            Kind::EpochStart | Kind::LostRange => self.record_count == 0 && !self.has_bundles,
         };
         sizes_are_valid
             && position_is_valid
@@ -301,6 +316,7 @@ impl BatchHeader {
         } else {
             VERSION
         };
+        assert!(!self.has_bundles || version >= LEVEL_10.into(), "bundles need level 10");
         let mut rest = &mut *fields;
         put(&(MAGIC_BATCH, version), &mut rest);
         put(self, &mut rest);
@@ -308,7 +324,7 @@ impl BatchHeader {
             put(lost, &mut rest);
         }
         rest.fill(0);
-        fields[FLAGS_AT] = level.flags() & flags_of_level(version);
+        fields[FLAGS_AT] = (level.flags() & flags_of_level(version)) | self.own_flags();
         self.checksum = checksum(fields);
         stored.copy_from_slice(&self.checksum.to_le_bytes());
     }

@@ -2,10 +2,10 @@
 //! of a batch.
 
 use super::batch::{
-    BatchHeader, HEADER_BYTES, ProducerRun, Records, batch_bytes, finish_at_level, runs,
-    stated_level,
+    BatchHeader, HEADER_BYTES, ProducerRun, batch_bytes, finish_at_level, runs, stated_level,
 };
 use super::bytes::{to_u32, to_usize};
+use super::entries::Entries;
 use super::stream_runs::align_to_append_start;
 use super::version::Fault;
 use crate::Lsn;
@@ -33,11 +33,14 @@ pub fn prefix(batch: &[u8], lsn: Lsn, block_bytes: u32) -> Result<Vec<u8>, Fault
         return Ok(Vec::new());
     }
 
-    let mut records = Records::new(&header);
-    let mut records_end = HEADER_BYTES;
-    for _ in 0..kept_records {
-        records_end = records.next_in(batch)?.ok_or(Fault::Field)?.end;
-    }
+    let mut entries = Entries::new(&header);
+    let records_end = loop {
+        // A bundle is inside one append, so one of the entries ends with the last kept record.
+        let entry = entries.next_in(batch)?.ok_or(Fault::Field)?;
+        if entry.records().end == kept_records {
+            break entry.bytes.end;
+        }
+    };
 
     // Runs assign records to producers and streams. Shorten them to the records that are kept.
     let mut run_bytes = Vec::new();

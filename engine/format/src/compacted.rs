@@ -9,15 +9,20 @@
 //!  COMPACTED-1. Live records keep their LSN, epoch, time, sequence number and bytes.
 //!  COMPACTED-2. The output ends at the same position as the input, and no batch grows.
 //!  COMPACTED-3. A gap covers no epoch start, no lost range, and no record from the horizon on.
+//!  COMPACTED-4. A dead record stays only in a bundle that would not fit without it, which
+//!      [`BatchCompactor::unremoved`] reports. Test: `a_bundle_that_does_not_fit_stays`.
 //!
-//! Bounds: two batches, and about 50 bytes for each record of one batch.
+//! Bounds: three batches, about 50 bytes for each record of one batch, and one expanded bundle.
+
+use std::ops::Range;
 
 use super::batch::{
-    BatchHeader, HEADER_BYTES, Kind, Lost, ProducerRun, RecordPlace, batch_bytes, finish_at_level,
-    record_places, runs, stated_level,
+    BatchHeader, HEADER_BYTES, Kind, Lost, ProducerRun, RecordPlace, batch_bytes, bundle_prefix,
+    finish_at_level, runs, stated_level,
 };
 use super::bytes::{to_u32, to_u64, to_usize};
-use super::living::LivingRecords;
+use super::entries::{Content, Entries, Entry, entries, stored_lengths};
+use super::living::{LiveRange, LivingRecords};
 use super::stream_runs::StreamRun;
 use super::table::Digest;
 use super::version::{Fault, FormatLevel, LEVEL_COMPACTION};
@@ -44,6 +49,7 @@ pub struct BatchCompactor<'a> {
     /// The newest batch of the output. It is held back, because it may cover the next ones.
     open: Option<OpenBatch>,
     removed_records: u64,
+    unremoved: Vec<LiveRange>,
 }
 
 #[derive(Debug)]
@@ -70,9 +76,26 @@ enum Role {
 /// One record of a batch, and whether it stays.
 #[derive(Clone, Copy, Debug)]
 struct Judged {
-    place: RecordPlace,
+    /// Whether the batch still has the record.
+    is_stored: bool,
     role: Role,
     is_alive: bool,
+}
+
+impl Judged {
+    fn is_dying(&self) -> bool {
+        self.is_stored && !self.is_alive
+    }
+}
+
+/// A bundle that is longer without its dead records than with them.
+struct GrownBundle {
+    /// Where the old bundle is in the new batch, with its length prefix.
+    place: Range<usize>,
+    /// The new bundle, with its length prefix.
+    entry: Vec<u8>,
+    /// The indices of its records in the batch.
+    records: Range<usize>,
 }
 
 impl<'a> BatchCompactor<'a> {
@@ -80,13 +103,20 @@ impl<'a> BatchCompactor<'a> {
     #[must_use]
     pub fn new(live: &'a LivingRecords, block_bytes: u32) -> BatchCompactor<'a> {
         let block_bytes = to_usize(block_bytes.into());
-        BatchCompactor { live, block_bytes, open: None, removed_records: 0 }
+        BatchCompactor { live, block_bytes, open: None, removed_records: 0, unremoved: Vec::new() }
     }
 
     /// The number of records that were removed so far, without those that the input lacked too.
     #[must_use]
     pub fn removed_records(&self) -> u64 {
         self.removed_records
+    }
+
+    /// All records of each bundle that has kept dead records (COMPACTED-4). A caller that has to
+    /// remove every dead record has failed unless this is empty.
+    #[must_use]
+    pub fn unremoved(&self) -> &[LiveRange] {
+        &self.unremoved
     }
 
     /// Adds the next batch, which must be intact. Returns an earlier batch if it is now complete.
@@ -98,10 +128,6 @@ impl<'a> BatchCompactor<'a> {
             return Ok(self.replace_open(OpenBatch::unchanged(header, batch)));
         }
         let records = judge(header, batch, self.live)?;
-        let dying = records.iter().filter(|record| !record.is_alive && !record.place.is_removed());
-        let dying_count = to_u64(dying.count());
-        self.removed_records += dying_count;
-
         let horizon_lsn = self.live.horizon_lsn();
         if !records.iter().any(|record| record.is_alive)
             && let Some(open) = &mut self.open
@@ -109,14 +135,65 @@ impl<'a> BatchCompactor<'a> {
             && open.batch.header.epoch == header.epoch
         {
             open.cover(header, horizon_lsn);
+            self.removed_records += count_dying(&records);
             return Ok(None);
         }
-        if dying_count == 0 {
+        let Some(filtered) = self.filter(header, batch, &records)? else {
             return Ok(self.replace_open(OpenBatch::unchanged(header, batch)));
-        }
-        let mut open = OpenBatch::filtered(header, batch, &records, self.block_bytes);
+        };
+        let mut open = OpenBatch { batch: filtered, level: stated_level(batch), is_changed: true };
         open.cover(header, horizon_lsn);
         Ok(self.replace_open(open))
+    }
+
+    /// The batch without its dead records, and without the runs that nobody needs any more. `None`
+    /// if it loses no record.
+    fn filter(
+        &mut self,
+        header: &BatchHeader,
+        batch: &[u8],
+        records: &[Judged],
+    ) -> Result<Option<OwnedBatch>, Fault> {
+        let mut removed_count = count_dying(records);
+        if removed_count == 0 {
+            return Ok(None);
+        }
+        let has_live = records.iter().any(|record| record.is_alive);
+        let mut bytes = vec![0; HEADER_BYTES];
+        let grown =
+            if has_live { put_entries(header, batch, records, &mut bytes)? } else { Vec::new() };
+        let kept_runs = if has_live { needed_runs(header, batch, records) } else { Vec::new() };
+        for run in &kept_runs {
+            bytes.extend_from_slice(&run.encode());
+        }
+
+        // These bundles share the space that all else leaves. The last one comes first, so that the
+        // places of the others stay valid.
+        for bundle in grown.into_iter().rev() {
+            let length = bytes.len() - bundle.place.len() + bundle.entry.len();
+            if length <= to_usize(header.length.into()) {
+                bytes.splice(bundle.place, bundle.entry);
+            } else {
+                let records = &records[bundle.records];
+                removed_count -= count_dying(records);
+                self.unremoved.push(range_of_bundle(records)?);
+            }
+        }
+        if removed_count == 0 {
+            return Ok(None);
+        }
+        self.removed_records += removed_count;
+
+        let payload_bytes = bytes.len() - HEADER_BYTES;
+        bytes.resize(batch_bytes(payload_bytes, self.block_bytes), 0);
+        let header = BatchHeader {
+            record_count: if has_live { header.record_count } else { 0 },
+            producer_run_count: to_u32(kept_runs.len()),
+            payload_bytes: to_u32(payload_bytes),
+            has_bundles: has_live && header.has_bundles,
+            ..header.clone()
+        };
+        Ok(Some(OwnedBatch { header, bytes }))
     }
 
     /// Returns the last batch. The next one that is added begins a new sequence.
@@ -134,41 +211,6 @@ impl OpenBatch {
         let level = stated_level(batch);
         let batch = OwnedBatch { header: header.clone(), bytes: batch.to_vec() };
         OpenBatch { batch, level, is_changed: false }
-    }
-
-    /// The batch without its dead records, and without the runs that nobody needs any more.
-    fn filtered(
-        header: &BatchHeader,
-        batch: &[u8],
-        records: &[Judged],
-        block_bytes: usize,
-    ) -> OpenBatch {
-        let has_live = records.iter().any(|record| record.is_alive);
-        let records = if has_live { records } else { &[] };
-        let mut bytes = vec![0; HEADER_BYTES];
-        for record in records {
-            let place = if record.is_alive { record.place } else { RecordPlace::REMOVED };
-            bytes.extend_from_slice(&place.prefix());
-            bytes.extend_from_slice(&batch[place.stored()]);
-        }
-        let kept_runs = if has_live { needed_runs(header, batch, records) } else { Vec::new() };
-        for run in &kept_runs {
-            bytes.extend_from_slice(&run.encode());
-        }
-
-        let payload_bytes = bytes.len() - HEADER_BYTES;
-        bytes.resize(batch_bytes(payload_bytes, block_bytes), 0);
-        let header = BatchHeader {
-            record_count: to_u32(records.len()),
-            producer_run_count: to_u32(kept_runs.len()),
-            payload_bytes: to_u32(payload_bytes),
-            ..header.clone()
-        };
-        OpenBatch {
-            batch: OwnedBatch { header, bytes },
-            level: stated_level(batch),
-            is_changed: true,
-        }
     }
 
     /// Makes this a compacted batch that ends where `last` ends.
@@ -196,12 +238,63 @@ fn may_compact(header: &BatchHeader, live: &LivingRecords) -> bool {
     matches!(header.kind, Kind::Records | Kind::Compacted) && header.end_lsn() <= live.horizon_lsn()
 }
 
+fn count_dying(records: &[Judged]) -> u64 {
+    to_u64(records.iter().filter(|record| record.is_dying()).count())
+}
+
+/// Appends the entries of a batch without their dead records. A bundle that would grow is appended
+/// unchanged, and returned.
+fn put_entries(
+    header: &BatchHeader,
+    batch: &[u8],
+    records: &[Judged],
+    out: &mut Vec<u8>,
+) -> Result<Vec<GrownBundle>, Fault> {
+    let mut grown = Vec::new();
+    for entry in entries(header, batch) {
+        let entry = entry?;
+        let own = &records[indices_in(&entry)];
+        let old = &batch[entry.bytes.clone()];
+        match entry.content {
+            _ if !own.iter().any(Judged::is_dying) => out.extend_from_slice(old),
+            Content::Record(_) => out.extend_from_slice(&RecordPlace::REMOVED.prefix()),
+            Content::Bundle(bundle) => {
+                let stays: Vec<bool> = own.iter().map(|record| record.is_alive).collect();
+                let stored = bundle.keep_only(&stays)?;
+                let new = [&bundle_prefix(stored.len())[..], &stored].concat();
+                if new.len() <= old.len() {
+                    out.extend_from_slice(&new);
+                } else {
+                    let place = out.len()..out.len() + old.len();
+                    grown.push(GrownBundle { place, entry: new, records: indices_in(&entry) });
+                    out.extend_from_slice(old);
+                }
+            }
+        }
+    }
+    Ok(grown)
+}
+
+/// The stream and the sequence numbers of the records of one bundle.
+fn range_of_bundle(records: &[Judged]) -> Result<LiveRange, Fault> {
+    let Role::OfStream { stream_id, sequence } = records[0].role else { return Err(Fault::Bundle) };
+    let end_sequence = sequence.saturating_add(to_u64(records.len()));
+    Ok(LiveRange { stream_id, first_sequence: sequence, end_sequence })
+}
+
 /// Decides for each record of a batch whether it stays.
 fn judge(header: &BatchHeader, batch: &[u8], live: &LivingRecords) -> Result<Vec<Judged>, Fault> {
-    let mut records: Vec<Judged> = record_places(header, batch)?
-        .into_iter()
-        .map(|place| Judged { place, role: Role::Plain, is_alive: true })
-        .collect();
+    let unjudged = |is_stored| Judged { is_stored, role: Role::Plain, is_alive: true };
+    let mut records = Vec::new();
+    let mut entries = Entries::new(header);
+    while let Some(entry) = entries.next_in(batch)? {
+        match entry.content {
+            Content::Record(place) => records.push(unjudged(!place.is_removed())),
+            Content::Bundle(bundle) => {
+                records.extend(bundle.kept_records()?.into_iter().map(unjudged));
+            }
+        }
+    }
     for run in runs(header, batch) {
         for (index, record) in (0..).zip(&mut records[indices_of(&run)]) {
             match StreamRun::of(&run) {
@@ -222,7 +315,7 @@ fn judge(header: &BatchHeader, batch: &[u8], live: &LivingRecords) -> Result<Vec
             Role::Operation => live.has_stream(header.base_lsn.plus(index)),
             Role::OfStream { stream_id, sequence } => live.has_record(stream_id, sequence),
         };
-        record.is_alive = is_needed && !record.place.is_removed();
+        record.is_alive = is_needed && record.is_stored;
     }
     Ok(records)
 }
@@ -240,11 +333,12 @@ pub fn sample_live(
     }
     let records = judge(header, batch, live)?;
     // Each record also counts with its share of the header, the lengths and the runs.
-    let stored_bytes: usize = records.iter().map(|record| record.place.stored().len()).sum();
+    let lengths = stored_lengths(header, batch)?;
+    let stored_bytes: usize = lengths.iter().sum();
     let used_bytes = HEADER_BYTES + to_usize(header.payload_bytes.into());
     let share_bytes = used_bytes.saturating_sub(stored_bytes) / records.len().max(1);
     for (index, record) in (0..).zip(&records).filter(|(_, record)| record.is_alive) {
-        let bytes = to_u64(record.place.stored().len() + share_bytes);
+        let bytes = to_u64(lengths[to_usize(index)] + share_bytes);
         match record.role {
             Role::Plain => {}
             Role::Operation => sampler.add_creation(header.base_lsn.plus(index), bytes),
@@ -272,9 +366,15 @@ fn needed_runs(header: &BatchHeader, batch: &[u8], records: &[Judged]) -> Vec<Pr
 }
 
 /// The indices of the records of a run in its batch.
-fn indices_of(run: &ProducerRun) -> std::ops::Range<usize> {
+fn indices_of(run: &ProducerRun) -> Range<usize> {
     let start = to_usize(run.first_record.into());
     start..start + to_usize(run.record_count.into())
+}
+
+/// The indices of the records of an entry in its batch.
+fn indices_in(entry: &Entry<'_>) -> Range<usize> {
+    let records = entry.records();
+    to_usize(records.start.into())..to_usize(records.end.into())
 }
 
 /// A hash over the live records of a sequence of batches. It is the same before and after a
@@ -301,22 +401,30 @@ impl<'a> LivingDigest<'a> {
             self.hasher.update(batch);
             return Ok(());
         }
+        let records = judge(header, batch, self.live)?;
         let mut bytes = Vec::new();
-        for (index, record) in (0..).zip(judge(header, batch, self.live)?) {
-            if !record.is_alive {
-                continue;
+        for entry in entries(header, batch) {
+            let entry = entry?;
+            let own = &records[indices_in(&entry)];
+            let first_lsn = header.base_lsn.plus(entry.first_record.into());
+            if own.iter().all(|record| record.is_alive) {
+                // Compaction copies such an entry, so a bundle need not be expanded.
+                put_identity(header, first_lsn, own[0].role, &mut bytes);
+                bytes.extend_from_slice(&batch[entry.bytes]);
+            } else if let Content::Bundle(bundle) = entry.content
+                && own.iter().any(|record| record.is_alive)
+            {
+                let expanded = bundle.expand()?;
+                for (index, (record, place)) in (0..).zip(own.iter().zip(&expanded.places)) {
+                    if record.is_alive {
+                        put_identity(header, first_lsn.plus(index), record.role, &mut bytes);
+                        bytes.extend_from_slice(&place.prefix());
+                        bytes.extend_from_slice(&expanded.bytes[place.stored()]);
+                    }
+                }
+                self.hasher.update(&bytes);
+                bytes.clear();
             }
-            let (stream_id, sequence) = match record.role {
-                Role::OfStream { stream_id, sequence } => (stream_id.get(), sequence),
-                Role::Operation => (0, 1),
-                Role::Plain => (0, 0),
-            };
-            let lsn = header.base_lsn.plus(index).get();
-            for number in [lsn, header.epoch.get(), header.time_ms, stream_id, sequence] {
-                bytes.extend_from_slice(&number.to_le_bytes());
-            }
-            bytes.extend_from_slice(&record.place.prefix());
-            bytes.extend_from_slice(&batch[record.place.stored()]);
         }
         self.hasher.update(&bytes);
         Ok(())
@@ -326,6 +434,18 @@ impl<'a> LivingDigest<'a> {
     #[must_use]
     pub fn finish(&self) -> Digest {
         *self.hasher.finalize().as_bytes()
+    }
+}
+
+/// Appends what a live record has to keep besides its bytes (COMPACTED-1).
+fn put_identity(header: &BatchHeader, lsn: Lsn, role: Role, out: &mut Vec<u8>) {
+    let (stream_id, sequence) = match role {
+        Role::OfStream { stream_id, sequence } => (stream_id.get(), sequence),
+        Role::Operation => (0, 1),
+        Role::Plain => (0, 0),
+    };
+    for number in [lsn.get(), header.epoch.get(), header.time_ms, stream_id, sequence] {
+        out.extend_from_slice(&number.to_le_bytes());
     }
 }
 

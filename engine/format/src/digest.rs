@@ -3,8 +3,10 @@
 //! Layout: FORMAT.md, "Digest and parity".
 //!
 //! The hash is BLAKE3. It detects records that have changed even though their checksums are valid.
+//! A bundle counts as one record with its stored bytes, which are the same on every replica.
 
-use super::batch::{BatchHeader, ProducerRun, Records, producer_runs};
+use super::batch::{BatchHeader, ProducerRun, producer_runs};
+use super::entries::Entries;
 use super::stream_runs::{StreamRun, stream_runs};
 use super::table::Digest;
 use super::version::Fault;
@@ -42,9 +44,9 @@ impl DigestWriter {
         let mut runs = stream_runs(header, batch);
         runs.retain(|run| matches!(StreamRun::of(run), Some(StreamRun::Records { .. })));
         let mut streams = RunsByRecord::new(runs);
-        let mut records = Records::new(header);
-        let mut index = 0;
-        while let Some(place) = records.next_place_in(batch)? {
+        let mut entries = Entries::new(header);
+        while let Some(entry) = entries.next_in(batch)? {
+            let index = entry.first_record;
             // Zeros stand for a record without a producer.
             let (producer_id, sequence) = producers.advance_to(index).unwrap_or((0, 0));
             for part in [
@@ -53,8 +55,7 @@ impl DigestWriter {
                 &header.time_ms.to_le_bytes(),
                 &producer_id.to_le_bytes(),
                 &sequence.to_le_bytes(),
-                &place.prefix(),
-                &batch[place.stored()],
+                &batch[entry.bytes],
             ] {
                 self.buffer.extend_from_slice(part);
             }
@@ -66,7 +67,6 @@ impl DigestWriter {
                 self.hasher.update(&self.buffer);
                 self.buffer.clear();
             }
-            index += 1;
         }
         Ok(())
     }

@@ -273,10 +273,7 @@ impl<'a> Envelope<'a> {
 
     /// Encodes this envelope with another timestamp, corrected to this stream time.
     pub fn with_time(&self, timestamp: Option<u64>, time: StreamTime) -> Vec<u8> {
-        let shift = time.explicit_ms.wrapping_sub(timestamp.unwrap_or(0));
-        // A record without a timestamp has the floor anyway.
-        let has_floor = time.has_floor && timestamp.is_some();
-        Fields { timestamp, shift, has_floor, ..self.fields }.encode()
+        Fields { timestamp, ..self.fields }.corrected_to(time).encode()
     }
 }
 
@@ -329,6 +326,15 @@ impl<'a> Fields<'a> {
         headers: &'a [u8],
     ) -> Fields<'a> {
         Fields { timestamp, shift: 0, has_floor: false, key, kind, headers }
+    }
+
+    /// These fields, with the correction that gives the record this stream time.
+    #[inline]
+    pub(crate) fn corrected_to(self, time: StreamTime) -> Fields<'a> {
+        let shift = time.explicit_ms.wrapping_sub(self.timestamp.unwrap_or(0));
+        // A record without a timestamp has the floor anyway.
+        let has_floor = time.has_floor && self.timestamp.is_some();
+        Fields { shift, has_floor, ..self }
     }
 
     /// Decodes all but the headers.
@@ -434,26 +440,27 @@ fn put_number(mut number: u64, out: &mut Vec<u8>) {
     out.push(number.to_le_bytes()[0]);
 }
 
-fn number_bytes(number: u64) -> usize {
+#[inline]
+pub(crate) fn number_bytes(number: u64) -> usize {
     (u64::BITS - number.leading_zeros()).div_ceil(7).max(1) as usize
 }
 
 /// Maps a signed number, given modulo 2^64, to one that is small if its magnitude is.
-fn to_zigzag(shift: u64) -> u64 {
+pub(crate) fn to_zigzag(shift: u64) -> u64 {
     (shift << 1) ^ (shift >> 63).wrapping_neg()
 }
 
-fn from_zigzag(number: u64) -> u64 {
+pub(crate) fn from_zigzag(number: u64) -> u64 {
     (number >> 1) ^ (number & 1).wrapping_neg()
 }
 
 /// The bytes that are not decoded yet.
 #[derive(Clone, Copy, Debug)]
-struct Input<'a>(&'a [u8]);
+pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Input<'a> {
     #[inline]
-    fn take(&mut self, count: u64) -> Result<&'a [u8], EnvelopeError> {
+    pub(crate) fn take(&mut self, count: u64) -> Result<&'a [u8], EnvelopeError> {
         let count = usize::try_from(count).map_err(|_| EnvelopeError::Malformed)?;
         let (taken, rest) = self.0.split_at_checked(count).ok_or(EnvelopeError::Malformed)?;
         self.0 = rest;
@@ -462,7 +469,7 @@ impl<'a> Input<'a> {
 
     /// Takes a number in LEB128, which must have its shortest form and at most 64 bits.
     #[inline]
-    fn take_number(&mut self) -> Result<u64, EnvelopeError> {
+    pub(crate) fn take_number(&mut self) -> Result<u64, EnvelopeError> {
         // Most numbers are lengths of one byte.
         if let [byte @ ..0x80, rest @ ..] = self.0 {
             self.0 = rest;

@@ -8,12 +8,14 @@
 
 pub mod batch;
 pub mod batch_prefix;
+pub mod bundle;
 pub mod bytes;
 pub mod checkpoint;
 pub mod compacted;
 pub mod compaction_mark;
 pub mod consumer;
 mod digest;
+pub mod entries;
 pub mod envelope;
 pub mod epoch;
 pub mod fork;

@@ -265,7 +265,7 @@ pub fn unpack_intact_frames(bytes: &[u8], plain_bytes: u64) -> Option<Vec<u8>> {
 ///
 /// Each thread keeps its context, of about 100 KiB. A new one executes `cpuid`, which traps in a
 /// virtual machine, and then takes longer than a small frame.
-fn decompress(bytes: &[u8], plain_bytes: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn decompress(bytes: &[u8], plain_bytes: usize) -> io::Result<Vec<u8>> {
     thread_local! {
         static CONTEXT: Cell<Option<Decompressor<'static>>> = const { Cell::new(None) };
     }

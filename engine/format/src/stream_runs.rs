@@ -4,7 +4,8 @@
 //! Streams reuse the runs that assign records to producers, with reserved ids that no producer can
 //! have. Layout: FORMAT.md, "Streams".
 
-use super::batch::{BatchHeader, ProducerRun, RecordPlace, record_places, runs};
+use super::batch::{BatchHeader, ProducerRun, runs};
+use super::entries::{Content, entries};
 use crate::{Lsn, LsnRange};
 
 // Tags in the upper 64 bits of a reserved id. The lower 64 bits identify the stream, if any.
@@ -127,12 +128,18 @@ pub fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
         return runs.iter().map(|run| run.record_count).sum::<u32>() < header.record_count;
     }
     // A removed record may have lost its run.
-    let Ok(places) = record_places(header, batch) else { return true };
-    let count_stored = |places: &[RecordPlace]| places.iter().filter(|p| !p.is_removed()).count();
-    let covered = runs
-        .iter()
-        .map(|run| count_stored(&places[run.first_record as usize..][..run.record_count as usize]));
-    covered.sum::<usize>() < count_stored(&places)
+    let mut is_covered = vec![false; header.record_count as usize];
+    for run in &runs {
+        is_covered[run.first_record as usize..][..run.record_count as usize].fill(true);
+    }
+    entries(header, batch).any(|entry| {
+        let Ok(entry) = entry else { return true };
+        let is_stored = match entry.content {
+            Content::Record(place) => !place.is_removed(),
+            Content::Bundle(bundle) => bundle.head.kept_count > 0,
+        };
+        is_stored && !is_covered[entry.first_record as usize]
+    })
 }
 
 /// What a record of the log is.

@@ -5,8 +5,9 @@
 //!
 //! Bounds: those of `watched`.
 
-use super::batch::{BatchHeader, HEADER_BYTES, RecordPlace, places_by_lengths};
+use super::batch::{BatchHeader, HEADER_BYTES};
 use super::bytes::{to_u64, to_usize};
+use super::entries::stored_lengths;
 use super::living::LiveRange;
 use super::stream_runs::{StreamRun, has_plain_record, stream_runs};
 use super::version::Fault;
@@ -53,13 +54,13 @@ impl Surveyor {
         }
 
         // Each record also counts with its share of the header, the lengths and the runs.
-        let places = places_by_lengths(header, batch)?;
-        let share_bytes = used_bytes.saturating_sub(stored_bytes(&places)) / places.len().max(1);
+        let lengths = stored_lengths(header, batch)?;
+        let share_bytes = used_bytes.saturating_sub(lengths.iter().sum()) / lengths.len().max(1);
         for run in runs {
             let first = to_usize(run.first_record.into());
             let count = to_usize(run.record_count.into());
-            let records = places.get(first..first + count).ok_or(Fault::Body)?;
-            let bytes = to_u64(stored_bytes(records) + count * share_bytes);
+            let records = lengths.get(first..first + count).ok_or(Fault::Body)?;
+            let bytes = to_u64(records.iter().sum::<usize>() + count * share_bytes);
             match StreamRun::of(&run) {
                 Some(StreamRun::Records { stream_id, first_sequence }) if count > 0 => {
                     let end_sequence = first_sequence.saturating_add(to_u64(count));
@@ -90,8 +91,4 @@ impl Surveyor {
             watched: is_mostly_kept.then(|| self.sampler.finish()),
         }
     }
-}
-
-fn stored_bytes(places: &[RecordPlace]) -> usize {
-    places.iter().map(|place| place.stored().len()).sum()
 }

@@ -30,7 +30,7 @@ pub const LEVEL_ENVELOPES: u8 = 5;
 pub const LEVEL_COMPACTION: u8 = 6;
 /// The highest level that release 0.1.5 reads.
 pub const LEVEL_9: u8 = 9;
-/// The lowest level that stores whether the log has streams, instead of implying it.
+/// The lowest level that has bundles, and that stores whether the log has streams.
 pub const LEVEL_10: u8 = 10;
 /// The highest level that this version reads.
 pub const LEVEL_MAX: u8 = LEVEL_10;
@@ -184,6 +184,9 @@ pub enum Fault {
     /// The file is longer than its header says.
     #[error("the file is too long")]
     Long,
+    /// Records that are stored as one compressed entry cannot be decoded.
+    #[error("compressed records cannot be decoded")]
+    Bundle,
 }
 
 impl From<Fault> for std::io::Error {

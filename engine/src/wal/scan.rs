@@ -219,6 +219,7 @@ impl Chain {
             body_checksum: 0,
             checksum: 0,
             lost: None,
+            has_bundles: false,
         }
     }
 

@@ -180,7 +180,7 @@ pub(super) const GUARDING: &[Mutation] = &[
         what: "compaction: the bytes of the kept records are not compared",
         edits: &[(
             "../format/src/compacted.rs",
-            "bytes.extend_from_slice(&batch[record.place.stored()]);",
+            "bytes.extend_from_slice(&batch[entry.bytes]);",
             "",
         )],
         test: "all::horizon::segments::the_live_digest_changes",

@@ -1,5 +1,6 @@
 //! Finds the records inside a batch. Each has a length prefix, which also says whether the record
-//! begins with an envelope (its key, headers and timestamp), or was removed by compaction.
+//! begins with an envelope (its key, headers and timestamp), or was removed by compaction. A prefix
+//! can also begin a bundle, which only `entries` reads.
 
 use std::ops::Range;
 
@@ -13,6 +14,21 @@ use crate::version::{Fault, LEVEL_ENVELOPES};
 const ENVELOPE_BIT: u32 = 1 << 30;
 /// The length prefix of a record that compaction has removed. No bytes follow it.
 const REMOVED_PREFIX: u32 = 1 << 31;
+/// Set in the length prefix of a bundle.
+const BUNDLE_BIT: u32 = 1 << 29;
+
+/// The length prefix of a bundle. `stored_bytes` counts its head, its frame and its margin.
+#[inline]
+pub fn bundle_prefix(stored_bytes: usize) -> [u8; RECORD_PREFIX_BYTES] {
+    (to_u32(stored_bytes) | BUNDLE_BIT).to_le_bytes()
+}
+
+/// The length of the bundle that this prefix begins. `None` if it begins a record.
+#[inline]
+fn bundle_length(prefix: u32) -> Option<usize> {
+    let is_bundle = prefix & (REMOVED_PREFIX | ENVELOPE_BIT | BUNDLE_BIT) == BUNDLE_BIT;
+    is_bundle.then_some((prefix & !BUNDLE_BIT) as usize)
+}
 
 /// The length prefix of a record. `stored_bytes` counts its envelope and its body.
 #[inline]
@@ -34,6 +50,12 @@ impl RecordPlace {
     /// The place of a removed record: the empty range at offset 0. No stored record can be there,
     /// because the batch begins with its header.
     pub(crate) const REMOVED: RecordPlace = RecordPlace { start: 0, body_start: 0, end: 0 };
+
+    /// The place of a record whose body follows `envelope`, up to `end`.
+    #[inline]
+    pub(crate) fn new(envelope: Range<usize>, end: usize) -> RecordPlace {
+        RecordPlace { start: envelope.start, body_start: envelope.end, end }
+    }
 
     /// Whether compaction has removed the record. Its envelope and its body are then empty.
     #[inline]
@@ -98,6 +120,7 @@ pub struct Records {
     /// Number of records that were not returned yet.
     remaining: u32,
     is_compacted: bool,
+    has_bundles: bool,
 }
 
 impl Records {
@@ -112,6 +135,7 @@ impl Records {
             end,
             remaining: header.record_count,
             is_compacted: header.is_compacted(),
+            has_bundles: header.has_bundles,
         }
     }
 
@@ -129,10 +153,45 @@ impl Records {
     ///
     /// # Errors
     /// [`Fault::Field`] if the lengths of the records do not add up to the payload, an envelope is
-    /// invalid, or `batch` is too short. No writer produces such a batch.
+    /// invalid, or `batch` is too short. No writer produces such a batch. [`Fault::Bundle`] at a
+    /// bundle.
     #[inline]
     pub fn next_place_in(&mut self, batch: &[u8]) -> Result<Option<RecordPlace>, Fault> {
         self.next_with(batch, validated_body_start_in)
+    }
+
+    /// Like [`Records::next_place_in`], but validates only the length of an envelope.
+    #[inline]
+    pub(crate) fn next_by_lengths_in(
+        &mut self,
+        batch: &[u8],
+    ) -> Result<Option<RecordPlace>, Fault> {
+        self.next_with(batch, body_start_in)
+    }
+
+    /// The offset of the next length prefix.
+    #[inline]
+    pub(crate) fn offset(&self) -> usize {
+        self.offset
+    }
+
+    /// Where the next entry is, without its prefix, if it is a bundle. Does not move past it.
+    #[inline]
+    pub(crate) fn next_bundle_in(&self, batch: &[u8]) -> Option<Range<usize>> {
+        if !self.has_bundles {
+            return None;
+        }
+        let prefix = u32::from_le_bytes(*batch.get(self.offset..self.end)?.first_chunk()?);
+        let start = self.offset + RECORD_PREFIX_BYTES;
+        let end = start + bundle_length(prefix)?;
+        (end <= self.end).then_some(start..end)
+    }
+
+    /// Moves past a bundle with so many records, which ends at `end`.
+    pub(crate) fn skip(&mut self, record_count: u32, end: usize) -> Result<(), Fault> {
+        self.remaining = self.remaining.checked_sub(record_count).ok_or(Fault::Bundle)?;
+        self.offset = end;
+        Ok(())
     }
 
     /// Takes the next record. `find_body` is called only if it has an envelope.
@@ -157,7 +216,8 @@ impl Records {
                 self.remaining -= 1;
                 return Ok(Some(RecordPlace::REMOVED));
             }
-            return Err(Fault::Field);
+            let is_bundle = self.has_bundles && bundle_length(prefix).is_some();
+            return Err(if is_bundle { Fault::Bundle } else { Fault::Field });
         }
         let end = to_usize(end);
         let has_envelope = prefix & ENVELOPE_BIT != 0;
@@ -215,7 +275,7 @@ fn places_with(
 /// The offset of each length prefix in a batch, and then the end of the last record. Does not look
 /// at envelopes. `None` if a record was removed, or the lengths are invalid.
 pub fn record_offsets(header: &BatchHeader, batch: &[u8]) -> Option<Vec<u32>> {
-    let records = batch.get(..Records::new(header).end)?;
+    let records = batch.get(..Records::new(header).end).filter(|_| !header.has_bundles)?;
     let mut offsets = Vec::with_capacity(header.record_count as usize + 1);
     let mut offset = HEADER_BYTES;
     for _ in 0..header.record_count {

@@ -32,6 +32,7 @@ fn sample(records: &[Vec<u8>], runs: &[ProducerRun]) -> (Vec<u8>, BatchHeader) {
         body_checksum: 0,
         checksum: 0,
         lost: None,
+        has_bundles: false,
     };
     finish(&mut batch, payload.len(), &mut header);
     (batch, header)

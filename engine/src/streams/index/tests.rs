@@ -26,6 +26,7 @@ fn header(base_lsn: u64, records: u32) -> BatchHeader {
         body_checksum: 0,
         checksum: 1,
         lost: None,
+        has_bundles: false,
     }
 }
 

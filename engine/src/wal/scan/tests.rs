@@ -38,6 +38,7 @@ fn batch(change: impl FnOnce(&mut BatchHeader)) -> Vec<u8> {
         body_checksum: 0,
         checksum: 0,
         lost: None,
+        has_bundles: false,
     };
     change(&mut header);
     let mut buffer = Appendable::alone(512);
