@@ -8,15 +8,17 @@
 //!      decoding returns an error.
 //!  B4. Only an epoch start contains a writer's identity.
 //!  B5. Compacting a batch keeps its live records and its end, and does not make it longer.
+//!  B6. An expanded batch has no bundle, and the same runs.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::server::LivingStreams;
 use cairnlog_format::batch::{
     BatchHeader, EpochStart, HEADER_BYTES, Kind, LENGTH_MAX, RECORD_PREFIX_BYTES, Records,
-    producer_runs,
+    producer_runs, runs,
 };
 use cairnlog_format::compacted::{BatchCompactor, LivingDigest};
+use cairnlog_format::entries::expand;
 use cairnlog_format::stream_runs::stream_runs;
 use cairnlog_format::version::{LEVEL_10, LEVEL_COMPACTION, LEVEL_ENVELOPES};
 
@@ -27,7 +29,7 @@ const BYTES_MAX: usize = 16 << 10;
 const SECTOR_BYTES: usize = 512;
 const VERSION_AT: usize = 4;
 
-/// Checks B1 to B5 on the raw bytes, on the bytes with a correct header checksum, and with both
+/// Checks B1 to B6 on the raw bytes, on the bytes with a correct header checksum, and with both
 /// checksums correct.
 pub fn check(bytes: &[u8]) {
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
@@ -65,6 +67,11 @@ fn check_batch(bytes: &[u8]) {
             assert!(end.is_some_and(|end| end <= header.record_count));
         }
         check_compaction(&header, bytes);
+        if let Ok(expanded) = expand(&header, bytes) {
+            assert!(!expanded.header.has_bundles, "B6");
+            assert!(runs(&expanded.header, &expanded.bytes).eq(runs(&header, bytes)), "B6");
+            check_records(&expanded.header, &expanded.bytes);
+        }
     }
 }
 
@@ -94,7 +101,8 @@ fn check_header(header: &BatchHeader) {
     let payload = size(header.payload_bytes);
     assert!(length.is_multiple_of(SECTOR_BYTES) && length <= LENGTH_MAX);
     assert!(HEADER_BYTES + payload <= length);
-    assert!(size(header.record_count) * RECORD_PREFIX_BYTES <= payload);
+    let expanded_bytes_max = if header.has_bundles { LENGTH_MAX } else { payload };
+    assert!(size(header.record_count) * RECORD_PREFIX_BYTES <= expanded_bytes_max);
     assert!(header.base_lsn >= Lsn::FIRST && header.epoch > Epoch::NONE);
     if header.is_compacted() {
         assert!(header.base_lsn.plus(header.record_count.into()) <= header.end_lsn());

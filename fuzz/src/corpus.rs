@@ -9,9 +9,9 @@ use std::path::Path;
 use arbitrary::{Arbitrary, Unstructured};
 
 use crate::{
-    batch, compressed, durable, envelope, frame, group_snapshot, groups, image, kafka_batch,
-    kafka_request, manifest, operations, producers, protobuf, protocol, request, root, s2, session,
-    states, streams,
+    batch, bundle, compressed, durable, envelope, frame, group_snapshot, groups, image,
+    kafka_batch, kafka_request, manifest, operations, producers, protobuf, protocol, request, root,
+    s2, session, states, streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -37,6 +37,11 @@ fn replay_as<T: for<'a> Arbitrary<'a>>(target: &str, run: impl Fn(&T)) {
 #[test]
 fn batch_decode() {
     replay("batch_decode", batch::check);
+}
+
+#[test]
+fn bundle_expand() {
+    replay("bundle_expand", bundle::check);
 }
 
 #[test]

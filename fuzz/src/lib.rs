@@ -4,6 +4,7 @@
 //! in `corpus` without libFuzzer, with any compiler.
 
 pub mod batch;
+pub mod bundle;
 pub mod compressed;
 pub mod durable;
 pub mod envelope;
