@@ -2,16 +2,23 @@
 //!
 //! A record shares the memory that its batch was read into, and keeps that memory alive. Records of
 //! the newest batches are copied instead, because those batches are in write buffers of several
-//! MiB, which the writer needs to reuse.
+//! MiB, which the writer needs to reuse. A record of a bundle shares the memory of the expanded
+//! bundle.
+
+pub(crate) mod bundles;
 
 use std::fmt;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
+use self::bundles::{BundleKey, Expander, Uncached, stored_end_before};
 use crate::disk::{Aligned, Shared};
 use crate::error::Corruption;
-use crate::format::batch::{RecordPlace, Records as RecordPlaces, record_places};
+use crate::format::batch::RecordPlace;
+use crate::format::bundle::ExpandedRecords;
+use crate::format::entries::{Content, Entries, expanded_payload_bytes};
 use crate::format::envelope::Envelope;
+use crate::format::version::Fault;
 use crate::format::{BatchHeader, to_u64};
 use crate::{Epoch, Lsn};
 
@@ -168,6 +175,8 @@ pub(crate) enum BatchBytes {
     Chunk(Arc<Aligned>, Range<usize>),
     /// In an allocation of its own.
     Read(Arc<[u8]>),
+    /// Only the records of one bundle of the batch.
+    Expanded(Arc<ExpandedRecords>),
 }
 
 impl Deref for BatchBytes {
@@ -177,13 +186,14 @@ impl Deref for BatchBytes {
             BatchBytes::Hot(shared) => shared,
             BatchBytes::Chunk(chunk, range) => &chunk[range.clone()],
             BatchBytes::Read(bytes) => bytes,
+            BatchBytes::Expanded(expanded) => &expanded.bytes,
         }
     }
 }
 
 /// All or part of a batch, in memory that an owned [`Record`] may hold on to indefinitely. It is
 /// never a write buffer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct KeptBytes {
     bytes: BatchBytes,
     /// The range of the batch that `bytes` contains.
@@ -198,10 +208,20 @@ impl KeptBytes {
             BatchBytes::Hot(hot) => {
                 KeptBytes { bytes: BatchBytes::Read(hot[part.clone()].into()), part }
             }
-            BatchBytes::Chunk(..) | BatchBytes::Read(_) => {
+            BatchBytes::Chunk(..) | BatchBytes::Read(_) | BatchBytes::Expanded(_) => {
                 KeptBytes { bytes: batch.clone(), part: 0..batch.len() }
             }
         }
+    }
+
+    /// The length of the kept part.
+    pub(crate) fn len(&self) -> usize {
+        self.part.len()
+    }
+
+    /// This range of the batch, which must be inside the kept part.
+    pub(crate) fn get(&self, range: Range<usize>) -> &[u8] {
+        &self.bytes[range.start - self.part.start..range.end - self.part.start]
     }
 
     /// The record at this place in the batch. The place must be inside the kept part.
@@ -221,41 +241,94 @@ impl KeptBytes {
 pub(crate) struct BatchRecords {
     pub(crate) header: BatchHeader,
     pub(crate) bytes: BatchBytes,
-    /// The LSN after the last record that compaction has not removed.
-    pub(crate) stored_end: Lsn,
-    places: RecordPlaces,
+    /// The result of [`BatchRecords::stored_end`], once it is known.
+    stored_end: Option<Lsn>,
+    entries: Entries,
+    /// The bundle that has the last returned record.
+    bundle: Option<OpenBundle>,
     next: Lsn,
     /// The memory that the last owned record shares. The next records may share it too.
     kept: Option<KeptBytes>,
 }
 
+/// A bundle whose records are being returned.
+#[derive(Debug)]
+struct OpenBundle {
+    expanded: Arc<ExpandedRecords>,
+    next_index: usize,
+}
+
 impl BatchRecords {
     pub(crate) fn new(header: BatchHeader, bytes: BatchBytes) -> BatchRecords {
-        let places = RecordPlaces::new(&header);
+        let entries = Entries::new(&header);
         let next = header.base_lsn;
-        let mut stored_end = header.end_lsn();
-        // Invalid lengths are reported when the reader gets to them.
-        if header.is_compacted()
-            && let Ok(all) = record_places(&header, &bytes)
-        {
-            let last = all.iter().rposition(|place| !place.is_removed());
-            stored_end = next.plus(last.map_or(0, |index| to_u64(index) + 1));
-        }
-        BatchRecords { header, bytes, stored_end, places, next, kept: None }
+        let stored_end = (!header.is_compacted()).then(|| header.end_lsn());
+        BatchRecords { header, bytes, stored_end, entries, bundle: None, next, kept: None }
     }
 
-    /// The LSN of the next record, and its place in the batch. Skips removed records.
+    /// The LSN after the last record that compaction has not removed.
+    pub(crate) fn stored_end(&mut self, expander: &dyn Expander) -> Lsn {
+        *self.stored_end.get_or_insert_with(|| {
+            // Invalid lengths are reported when the reader gets to them.
+            stored_end_before(&self.header, &self.bytes, Lsn::MAX, expander)
+                .unwrap_or_else(|_| self.header.end_lsn())
+        })
+    }
+
+    /// The memory that the owned records of the batch may keep.
+    pub(crate) fn expanded_bytes(&self) -> u64 {
+        let payload_bytes = expanded_payload_bytes(&self.header, &self.bytes).unwrap_or(0);
+        to_u64(payload_bytes.max(self.bytes.len()))
+    }
+
+    /// The LSN and the place of the next record at or after `from`. Skips removed records.
     #[inline]
-    pub(crate) fn next_lsn_and_place(&mut self) -> Result<Option<(Lsn, RecordPlace)>, Corruption> {
+    pub(crate) fn next_lsn_and_place(
+        &mut self,
+        from: Lsn,
+        expander: &dyn Expander,
+    ) -> Result<Option<(Lsn, RecordPlace)>, Corruption> {
         loop {
-            let lsn = self.next;
-            let place = self.places.next_place_in(&self.bytes).map_err(|fault| {
+            let place = self.next_place(from, expander).map_err(|fault| {
                 let BatchHeader { segment, offset, .. } = self.header;
-                Corruption { segment, offset, lsn, fault }
+                Corruption { segment, offset, lsn: self.next, fault }
             })?;
+            let Some(place) = place else { return Ok(None) };
+            let lsn = self.next;
             self.next = lsn.next();
-            if !place.is_some_and(|place| place.is_removed()) {
-                return Ok(place.map(|place| (lsn, place)));
+            if lsn >= from && !place.is_removed() {
+                return Ok(Some((lsn, place)));
+            }
+        }
+    }
+
+    /// The place of the record at `self.next`, after moving that past the bundles before `from`.
+    #[inline]
+    fn next_place(
+        &mut self,
+        from: Lsn,
+        expander: &dyn Expander,
+    ) -> Result<Option<RecordPlace>, Fault> {
+        loop {
+            if let Some(open) = &mut self.bundle {
+                if let Some(place) = open.expanded.places.get(open.next_index) {
+                    open.next_index += 1;
+                    return Ok(Some(*place));
+                }
+                self.bundle = None;
+            }
+            let Some(entry) = self.entries.next_in(&self.bytes)? else { return Ok(None) };
+            let bundle = match entry.content {
+                Content::Record(place) => return Ok(Some(place)),
+                Content::Bundle(bundle) => bundle,
+            };
+            let end_lsn = self.next.plus(bundle.head.record_count.into());
+            if end_lsn <= from || bundle.head.kept_count == 0 {
+                self.next = end_lsn;
+            } else {
+                let key = BundleKey::new(&self.header, self.next, bundle.head);
+                let expanded = expander.expand(key, &bundle)?;
+                self.bundle = Some(OpenBundle { expanded, next_index: 0 });
             }
         }
     }
@@ -264,7 +337,7 @@ impl BatchRecords {
     #[inline]
     pub(crate) fn borrow(&self, lsn: Lsn, place: RecordPlace) -> RecordRef<'_> {
         let BatchHeader { epoch, time_ms, .. } = self.header;
-        let batch = &*self.bytes;
+        let batch = self.bundle.as_ref().map_or(&*self.bytes, |open| &open.expanded.bytes[..]);
         RecordRef {
             lsn,
             epoch,
@@ -277,6 +350,11 @@ impl BatchRecords {
     /// Builds an owned record from the LSN and place that [`BatchRecords::next_lsn_and_place`] has
     /// just returned. The reader ends at `end_lsn`, so later records are not copied.
     pub(crate) fn record(&mut self, lsn: Lsn, place: RecordPlace, end_lsn: Lsn) -> Record {
+        if let Some(open) = &self.bundle {
+            let BatchHeader { epoch, time_ms, .. } = self.header;
+            let batch = BatchBytes::Expanded(Arc::clone(&open.expanded));
+            return Record { lsn, epoch, time_ms, batch, place };
+        }
         let range = place.stored();
         // Reuse the previous copy only if it also contains this record.
         if self.kept.as_ref().is_some_and(|kept| kept.part.end < range.end) {
@@ -296,12 +374,8 @@ impl BatchRecords {
 
     /// The next record at or after `from`.
     pub(crate) fn next_from(&mut self, from: Lsn) -> Result<Option<Record>, Corruption> {
-        while let Some((lsn, place)) = self.next_lsn_and_place()? {
-            if lsn >= from {
-                return Ok(Some(self.record(lsn, place, Lsn::MAX)));
-            }
-        }
-        Ok(None)
+        let next = self.next_lsn_and_place(from, &Uncached)?;
+        Ok(next.map(|(lsn, place)| self.record(lsn, place, Lsn::MAX)))
     }
 }
 
@@ -324,7 +398,7 @@ mod tests {
         match &record.batch {
             BatchBytes::Hot(_) => panic!("the record at {} keeps a write buffer", record.lsn),
             BatchBytes::Chunk(chunk, _) => chunk.len(),
-            BatchBytes::Read(bytes) => bytes.len(),
+            BatchBytes::Read(_) | BatchBytes::Expanded(_) => record.batch.len(),
         }
     }
 

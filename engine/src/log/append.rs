@@ -27,7 +27,7 @@ use crate::wal::commit::Commit;
 use crate::wal::payload::Payload;
 use crate::wal::space_use::SpaceUse;
 use crate::wal::steps::Push;
-use crate::wal::writer::payload_bytes;
+use crate::wal::writer::{expanded_bytes, payload_bytes};
 use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
 
 /// The lock guard that serializes calls in a log without threads. `None` in a log with threads.
@@ -220,7 +220,8 @@ impl LogShared {
         }
 
         let bytes_max = self.config.record_bytes_max.min(RECORD_BYTES_MAX);
-        for record in records {
+        // The planner of stream appends has checked the records in bundles.
+        for record in records.iter().filter(|record| record.bundle_size().is_none()) {
             let bytes = record.length();
             if bytes > bytes_max {
                 return Err(AppendError::RecordTooLarge { bytes, bytes_max });
@@ -229,7 +230,7 @@ impl LogShared {
 
         // The payload limits already allow for one run, so only additional runs count.
         let extra_run_bytes = runs.len().saturating_sub(1) * ProducerRun::BYTES;
-        let bytes = payload_bytes(records) + extra_run_bytes;
+        let bytes = expanded_bytes(records) + extra_run_bytes;
         let has_streams = runs.iter().any(|run| StreamRun::of(run).is_some());
         let bytes_max = if has_streams {
             self.config.stream_payload_bytes_max()

@@ -37,6 +37,7 @@ mod pause;
 mod save_fork;
 
 use std::io;
+use std::ops::Range;
 
 use cut_point::CutPoint;
 pub(crate) use save_fork::LostSectors;
@@ -49,8 +50,10 @@ use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::events::event;
-use crate::format::batch::{record_places, runs_within, stated_level};
+use crate::format::batch::{runs_within, stated_level};
 use crate::format::checkpoint::Kind;
+use crate::format::entries::{Content, Entries};
+use crate::format::version::Fault;
 use crate::format::{
     BatchHeader, CompactionState, Cut, Restore, Superblock, Truncations, to_usize,
 };
@@ -473,17 +476,16 @@ impl LogShared {
         bytes: &[u8],
         end_lsn: Lsn,
     ) -> Result<(), IoFailure> {
-        let places = record_places(header, bytes).map_err(|fault| {
-            let error = io::Error::new(io::ErrorKind::InvalidData, fault.to_string());
-            IoFailure::new("re-append", "the records that a truncation has saved", error)
-        })?;
-
         // An earlier attempt may already have appended some of the records.
         let start = to_usize(self.state.lock().writer.end_lsn().since(header.base_lsn));
-        let end = to_usize(end_lsn.since(header.base_lsn)).min(places.len());
+        let end = to_usize(end_lsn.since(header.base_lsn)).min(header.record_count as usize);
         if start >= end {
             return Ok(());
         }
+        let records = stored_records(header, bytes, &(start..end)).map_err(|fault| {
+            let error = io::Error::new(io::ErrorKind::InvalidData, fault.to_string());
+            IoFailure::new("re-append", "the records that a truncation has saved", error)
+        })?;
 
         // A repair may have replaced the superblock, and with it the level that the batch needs.
         self.raise_level(stated_level(bytes)).map_err(|error| {
@@ -493,11 +495,6 @@ impl LogShared {
                 io::Error::other(error),
             )
         })?;
-        let records = places[start..end].iter().map(|place| WholeRecord {
-            envelope: bytes[place.envelope()].into(),
-            ..WholeRecord::plain(&bytes[place.body()])
-        });
-        let records: Vec<_> = records.collect();
         let runs = runs_within(header, bytes, start..end);
         self.clock.begin_restore(header.time_ms);
         let appended = self.append_holding_lock(&records, &runs, Caller::default());
@@ -520,4 +517,34 @@ impl LogShared {
     pub(crate) fn handle_unfinished_truncation(&self, error: OpenError) -> ChangeError {
         self.health.poison_with(error.into_failure("truncate", &self.disk.describe()))
     }
+}
+
+/// The records of a batch with these indexes, as they are stored. Bundles stay compressed, because
+/// their records might not fit into the segment.
+fn stored_records<'a>(
+    header: &BatchHeader,
+    batch: &'a [u8],
+    wanted: &Range<usize>,
+) -> Result<Vec<WholeRecord<'a>>, Fault> {
+    let mut records = Vec::new();
+    let mut entries = Entries::new(header);
+    while let Some(entry) = entries.next_in(batch)? {
+        let start = entry.first_record as usize;
+        let end = start + entry.record_count() as usize;
+        if end <= wanted.start || wanted.end <= start {
+            continue;
+        }
+        if start < wanted.start || wanted.end < end {
+            // A bundle lies inside one append, which no truncation splits.
+            return Err(Fault::Field);
+        }
+        records.push(match &entry.content {
+            Content::Record(place) => WholeRecord {
+                envelope: batch[place.envelope()].into(),
+                ..WholeRecord::plain(&batch[place.body()])
+            },
+            Content::Bundle(bundle) => WholeRecord::bundle(&bundle.head, &batch[entry.stored()]),
+        });
+    }
+    Ok(records)
 }

@@ -25,8 +25,8 @@ use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::directory::superblock::{self, SuperblockStore};
 use crate::disk::{Access, Disk, DiskFile, Entry};
 use crate::error::{fault_of, is_file_content_error};
-use crate::format::batch::record_places;
-use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_u64, to_usize};
+use crate::format::entries::{Content, entries};
+use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_usize};
 use crate::recovery::{
     DirectoryState, observe, open_existing, read_header, read_superblock, read_trailer,
     segment_files,
@@ -326,12 +326,18 @@ fn verify_segment(
 
 /// The number of records in a batch that compaction has not removed.
 fn count_stored_records(header: &BatchHeader, batch: &[u8]) -> u64 {
-    if header.is_compacted()
-        && let Ok(places) = record_places(header, batch)
-    {
-        return to_u64(places.iter().filter(|place| !place.is_removed()).count());
+    if !header.is_compacted() {
+        return header.record_count.into();
     }
-    header.record_count.into()
+    let mut count = 0;
+    for entry in entries(header, batch) {
+        count += match entry.map(|entry| entry.content) {
+            Ok(Content::Record(place)) => u64::from(!place.is_removed()),
+            Ok(Content::Bundle(bundle)) => bundle.head.kept_count.into(),
+            Err(_) => return header.record_count.into(),
+        };
+    }
+    count
 }
 
 /// Reads checkpoints, parity files and forks.

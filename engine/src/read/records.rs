@@ -1,7 +1,7 @@
 //! Iterates over the durable records of an open log or a [`LogReader`](crate::LogReader).
 //!
-//! Bounds: memory for one batch, and for the buffers of the cursor that reads the segment. An async
-//! reader also holds the batches that were read ahead.
+//! Bounds: memory for one batch, one expanded bundle, and the buffers of the cursor that reads the
+//! segment. An async reader also holds the batches that were read ahead.
 
 mod read_ahead;
 
@@ -12,7 +12,7 @@ use crate::error::{Corruption, ReadError};
 use crate::format::batch::{RecordPlace, producer_runs};
 use crate::format::stream_runs::{RecordOrigin, origins_of};
 use crate::format::version::Fault;
-use crate::format::{BatchHeader, ProducerRun, to_u64};
+use crate::format::{BatchHeader, ProducerRun};
 use crate::record::{BatchBytes, BatchRecords};
 use crate::segment::batches::Cursor;
 use crate::{Epoch, Lsn, LsnRange, Record, RecordRef};
@@ -37,7 +37,7 @@ pub struct Records {
     cursor: Option<Cursor>,
     /// The number of truncations that the reader has taken into account.
     truncations: u64,
-    /// Length of the batches read so far, with headers and padding.
+    /// Length of the batches read so far, with headers and padding, or with expanded bundles.
     pub(crate) batch_bytes: u64,
     /// The first readable LSN after the damage that ended the iteration, if it is known.
     damaged_to: Option<Lsn>,
@@ -165,8 +165,7 @@ impl Records {
                 return Ok(None);
             }
             if let Some(batch) = &mut self.batch {
-                match batch.next_lsn_and_place() {
-                    Ok(Some((lsn, _))) if lsn < self.next => continue,
+                match batch.next_lsn_and_place(self.next, self.view.segments().cache()) {
                     Ok(Some((lsn, place))) => {
                         if lsn > self.next && !self.pass_removed(lsn)? {
                             return Ok(None);
@@ -250,7 +249,7 @@ impl Records {
             let Some(batch) = &self.batch else {
                 return Ok(false);
             };
-            self.batch_bytes += to_u64(batch.bytes.len());
+            self.batch_bytes += batch.expanded_bytes();
             return Ok(true);
         }
     }

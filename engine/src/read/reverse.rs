@@ -13,8 +13,7 @@ use super::log_methods::range_of;
 use super::records::Records;
 use super::view::View;
 use crate::error::ReadError;
-use crate::format::batch::record_places;
-use crate::format::to_usize;
+use crate::record::bundles::stored_end_before;
 use crate::{Lsn, LsnRange, Record};
 
 const WINDOW_RECORDS_MAX: u64 = 4096;
@@ -181,10 +180,7 @@ impl ReverseRecords {
         let batch = Records::new(self.view.clone(), lsn..Lsn::MAX)
             .and_then(|mut records| records.next_batch());
         let Ok(Some((header, bytes))) = batch else { return lsn };
-        let Ok(places) = record_places(&header, &bytes) else { return lsn };
-        let earlier = places.iter().take(to_usize(lsn.since(header.base_lsn)));
-        let stored = (1..).zip(earlier).filter(|(_, place)| !place.is_removed());
-        header.base_lsn.plus(stored.last().map_or(0, |(count, _)| count))
+        stored_end_before(&header, &bytes, lsn, self.view.segments().cache()).unwrap_or(lsn)
     }
 
     /// The first LSN of a range that a repair has marked as lost, found by a binary search. `known`

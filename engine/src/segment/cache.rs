@@ -1,7 +1,7 @@
 //! Keeps what the readers of sealed segments need again: open files, the frame tables of packed
-//! files, and unpacked frames. A packed file is a compressed segment, and a frame is a piece of
-//! it that is compressed separately. This module also opens files for readers, with short reads
-//! through the page cache.
+//! files, unpacked frames, and expanded bundles. A packed file is a compressed segment, and a frame
+//! is a piece of it that is compressed separately. This module also opens files for readers, with
+//! short reads through the page cache.
 //!
 //! The scrub, repair, recovery and verification must see what is really on the disk, and use `open`
 //! instead.
@@ -25,15 +25,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::lru::{Budget, Lru, Release};
 use super::packed::{FrameCache, PackedFile};
 use crate::disk::{Disk, DiskFile};
+use crate::format::bundle::{Bundle, ExpandedRecords};
 use crate::format::bytes::CHECKSUM_BYTES;
-use crate::format::packed::{Frame, HEADER_BYTES, HEADER_FIELDS_BYTES, PackedHeader};
-use crate::format::version::{MAGIC_PACKED, MAGIC_SEGMENT};
+use crate::format::packed::{FRAME_BYTES, Frame, HEADER_BYTES, HEADER_FIELDS_BYTES, PackedHeader};
+use crate::format::version::{Fault, MAGIC_PACKED, MAGIC_SEGMENT};
 use crate::format::{file_name, to_u64};
+use crate::record::bundles::{BundleKey, Expander};
 
 /// Open files for all logs of a process. Each has up to two descriptors. Windows may refuse to
 /// replace a file that is open.
 const FILES_MAX: usize = if cfg!(windows) { 0 } else { 16 };
-/// Unpacked frames for all logs of a process: 12 MiB.
+/// Unpacked frames for all logs of a process: 12 MiB. An expanded bundle counts as so many frames
+/// as it would fill.
 const SHARED_FRAMES_MAX: usize = 192;
 /// Frame tables for all logs of a process.
 const SHARED_TABLE_BYTES_MAX: usize = 4 << 20;
@@ -59,6 +62,7 @@ pub(crate) struct ReadCache {
     files: Lru<Arc<dyn DiskFile>>,
     tables: Lru<Table>,
     frames: Arc<FrameCache>,
+    bundles: Lru<KeptBundle>,
     /// When unused values are released next, on the clock of `Disk::elapsed_ms`.
     next_release_ms: AtomicU64,
 }
@@ -71,12 +75,19 @@ struct Table {
     frames: Arc<[Frame]>,
 }
 
+#[derive(Clone)]
+struct KeptBundle {
+    key: BundleKey,
+    records: Arc<ExpandedRecords>,
+}
+
 impl Default for ReadCache {
     fn default() -> ReadCache {
         ReadCache {
             files: Lru::new(0, None),
             tables: Lru::new(SHARED_TABLE_BYTES_MAX, None),
             frames: Arc::new(Lru::new(OWN_FRAMES_MAX, None)),
+            bundles: Lru::new(OWN_FRAMES_MAX, None),
             next_release_ms: AtomicU64::new(0),
         }
     }
@@ -90,6 +101,7 @@ impl ReadCache {
             return ReadCache {
                 files: Lru::new(FILES_MAX, None),
                 frames: Arc::new(Lru::new(SHARED_FRAMES_MAX, None)),
+                bundles: Lru::new(SHARED_FRAMES_MAX, None),
                 ..ReadCache::default()
             };
         }
@@ -97,6 +109,7 @@ impl ReadCache {
             files: Lru::new(0, Some(&FILES)),
             tables: Lru::new(OWN_TABLE_BYTES_MAX, Some(&TABLE_BYTES)),
             frames: Arc::new(Lru::new(OWN_FRAMES_MAX, Some(&FRAMES))),
+            bundles: Lru::new(0, Some(&FRAMES)),
             next_release_ms: AtomicU64::new(0),
         }
     }
@@ -105,6 +118,7 @@ impl ReadCache {
         self.files.release(which);
         self.tables.release(which);
         self.frames.release(which);
+        self.bundles.release(which);
     }
 
     /// Releases what no reader has used for [`UNUSED_MS`].
@@ -174,6 +188,20 @@ impl ReadCache {
         let table = Table { header: header.clone(), checksum, frames: frames.into() };
         let cost = table_bytes.max(TABLE_BYTES_MIN);
         Ok(Some(self.tables.find_or_keep(header.segment, matches, table, cost).frames))
+    }
+}
+
+impl Expander for ReadCache {
+    fn expand(&self, key: BundleKey, bundle: &Bundle<'_>) -> Result<Arc<ExpandedRecords>, Fault> {
+        let matches = |kept: &KeptBundle| kept.key == key;
+        if let Some(kept) = self.bundles.find(key.segment, matches) {
+            return Ok(kept.records);
+        }
+        let records = bundle.expand()?;
+        let bytes = records.bytes.capacity() + size_of_val(&records.places[..]);
+        let kept = KeptBundle { key, records: Arc::new(records) };
+        let cost = bytes.div_ceil(FRAME_BYTES);
+        Ok(self.bundles.find_or_keep(key.segment, matches, kept, cost).records)
     }
 }
 

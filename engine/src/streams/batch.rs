@@ -2,19 +2,28 @@
 //!
 //! A run is an entry of the batch that labels consecutive records, for example with their stream
 //! and first sequence number. The place of a record is the range of its bytes in the batch.
+//!
+//! A bundle is several records that are stored as one compressed entry. A piece is a record or a
+//! bundle.
 
-use std::ops::Deref;
+mod pieces;
+mod places;
 
+use std::ops::{Deref, Range};
+
+pub use self::pieces::StreamBundle;
+pub(super) use self::pieces::{LocatedRun, Piece};
+pub(super) use self::places::{Places, Stretch};
 use crate::Lsn;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{
-    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, RecordPlace, places_by_lengths,
-    record_places,
+    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, RecordPlace, record_places,
 };
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::format::version::Fault;
-use crate::record::{BatchBytes, KeptBytes, Record};
+use crate::record::bundles::Uncached;
+use crate::record::{BatchBytes, Record};
 
 /// A record of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +59,7 @@ impl<R: AsRef<[u8]>> AsRef<[u8]> for StreamRecord<R> {
     }
 }
 
-/// The place of each record in a batch.
+/// The place of each record in a batch. Fails if the batch has a bundle.
 pub(super) fn places_in(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, ReadError> {
     record_places(header, batch).map_err(|fault| malformed_records(header, fault))
 }
@@ -65,7 +74,45 @@ pub(super) fn malformed_records(header: &BatchHeader, fault: Fault) -> ReadError
     })
 }
 
-/// The bytes of the records in a batch that belong to streams. Operations do not count.
+/// The indexes of the records of a run in its batch.
+pub(super) fn records_of(run: &ProducerRun) -> Range<u32> {
+    run.first_record..run.first_record + run.record_count
+}
+
+/// The record of an operation on streams.
+pub(super) struct StoredOperation<'a> {
+    /// The index of the record in its batch.
+    pub(super) index: u32,
+    /// Empty if compaction has removed the record.
+    pub(super) bytes: &'a [u8],
+}
+
+/// The operations in a batch, in the order of the log. Expands no bundle.
+pub(super) fn operations_in<'a>(
+    header: &BatchHeader,
+    batch: &'a [u8],
+) -> Result<Vec<StoredOperation<'a>>, ReadError> {
+    let mut runs = stream_runs(header, batch);
+    runs.retain(|run| StreamRun::of(run) == Some(StreamRun::Operations));
+    if runs.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let places = Places::of(header, batch).map_err(|fault| malformed_records(header, fault))?;
+    let mut operations = Vec::new();
+    for stretch in runs.iter().flat_map(|run| places.stretches(records_of(run))) {
+        let Stretch::Records { first_record, places } = stretch else {
+            return Err(malformed_records(header, Fault::Bundle));
+        };
+        for (index, place) in (first_record..).zip(places) {
+            operations.push(StoredOperation { index, bytes: &batch[place.body()] });
+        }
+    }
+    Ok(operations)
+}
+
+/// The bytes of the records in a batch that belong to streams, with expanded bundles. Operations do
+/// not count.
 pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerRun]) -> u64 {
     let record_runs =
         runs.iter().filter(|run| matches!(StreamRun::of(run), Some(StreamRun::Records { .. })));
@@ -73,7 +120,7 @@ pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerR
     if count == 0 {
         return 0;
     }
-    if count == u64::from(header.record_count) {
+    if count == u64::from(header.record_count) && !header.has_bundles {
         // All records count, so the total follows from the header: the payload without the length
         // prefixes and the runs.
         let prefix_bytes = count * to_u64(RECORD_PREFIX_BYTES);
@@ -82,13 +129,9 @@ pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerR
     }
 
     // If the lengths are invalid, the batch counts as empty. Its readers report the corruption.
-    let places = places_by_lengths(header, batch).unwrap_or_default();
-    let mut bytes = 0;
-    for run in record_runs {
-        let records = places.iter().skip(run.first_record as usize).take(run.record_count as usize);
-        bytes += to_u64(records.map(|place| place.stored().len()).sum());
-    }
-    bytes
+    let Ok(places) = Places::by_lengths(header, batch) else { return 0 };
+    let stretches = record_runs.flat_map(|run| places.stretches(records_of(run)));
+    stretches.map(|stretch| stretch.record_bytes()).sum()
 }
 
 /// Visits the records of selected streams in a batch, in the order of the log.
@@ -101,8 +144,20 @@ pub(super) fn for_each_record<T: Clone>(
     select: impl Fn(Lsn) -> Option<T>,
     mut visit: impl FnMut(T, StreamRecord),
 ) -> Result<(), ReadError> {
+    for_each_piece(header, batch, select, |selection, piece| {
+        piece.expand(&Uncached, |record| visit(selection.clone(), record))
+    })
+}
+
+/// Like [`for_each_record`], but leaves the bundles compressed.
+pub(super) fn for_each_piece<T>(
+    header: &BatchHeader,
+    batch: &BatchBytes,
+    select: impl Fn(Lsn) -> Option<T>,
+    mut visit: impl FnMut(&T, Piece) -> Result<(), ReadError>,
+) -> Result<(), ReadError> {
     // The places are decoded lazily, so a batch without a selected stream costs nothing.
-    let mut places = Vec::new();
+    let mut decoded = None;
     for run in stream_runs(header, batch) {
         let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(&run) else {
             continue;
@@ -110,22 +165,12 @@ pub(super) fn for_each_record<T: Clone>(
         let Some(selection) = select(stream_id) else {
             continue;
         };
-        if places.is_empty() {
-            places = places_in(header, batch)?;
-        }
+        let places = decoded.get_or_insert_with(|| Places::of(header, batch));
+        let places = places.as_ref().map_err(|fault| malformed_records(header, *fault))?;
 
-        let run_places = &places[run.first_record as usize..][..run.record_count as usize];
-        let is_stored = |place: &&RecordPlace| !place.is_removed();
-        let first = run_places.iter().find(is_stored);
-        let (Some(first), Some(last)) = (first, run_places.iter().rfind(is_stored)) else {
-            continue;
-        };
-        let bytes = KeptBytes::of(batch, first.stored().start..last.stored().end);
         let first_lsn = header.base_lsn.plus(run.first_record.into());
-        for (index, place) in (0..).zip(run_places).filter(|(_, place)| is_stored(place)) {
-            let record = bytes.record(header, first_lsn.plus(index), *place);
-            visit(selection.clone(), StreamRecord { sequence: first_sequence + index, record });
-        }
+        let located = LocatedRun { records: records_of(&run), first_lsn, first_sequence };
+        located.for_each_piece(header, batch, places, |piece| visit(&selection, piece))?;
     }
     Ok(())
 }

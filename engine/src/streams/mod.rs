@@ -106,8 +106,9 @@ pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Head
 /// streams, use [`StreamLog`].
 pub mod server {
     pub use super::append::{
-        ClientConnection, InTransaction, StreamSubmission, TransactionRequest,
+        ClientConnection, ExpandedBundles, InTransaction, StreamSubmission, TransactionRequest,
     };
+    pub use super::batch::StreamBundle;
     pub use super::checkpoint::saving::{SavedStreams, skip_streams};
     pub use super::cleaning::{Cleaner, CleaningLimits, CleaningStep};
     pub use super::compaction::lacking::{LackingSearch, LackingStream};
@@ -125,7 +126,7 @@ pub mod server {
     pub use super::queries::extraction::{AbsentRecords, Extraction};
     pub use super::queries::history::{Fate, Generation, StreamHistory, Unseen, UnseenCause};
     pub use super::queries::transactions::TransactionQuery;
-    pub use super::reading::{MergeStep, read_merged, read_merged_batches};
+    pub use super::reading::{MergeStep, MergeVisitor, read_merged, read_merged_batches};
     pub use super::replica_streams::ReplicaStreams;
     pub use super::replica_streams::sizes::StreamSize;
     pub use super::replica_streams::summary::OldestTransaction;
@@ -133,5 +134,7 @@ pub mod server {
     pub use super::retention::expiry::{AllDue, DueOperation, StreamUse};
     pub use super::table::transaction_info::{OpenTransaction, TransactionInfo};
     pub use super::table::{ChangeMark, ConsumerFilter, KAFKA_LABEL, StreamPage, TOPIC_NOTE};
+    #[doc(hidden)]
+    pub use crate::format::bundle;
     pub use crate::format::envelope::StreamTime;
 }

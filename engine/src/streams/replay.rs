@@ -4,16 +4,18 @@
 //! before it.
 
 use std::io::{self, BufReader};
+use std::ops::Range;
 
-use super::batch::malformed_records;
+use super::batch::{Places, Stretch, malformed_records};
 use super::error::StreamError;
 use super::operation::Operation;
 use super::table::StreamTable;
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
 use crate::error::IoFailure;
-use crate::format::batch::{BatchHeader, places_by_lengths};
+use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::format::version::Fault;
 use crate::read::LogItem;
 use crate::read::View;
 
@@ -130,12 +132,13 @@ pub(super) fn apply_batch_up_to(
     let end_lsn = end_lsn.min(header.end_lsn());
     let wanted_count = u32::try_from(end_lsn.since(header.base_lsn)).unwrap_or(u32::MAX);
     let runs = stream_runs(header, batch);
+    let malformed = |fault| malformed_records(header, fault);
     let places = if runs.is_empty() {
-        Vec::new()
+        Places::default()
     } else {
         // The table needs only the lengths of records, so their envelopes (keys, headers and
         // timestamps) are not parsed.
-        places_by_lengths(header, batch).map_err(|fault| malformed_records(header, fault))?
+        Places::by_lengths(header, batch).map_err(malformed)?
     };
     // A checkpoint may end in the middle of a batch, so skip the records that it covers.
     let applied_count = u32::try_from(table.end_lsn().since(header.base_lsn)).unwrap_or(u32::MAX);
@@ -156,21 +159,53 @@ pub(super) fn apply_batch_up_to(
                 };
                 let lsn = header.base_lsn.plus(start.into());
                 let sequence = first_sequence.saturating_add((start - run.first_record).into());
-                let lengths =
-                    places[start as usize..end as usize].iter().map(|place| place.stored().len());
-                table.apply_records(slot, lsn, sequence, lengths);
+                apply_run(table, slot, lsn, sequence, &places, &(start..end)).map_err(malformed)?;
             }
             Some(StreamRun::Operations) => {
-                for index in start..end {
-                    let lsn = header.base_lsn.plus(index.into());
-                    let operation = Operation::decode(&batch[places[index as usize].body()])
-                        .map_err(|reason| StreamError::Newer { lsn, reason })?;
-                    table.apply_operation(lsn, &operation);
+                for stretch in places.stretches(start..end) {
+                    let Stretch::Records { first_record, places } = stretch else {
+                        return Err(malformed(Fault::Bundle).into());
+                    };
+                    for (index, place) in (first_record..).zip(places) {
+                        let lsn = header.base_lsn.plus(index.into());
+                        let operation = Operation::decode(&batch[place.body()])
+                            .map_err(|reason| StreamError::Newer { lsn, reason })?;
+                        table.apply_operation(lsn, &operation);
+                    }
                 }
             }
             Some(StreamRun::Append) | None => {}
         }
     }
     table.advance(end_lsn);
+    Ok(())
+}
+
+/// Appends the records of a batch with these indexes to the stream in `slot`.
+fn apply_run(
+    table: &mut StreamTable,
+    slot: u32,
+    first_lsn: Lsn,
+    first_sequence: u64,
+    places: &Places<'_>,
+    records: &Range<u32>,
+) -> Result<(), Fault> {
+    for stretch in places.stretches(records.clone()) {
+        let all = stretch.records();
+        let wanted = all.start.max(records.start)..all.end.min(records.end);
+        let skipped = u64::from(wanted.start - records.start);
+        let lsn = first_lsn.plus(skipped);
+        let sequence = first_sequence.saturating_add(skipped);
+        match stretch {
+            Stretch::Records { places, .. } => {
+                let lengths = places.iter().map(|place| place.stored().len());
+                table.apply_records(slot, lsn, sequence, lengths);
+            }
+            Stretch::Bundle(placed) => {
+                let indexes = wanted.start - all.start..wanted.end - all.start;
+                table.apply_bundle(slot, lsn, sequence, &placed.bundle, indexes)?;
+            }
+        }
+    }
     Ok(())
 }

@@ -1,8 +1,21 @@
 //! The bytes of a record that is being appended, in one slice or in several.
+//!
+//! A bundle is several records that are stored as one compressed entry. The writer copies it like a
+//! record, and gives it one LSN for each of its records.
 
 use std::borrow::Cow;
 
-/// The bytes of one record.
+use crate::format::bundle::BundleHead;
+
+/// What a bundle expands to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BundleSize {
+    pub(crate) record_count: u32,
+    /// The length of the records, with their prefixes.
+    pub(crate) expanded_bytes: u32,
+}
+
+/// The bytes of one record, or of one bundle.
 pub(crate) trait Payload {
     /// The length of the record, with its envelope.
     fn length(&self) -> usize;
@@ -20,6 +33,18 @@ pub(crate) trait Payload {
     #[inline]
     fn batch_ms_min(&self) -> u64 {
         0
+    }
+
+    /// `None` unless the bytes are a bundle.
+    #[inline]
+    fn bundle_size(&self) -> Option<BundleSize> {
+        None
+    }
+
+    /// The number of LSNs that the bytes take.
+    #[inline]
+    fn record_count(&self) -> u32 {
+        self.bundle_size().map_or(1, |size| size.record_count)
     }
 }
 
@@ -49,17 +74,31 @@ impl Payload for Vectored<'_> {
     }
 }
 
-/// A record that may have an envelope: a key, headers or a timestamp before its body.
+/// A record that may have an envelope (a key, headers or a timestamp before its body), or a bundle.
 pub(crate) struct WholeRecord<'a> {
     /// Empty for a plain record.
     pub(crate) envelope: Cow<'a, [u8]>,
     pub(crate) body: Cow<'a, [u8]>,
     pub(crate) batch_ms_min: u64,
+    /// Set if `body` is a bundle.
+    pub(crate) bundle_size: Option<BundleSize>,
 }
 
 impl<'a> WholeRecord<'a> {
     pub(crate) fn plain(body: impl Into<Cow<'a, [u8]>>) -> WholeRecord<'a> {
-        WholeRecord { envelope: Cow::Borrowed(&[]), body: body.into(), batch_ms_min: 0 }
+        WholeRecord {
+            envelope: Cow::Borrowed(&[]),
+            body: body.into(),
+            batch_ms_min: 0,
+            bundle_size: None,
+        }
+    }
+
+    /// The bundle with this head. `stored` has all its bytes after the length prefix.
+    pub(crate) fn bundle(head: &BundleHead, stored: impl Into<Cow<'a, [u8]>>) -> WholeRecord<'a> {
+        let BundleHead { record_count, expanded_bytes, .. } = *head;
+        let bundle_size = Some(BundleSize { record_count, expanded_bytes });
+        WholeRecord { bundle_size, ..WholeRecord::plain(stored) }
     }
 }
 
@@ -82,5 +121,10 @@ impl Payload for WholeRecord<'_> {
     #[inline]
     fn batch_ms_min(&self) -> u64 {
         self.batch_ms_min
+    }
+
+    #[inline]
+    fn bundle_size(&self) -> Option<BundleSize> {
+        self.bundle_size
     }
 }

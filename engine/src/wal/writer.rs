@@ -42,7 +42,7 @@ mod quorum_capacity;
 mod replicated;
 
 pub use next_length::{LeaderPlan, NextSegment};
-pub(crate) use open_batch::payload_bytes;
+pub(crate) use open_batch::{expanded_bytes, payload_bytes};
 pub(crate) use prewrite::ZERO_CHUNK_BYTES;
 pub(crate) use replicated::RawPush;
 

@@ -34,8 +34,8 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         what: "envelopes: a truncation turns envelopes into bodies",
         edits: &[(
             "log/truncate.rs",
-            "envelope: bytes[place.envelope()].into(), ..WholeRecord::plain(&bytes[place.body()])",
-            "..WholeRecord::plain(&bytes[place.stored()])",
+            "envelope: batch[place.envelope()].into(), ..WholeRecord::plain(&batch[place.body()])",
+            "..WholeRecord::plain(&batch[place.stored()])",
         )],
         test: "all::streams::envelopes::a_truncation_and_its_undo_keep_envelopes",
     },

@@ -361,8 +361,8 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         what: "transactions: the limit of holes refuses an offset",
         edits: &[(
             "streams/append/hole_limit.rs",
-            "!part.records.is_empty()",
-            "!part.records.is_empty() || true",
+            "part.record_count() > 0",
+            "part.record_count() > 0 || true",
         )],
         test: "all::streams::transactions::limits::aborts_stop_at_the_limit",
     },

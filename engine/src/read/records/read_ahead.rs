@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use super::Records;
 use crate::Record;
 use crate::error::ReadError;
-use crate::format::to_u64;
 use crate::read::View;
 use crate::read::task_reader::{NextRecord, READ_AHEAD_BYTES, Reader};
 
@@ -32,7 +31,7 @@ impl Records {
         }
         match batch {
             Some(batch) => {
-                self.batch_bytes += to_u64(batch.bytes.len());
+                self.batch_bytes += batch.expanded_bytes();
                 self.batch = Some(batch);
                 NextRecord::InMemory
             }
@@ -63,8 +62,8 @@ impl Reader for Records {
             return Ok(NextRecord::Absent);
         }
         loop {
-            if let Some(batch) = &self.batch {
-                if self.next < batch.stored_end {
+            if let Some(batch) = &mut self.batch {
+                if self.next < batch.stored_end(self.view.segments().cache()) {
                     return Ok(NextRecord::InMemory);
                 }
                 let end_lsn = batch.header.end_lsn();

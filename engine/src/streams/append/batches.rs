@@ -68,7 +68,7 @@ pub(super) fn find_duplicate_batch(
         }
         let covered: u64 = part.batches().map(|batch| u64::from(batch.records)).sum();
         let is_valid = !has_request
-            && covered == part.records.len() as u64
+            && covered == part.record_count() as u64
             && part.batches().all(|batch| batch.records > 0);
         if !is_valid {
             let reason = "the batches must cover all records of their part, none of them may be \

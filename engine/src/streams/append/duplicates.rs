@@ -69,7 +69,7 @@ pub(super) fn find_duplicate(
 fn check_request_count(part: &StreamAppend<'_>) -> Result<(), StreamError> {
     let requests =
         part.changes.iter().filter(|change| matches!(change, Change::Produce(_))).count();
-    if requests > 1 || (requests == 0 && !part.records.is_empty()) {
+    if requests > 1 || (requests == 0 && part.record_count() > 0) {
         return Err(StreamError::setting(
             "by_producer",
             "the producer sequence number is missing or repeated for a stream in this idempotent \

@@ -27,7 +27,7 @@ pub(super) fn check_holes_fit(
     if log_bytes < bytes_max {
         return Ok(());
     }
-    for part in parts.iter().filter(|part| !part.records.is_empty()) {
+    for part in parts.iter().filter(|part| part.record_count() > 0) {
         let (Some(transaction), Some(name)) = (&part.transaction, part.stream_name()) else {
             continue;
         };

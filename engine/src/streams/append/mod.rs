@@ -11,9 +11,11 @@
 //! 4. `submit` assigns LSNs to those records, and applies the plan to the table.
 //! 5. `outcome` reconstructs the response from the log, if the client retries later.
 //!
-//! `expiring` appends the operations that no client has requested.
+//! `bundles` adds records that are stored compressed. `expiring` appends the operations that no
+//! client has requested.
 
 mod batches;
+mod bundles;
 mod conditions;
 mod duplicates;
 mod envelope_list;
@@ -39,6 +41,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::bundles::PartBundle;
 use self::envelope_list::EnvelopeList;
 use super::logs::{KnownLogs, LogList};
 use super::operation::ProducerBatch;
@@ -48,13 +51,14 @@ use super::table::Request;
 use crate::format::envelope::StreamTime;
 use crate::{Epoch, Lsn};
 
+pub use self::bundles::ExpandedBundles;
 pub(super) use self::conditions::check_json;
 #[cfg(test)]
 pub(super) use self::plan::Plan;
 #[cfg(test)]
 pub(super) use self::planner::BatchForm;
 pub use self::submit::StreamSubmission;
-pub(super) use self::submit::{Admitted, Attempt, Enqueue, admit_append};
+pub(super) use self::submit::{Admitted, Attempt, Enqueue, Writing, admit_append};
 pub use self::transactional::{ClientConnection, InTransaction, TransactionRequest};
 
 /// The part of an atomic append that addresses one stream.
@@ -73,6 +77,9 @@ pub struct StreamAppend<'a> {
     /// The encoded envelopes of `records`.
     #[serde(skip)]
     envelopes: EnvelopeList<'a>,
+    /// Further records, which are compressed.
+    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
+    bundles: Vec<PartBundle<'a>>,
     /// Whether records may have envelopes. A server that does not support these refuses the field,
     /// so it never stores such a record as a plain one.
     #[serde(rename = "envelopes", skip_serializing_if = "std::ops::Not::not")]
@@ -524,7 +531,7 @@ impl<'a> StreamAppend<'a> {
 
     /// Whether a closed stream refuses this part.
     fn needs_open_stream(&self) -> bool {
-        !self.records.is_empty()
+        self.record_count() > 0
             || self.expected.is_some()
             || self.mark.is_some()
             || self.changes.contains(&Change::Close)
@@ -583,6 +590,6 @@ impl<'a> StreamAppend<'a> {
     /// Whether this is a change by which an operator frees a full disk.
     #[must_use]
     pub fn frees_space(&self) -> bool {
-        self.records.is_empty() && self.changes.iter().any(Change::frees_space)
+        self.record_count() == 0 && self.changes.iter().any(Change::frees_space)
     }
 }

@@ -7,10 +7,11 @@
 use super::{Change, StreamAppend, StreamPlace};
 use crate::error::ReadError;
 use crate::format::batch::{ProducerRun, RecordPlace};
+use crate::format::entries::{ExpandedBatch, expand};
 use crate::format::envelope::{Envelope, StreamTime};
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::Records;
-use crate::streams::batch::places_in;
+use crate::streams::batch::{malformed_records, places_in};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
 use crate::streams::replica_streams::ReplicaStreams;
@@ -90,6 +91,8 @@ impl ReplicaStreams {
         let Some((header, batch)) = records.next_batch()? else {
             return Err(ReadError::OutOfRange { lsn, range: self.streams.view().range() }.into());
         };
+        let ExpandedBatch { header, bytes: batch } =
+            expand(&header, &batch).map_err(|fault| malformed_records(&header, fault))?;
         let (append_runs, content_runs): (Vec<_>, Vec<_>) = stream_runs(&header, &batch)
             .into_iter()
             .partition(|run| StreamRun::of(run) == Some(StreamRun::Append));

@@ -9,10 +9,11 @@
 
 use std::borrow::Cow;
 
-use super::stamping::Stamped;
+use super::stamping::{Stamped, StampedBundle};
 use super::{StreamAppend, StreamPlace};
 use crate::Lsn;
-use crate::format::batch::ProducerRun;
+use crate::format::batch::{ProducerRun, RECORD_PREFIX_BYTES};
+use crate::format::bundle::Bundle;
 use crate::format::bytes::to_u32;
 use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
@@ -25,8 +26,10 @@ use crate::wal::space_use::SpaceUse;
 /// A validated append, ready to be passed to the log.
 #[derive(Default)]
 pub(in crate::streams) struct Plan<'a> {
-    /// The caller's records and the encoded operations, in the order of the log.
+    /// The caller's records and bundles, and the encoded operations, in the order of the log.
     records: Vec<WholeRecord<'a>>,
+    /// How many more records the plan has than elements in `records`, because of bundles.
+    bundled_surplus: u32,
     /// The runs that tell readers of the batch which stream each record belongs to.
     runs: Vec<ProducerRun>,
     /// For each part of the append, the position of its records.
@@ -68,7 +71,7 @@ struct LastTime {
 
 /// The effect of consecutive records on the table.
 struct Step {
-    /// The index of the first of these records in [`Plan::records`].
+    /// The number of records before these in the plan.
     first_record: u32,
     effect: Effect,
 }
@@ -217,19 +220,20 @@ impl<'a> Plan<'a> {
         let previous_lsn = position.last_lsn;
         self.positions
             .push(StreamPlace { times: [stamped.first_time, stamped.last_time], ..position });
-        if records.is_empty() {
+        let bundled_count: u32 = stamped.bundles.iter().map(|one| one.head.record_count).sum();
+        let count = to_u32(records.len()) + bundled_count;
+        if count == 0 {
             return;
         }
 
         let first_record = self.record_count();
-        let count = to_u32(records.len());
         let effect = Effect::StreamRecords { part, stream, first_sequence, skipped: 0, count };
         self.steps.push(Step { first_record, effect });
         if stamped.must_remember {
             self.last_times.push(LastTime { part, previous_lsn, time: stamped.last_time });
         }
         // A trim command counts as the operation that comes with it.
-        if records.len() > stamped.trim_command_count {
+        if count as usize > stamped.trim_command_count {
             self.note_space_use(SpaceUse::Takes);
         }
         self.push_records(records, stamped);
@@ -257,9 +261,22 @@ impl<'a> Plan<'a> {
         self.positions.push(StreamPlace::default());
     }
 
-    /// The stored length of the last `count` records.
+    /// The length of the last `count` records, with their envelopes.
     pub(super) fn last_bytes(&self, count: usize) -> u64 {
-        self.records.iter().rev().take(count).map(|record| record.length() as u64).sum()
+        let mut bytes = 0;
+        let mut counted = 0;
+        for record in self.records.iter().rev() {
+            if counted >= count {
+                break;
+            }
+            let record_count = record.record_count() as usize;
+            counted += record_count;
+            bytes += match record.bundle_size {
+                Some(size) => size.expanded_bytes as usize - record_count * RECORD_PREFIX_BYTES,
+                None => record.length(),
+            };
+        }
+        bytes as u64
     }
 
     /// Leaves holes between the records of the part that was just added: splits their run and their
@@ -291,14 +308,18 @@ impl<'a> Plan<'a> {
     }
 
     fn push_records(&mut self, bodies: &[&'a [u8]], stamped: Stamped<'a>) {
-        let Stamped { envelopes, batch_ms_min, .. } = stamped;
+        let Stamped { envelopes, bundles, batch_ms_min, .. } = stamped;
+        for StampedBundle { head, stored } in bundles {
+            self.bundled_surplus += head.record_count - 1;
+            self.records.push(WholeRecord { batch_ms_min, ..WholeRecord::bundle(&head, stored) });
+        }
         if envelopes.is_empty() {
             self.records.extend(bodies.iter().copied().map(WholeRecord::plain));
             return;
         }
 
         self.records.extend(envelopes.into_iter().zip(bodies).map(|(envelope, body)| {
-            WholeRecord { envelope, body: Cow::Borrowed(body), batch_ms_min }
+            WholeRecord { envelope, body: Cow::Borrowed(body), batch_ms_min, bundle_size: None }
         }));
     }
 
@@ -316,7 +337,7 @@ impl<'a> Plan<'a> {
 
     /// Completes the plan after its last part.
     pub(super) fn finish(mut self) -> Plan<'a> {
-        if self.records.len() > 1 {
+        if self.record_count() > 1 {
             // This run keeps a truncation from splitting the append.
             self.runs.push(StreamRun::Append.over(0, self.record_count()));
         }
@@ -327,6 +348,8 @@ impl<'a> Plan<'a> {
 
     /// Applies the plan to the table, after the log has assigned the LSNs from `first_lsn` on.
     pub(in crate::streams) fn apply(&mut self, table: &mut StreamTable, first_lsn: Lsn) {
+        // The part of `bundled_surplus` that comes before the step.
+        let mut surplus = 0;
         for step in &self.steps {
             let lsn = first_lsn.plus(u64::from(step.first_record));
             match &step.effect {
@@ -342,16 +365,20 @@ impl<'a> Plan<'a> {
                         }
                     };
                     assert_eq!(table.at(slot).next_sequence + skipped, *first_sequence, "TABLE-5");
-                    let records = &self.records[step.first_record as usize..][..*count as usize];
-                    let lengths = records.iter().map(Payload::length);
-                    table.apply_records(slot, lsn, *first_sequence, lengths);
+                    let records = &self.records[(step.first_record - surplus) as usize..];
+                    if records[0].bundle_size.is_some() {
+                        surplus += *count - apply_bundles(table, slot, lsn, *count, records);
+                    } else {
+                        let lengths = records[..*count as usize].iter().map(Payload::length);
+                        table.apply_records(slot, lsn, *first_sequence, lengths);
+                    }
                 }
                 Effect::LogRecords { part, count } => {
                     self.positions[*part].sequences = lsn.get()..lsn.get() + count;
                 }
             }
         }
-        table.advance(first_lsn.plus(self.records.len() as u64));
+        table.advance(first_lsn.plus(self.record_count().into()));
     }
 
     /// Updates the leader's cache of stream times, after [`Plan::apply`].
@@ -362,9 +389,33 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn record_count(&self) -> u32 {
-        to_u32(self.records.len())
+    /// The number of LSNs that the plan takes.
+    pub(super) fn record_count(&self) -> u32 {
+        to_u32(self.records.len()) + self.bundled_surplus
     }
+}
+
+/// Appends the first of these bundles, which have `record_count` records together, to the stream in
+/// `slot`. Returns the number of those bundles.
+fn apply_bundles(
+    table: &mut StreamTable,
+    slot: u32,
+    first_lsn: Lsn,
+    record_count: u32,
+    bundles: &[WholeRecord<'_>],
+) -> u32 {
+    let mut applied_records = 0;
+    let mut applied_bundles = 0;
+    while applied_records < record_count {
+        let bundle = Bundle::decode(&bundles[applied_bundles].body).expect("the head was stamped");
+        let lsn = first_lsn.plus(applied_records.into());
+        let sequence = table.at(slot).next_sequence;
+        let applied = table.apply_bundle(slot, lsn, sequence, &bundle, 0..bundle.head.record_count);
+        applied.expect("a new bundle was decoded when it was made");
+        applied_records += bundle.head.record_count;
+        applied_bundles += 1;
+    }
+    to_u32(applied_bundles)
 }
 
 #[cfg(test)]

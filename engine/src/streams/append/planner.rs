@@ -226,7 +226,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             }
         };
 
-        let record_count = part.records.len() as u64;
+        let record_count = part.record_count() as u64;
         let mut context = PartContext::new(Some(name), record_count, self.now_ms);
         for change in part.changes.iter().filter(|change| change.precedes_records()) {
             self.add_change(&mut context, change)?;
@@ -253,7 +253,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             part.request().map(|request| request.number),
         );
         self.plan.push_stream_part(stream_ref, position, &part.records, stamped);
-        self.stage_records(name, part.records.len())?;
+        self.stage_records(name, part.record_count())?;
         if part.leaves_holes() {
             context.record_count += self.plan.push_holes(self.table, part, target)?;
         }

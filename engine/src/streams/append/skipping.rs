@@ -39,7 +39,7 @@ impl<'a> StreamAppend<'a> {
     ///
     /// The response to a retry has the right first number, but does not count later holes.
     pub fn leaving_hole(self, length: u64) -> StreamAppend<'a> {
-        let record = to_u32(self.records.len());
+        let record = to_u32(self.record_count());
         if length == 0 { self } else { self.with_change(Change::Hole { record, length }) }
     }
 
@@ -59,7 +59,7 @@ impl Plan<'_> {
         let mut next_sequence = target.next_sequence();
         for change in &part.changes {
             let Change::Skip(wanted) = *change else { continue };
-            if !matches!(target, Target::New { branch: None, .. }) || !part.records.is_empty() {
+            if !matches!(target, Target::New { branch: None, .. }) || part.record_count() > 0 {
                 let reason = "only a new stream without records can skip offsets";
                 return Err(StreamError::setting("skip", reason));
             }

@@ -20,6 +20,7 @@
 use std::borrow::Cow;
 
 use super::StreamAppend;
+use crate::format::bundle::BundleHead;
 use crate::format::envelope::{Command, Envelope, StreamTime};
 use crate::streams::error::StreamError;
 use crate::streams::operation::options::{StreamOptions, TimestampMode};
@@ -42,6 +43,8 @@ pub(super) struct Stamped<'a> {
     /// The final envelope of each record. The vector is empty if the records are stored as they
     /// are.
     pub(super) envelopes: Vec<Cow<'a, [u8]>>,
+    /// The bundles of the part, which then has no other records.
+    pub(super) bundles: Vec<StampedBundle>,
     pub(super) first_time: StreamTime,
     pub(super) last_time: StreamTime,
     /// The batch of the records must not be dated earlier (STAMPING-2).
@@ -56,12 +59,22 @@ pub(super) struct Stamped<'a> {
     pub(super) trim_command_count: usize,
 }
 
+/// A bundle whose head yields the stream times of its records.
+pub(super) struct StampedBundle {
+    pub(super) head: BundleHead,
+    /// The encoded head, and all that follows it.
+    pub(super) stored: Vec<u8>,
+}
+
 impl Stamping<'_> {
     /// Validates the records of a part, and computes their stream times and final envelopes.
     ///
     /// # Errors
     /// An envelope is invalid, a required timestamp is missing, or `last_time` fails.
     pub(super) fn stamp<'a>(&self, part: &'a StreamAppend<'a>) -> Result<Stamped<'a>, StreamError> {
+        if part.has_bundles() {
+            return self.stamp_bundles(part);
+        }
         let mut stamped = Stamped::default();
         let requires_timestamps = self.options.timestamps == TimestampMode::ClientRequire;
         if !part.has_envelopes && !requires_timestamps && !self.was_uncapped {
@@ -102,6 +115,23 @@ impl Stamping<'_> {
             stamped.add_command(envelope.command(), sequence);
         }
         stamped.must_remember = self.was_uncapped || stamped.last_time != StreamTime::ARRIVAL;
+        Ok(stamped)
+    }
+
+    /// Stamps a part that has only bundles, for a stream that stores bundles as they are.
+    fn stamp_bundles(&self, part: &StreamAppend<'_>) -> Result<Stamped<'static>, StreamError> {
+        let mut stamped = Stamped::default();
+        let mut previous = (self.last_time)()?;
+        stamped.first_time = part.bundles[0].bundle.first_time(self.now_ms, previous);
+        for one in &part.bundles {
+            let head = one.bundle.stamp(self.now_ms, previous);
+            previous = head.last_time();
+            let stored = [&head.encode()[..], one.bundle.body()].concat();
+            stamped.bundles.push(StampedBundle { head, stored });
+        }
+        stamped.last_time = previous;
+        stamped.batch_ms_min = previous.explicit_ms.min(self.now_ms);
+        stamped.must_remember = previous != StreamTime::ARRIVAL;
         Ok(stamped)
     }
 

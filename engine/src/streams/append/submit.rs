@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::batches::check_space_for_producers;
+use super::bundles::ExpandedBundles;
 use super::hole_limit::check_holes_fit;
 use super::plan::Plan;
 use super::planner::BatchForm;
@@ -23,7 +24,6 @@ use crate::streams::retention::expiry::StreamUse;
 use crate::streams::shared::LiveTable;
 use crate::streams::table::PendingEnds;
 use crate::wal::commit::Commit;
-use crate::wal::payload::WholeRecord;
 use crate::wal::space_use::SpaceUse;
 use crate::{Epoch, Lsn, Ticket};
 
@@ -52,6 +52,14 @@ pub(in crate::streams) type Enqueue<R> = fn(
     SpaceUse,
     Caller<'_>,
 ) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError>;
+
+/// Which thread writes the records of an append.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::streams) enum Writing {
+    /// The caller waits for the records next, and writes them unless another thread does.
+    ByCaller,
+    ByCommitThread,
+}
 
 /// The result of one attempt to pass an append to the log, without waiting.
 pub(in crate::streams) enum Attempt<T> {
@@ -118,7 +126,7 @@ impl ReplicaStreams {
         let first_lsn = live.table.end_lsn();
         let caller = Caller::default();
         let result =
-            admit_append(&mut live, shared, appends, producer_run, caller, LogShared::try_submit);
+            admit_append(&mut live, shared, appends, producer_run, caller, Writing::ByCommitThread);
         let decided_at_lsn = live.table.end_lsn();
         match result {
             Ok(Attempt::Done(Admitted::Appended { ticket, positions })) => {
@@ -156,17 +164,32 @@ pub(in crate::streams) fn admit_append<'a>(
     parts: &'a [StreamAppend<'a>],
     producer_run: Option<ProducerRun>,
     caller: Caller<'_>,
-    enqueue: Enqueue<WholeRecord<'a>>,
+    writing: Writing,
 ) -> Result<Attempt<Admitted>, StreamError> {
-    let build = |live: &LiveTable| {
-        let last_time_of = |record| live.last_times.time_of(record, shared);
-        Plan::build(&live.table, parts, shared.clock.now_ms(), BatchForm::of(shared), &last_time_of)
-    };
-    let mut plan = build(live)?;
+    match ExpandedBundles::of_unstorable(parts, &live.table, shared)? {
+        Some(expanded) => {
+            admit_parts(live, shared, &expanded.parts(), producer_run, caller, writing)
+        }
+        None => admit_parts(live, shared, parts, producer_run, caller, writing),
+    }
+}
+
+/// Like [`admit_append`], for parts whose bundles can be stored as they are.
+fn admit_parts<'a>(
+    live: &mut LiveTable,
+    shared: &Arc<LogShared>,
+    parts: &'a [StreamAppend<'a>],
+    producer_run: Option<ProducerRun>,
+    caller: Caller<'_>,
+    writing: Writing,
+) -> Result<Attempt<Admitted>, StreamError> {
+    let last_time_of = |record| live.last_times.time_of(record, shared);
+    let now_ms = shared.clock.now_ms();
+    let mut plan = Plan::build(&live.table, parts, now_ms, BatchForm::of(shared), &last_time_of)?;
     if plan.is_noop() && live.roll_back_refused(shared) {
         // The append may have looked like a no-op only because of records that were just rolled
         // back, so plan it again.
-        plan = build(live)?;
+        return admit_append(live, shared, parts, producer_run, caller, writing);
     }
     if plan.is_noop() {
         return Ok(Attempt::Done(Admitted::Noop { positions: plan.into_positions() }));
@@ -194,6 +217,10 @@ pub(in crate::streams) fn admit_append<'a>(
     // The disk must keep space to end the open transactions, including what this append adds to
     // them. Afterwards the table has that part too, or the append was not accepted.
     live.reserve_for_ends(shared, plan.added_ends);
+    let enqueue: Enqueue<_> = match writing {
+        Writing::ByCaller => LogShared::try_append,
+        Writing::ByCommitThread => LogShared::try_submit,
+    };
     let enqueued = enqueue(
         shared,
         plan.records(),
@@ -208,7 +235,7 @@ pub(in crate::streams) fn admit_append<'a>(
     let Some((first_lsn, commit)) = enqueued? else { return Ok(Attempt::NoCapacity) };
 
     plan.remember_times(&mut live.last_times, || shared.reads.progress().durable_lsn());
-    let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
+    let ticket = Ticket::new(shared, (first_lsn, commit), plan.record_count() as usize);
     Ok(Attempt::Done(Admitted::Appended { ticket, positions: plan.into_positions() }))
 }
 

@@ -72,7 +72,8 @@ impl<'a> StreamAppend<'a> {
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         let body_bytes: usize = self.records.iter().map(|record| record.len()).sum();
-        body_bytes + self.envelopes.iter().map(<[u8]>::len).sum::<usize>()
+        let bundled_bytes: usize = self.bundles.iter().map(|one| one.bundle.record_bytes()).sum();
+        body_bytes + bundled_bytes + self.envelopes.iter().map(<[u8]>::len).sum::<usize>()
     }
 }
 
@@ -116,6 +117,7 @@ impl<'a> StreamAppend<'a> {
     pub fn with_records_of(mut self, other: &StreamAppend<'a>) -> StreamAppend<'a> {
         self.records.clone_from(&other.records);
         self.envelopes.clone_from(&other.envelopes);
+        self.bundles.clone_from(&other.bundles);
         self.has_envelopes = other.has_envelopes;
         self
     }

@@ -12,10 +12,12 @@
 
 use std::ops::Deref;
 
-use crate::format::batch::{BatchHeader, ProducerRun, record_offsets};
+use crate::format::batch::{BatchHeader, ProducerRun};
+use crate::format::bytes::to_u32;
 use crate::format::layout::put;
 use crate::format::stream_runs::StreamRun;
 use crate::layout;
+use crate::streams::batch::Places;
 
 /// With more runs than this, one read of the whole batch is cheaper than a read for each.
 pub(in crate::streams) const RUNS_MAX: usize = 16;
@@ -152,25 +154,25 @@ pub(in crate::streams) fn entries_of(
     runs: &[ProducerRun],
 ) -> Vec<RunEntry> {
     let joined = joined_runs(header, runs);
-    let needs_offsets = match joined.as_slice() {
+    let needs_places = match joined.as_slice() {
         [] => false,
         [only] if only.run.record_count == header.record_count => {
             !fills_batch(header, header.payload_bytes.into())
         }
         _ => true,
     };
-    let offsets = if needs_offsets { record_offsets(header, batch) } else { None };
-    let offsets = offsets.unwrap_or_default();
+    let all_places = if needs_places { Places::by_lengths(header, batch).ok() } else { None };
 
     let mut entries = Vec::with_capacity(joined.len());
     for own in joined.chunk_by(|one, next| one.entry.stream_id == next.entry.stream_id) {
         let entry = own[0].entry;
-        let places = own.iter().filter_map(|next| place_in(&offsets, next.run));
+        let places = own.iter().filter_map(|next| place_in(all_places.as_ref()?, next.run));
         let length: u64 = places.clone().map(|run| u64::from(run.length)).sum();
+        let is_placed = places.clone().count() == own.len();
         if header.is_compacted() || !are_consecutive(own) {
             // Runs between these may be gone, so their counts do not tell where the records end.
             entries.push(RunEntry::from(entry));
-        } else if length == 0 || own.len() > RUNS_MAX || fills_batch(header, length) {
+        } else if !is_placed || own.len() > RUNS_MAX || fills_batch(header, length) {
             let count = own.iter().map(|next| next.run.record_count).fold(0, u32::saturating_add);
             entries.push(RunEntry { entry, run: RunPlace::unplaced(count) });
         } else {
@@ -221,11 +223,10 @@ fn are_consecutive(runs: &[RunEntry]) -> bool {
     })
 }
 
-/// Adds the start and the length to a run. `offsets` are those of [`record_offsets`].
-fn place_in(offsets: &[u32], run: RunPlace) -> Option<RunPlace> {
-    let start = *offsets.get(run.first_record as usize)?;
-    let end = *offsets.get(run.first_record as usize + run.record_count as usize)?;
-    Some(RunPlace { start, length: end - start, ..run })
+/// Adds the start and the length to a run.
+fn place_in(places: &Places<'_>, run: RunPlace) -> Option<RunPlace> {
+    let bytes = places.bytes_of(&(run.first_record..run.first_record + run.record_count))?;
+    Some(RunPlace { start: to_u32(bytes.start), length: to_u32(bytes.len()), ..run })
 }
 
 /// Whether a stream with this many bytes in a batch should read the whole batch, and not its runs.

@@ -248,10 +248,13 @@ impl Index {
             .map(|run| u64::from(run.record_count))
             .sum();
 
-        // Attribute the payload to streams in proportion to their number of records. `max(1)`
-        // avoids a division by zero for a batch without records.
-        let payload_bytes = u64::from(header.payload_bytes) * records;
-        self.recent_bytes += payload_bytes / u64::from(header.record_count.max(1));
+        self.recent_bytes += if header.has_bundles {
+            tallies::with_overhead(bytes, header.record_count, entries.len())
+        } else {
+            // Attribute the payload to streams in proportion to their number of records. `max(1)`
+            // avoids a division by zero for a batch without records.
+            u64::from(header.payload_bytes) * records / u64::from(header.record_count.max(1))
+        };
         self.recent_batch_bytes += u64::from(header.length);
 
         self.tallies.add_batch(header, bytes);

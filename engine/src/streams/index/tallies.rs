@@ -18,6 +18,12 @@ const OVERHEAD_BYTES_MAX: u64 = 128;
 /// Most appends have one run for their stream, and one for their producer.
 pub(super) const RUN_BYTES_PER_ENTRY: u64 = 2 * ProducerRun::BYTES as u64;
 
+/// What an index file counts for a batch whose stream records have `record_bytes` together.
+pub(super) fn with_overhead(record_bytes: u64, record_count: u32, entry_count: usize) -> u64 {
+    let prefix_bytes = u64::from(record_count) * to_u64(RECORD_PREFIX_BYTES);
+    record_bytes + prefix_bytes + to_u64(entry_count) * RUN_BYTES_PER_ENTRY
+}
+
 /// The total size of the stream records in one range of the log.
 #[derive(Debug)]
 struct Tally {

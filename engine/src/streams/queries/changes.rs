@@ -3,10 +3,10 @@
 
 use crate::Lsn;
 use crate::error::ReadError;
-use crate::format::batch::{BatchHeader, ProducerRun};
+use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::Records;
-use crate::streams::batch::places_in;
+use crate::streams::batch::operations_in;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
 use crate::streams::replica_streams::ReplicaStreams;
@@ -86,20 +86,13 @@ fn report_batch(
     batch: &[u8],
     report: &mut impl FnMut(StreamChange<'_>),
 ) -> Result<(), ReadError> {
-    let runs = stream_runs(header, batch);
-    for run in &runs {
-        if let Some(StreamRun::Records { stream_id, .. }) = StreamRun::of(run) {
+    for run in stream_runs(header, batch) {
+        if let Some(StreamRun::Records { stream_id, .. }) = StreamRun::of(&run) {
             report(StreamChange::Records(stream_id));
         }
     }
-    if !runs.iter().any(is_operation_run) {
-        return Ok(());
-    }
-
-    let places = places_in(header, batch)?;
-    for run in runs.iter().filter(|run| is_operation_run(run)) {
-        let record = &batch[places[run.first_record as usize].body()];
-        match &Operation::decode(record) {
+    for stored in operations_in(header, batch)? {
+        match &Operation::decode(stored.bytes) {
             Ok(Operation::Close { stream } | Operation::Delete { stream, .. }) => {
                 report(StreamChange::Ended(stream));
             }
@@ -111,8 +104,4 @@ fn report_batch(
         }
     }
     Ok(())
-}
-
-fn is_operation_run(run: &ProducerRun) -> bool {
-    StreamRun::of(run) == Some(StreamRun::Operations)
 }

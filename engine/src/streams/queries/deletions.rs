@@ -10,7 +10,7 @@ use crate::error::ReadError;
 use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::{LogItem, LogReader, View};
-use crate::streams::batch::places_in;
+use crate::streams::batch::operations_in;
 use crate::streams::operation::Operation;
 
 /// The deletions of the wanted streams, each with the first LSN of its append. Compaction removes
@@ -55,20 +55,10 @@ pub(super) fn creations_and_deletions(
     header: &BatchHeader,
     batch: &[u8],
 ) -> Result<Vec<(u32, Operation)>, ReadError> {
-    let mut runs = stream_runs(header, batch);
-    runs.retain(|run| StreamRun::of(run) == Some(StreamRun::Operations));
-    if runs.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let places = places_in(header, batch)?;
     let mut found = Vec::new();
-    for record in runs.iter().flat_map(|run| run.first_record..run.first_record + run.record_count)
-    {
-        if let Some(place) = places.get(record as usize)
-            && let Some(operation) = Operation::decode_creation_or_deletion(&batch[place.body()])
-        {
-            found.push((record, operation));
+    for stored in operations_in(header, batch)? {
+        if let Some(operation) = Operation::decode_creation_or_deletion(stored.bytes) {
+            found.push((stored.index, operation));
         }
     }
     Ok(found)

@@ -23,8 +23,9 @@ use crate::error::{ReadError, is_file_content_error};
 use crate::format::batch::BatchHeader;
 use crate::read::{Records, View};
 use crate::record::BatchBytes;
+use crate::record::bundles::Expander;
 use crate::segment::batches::read_batch;
-use crate::streams::batch::{StreamRecord, for_each_record};
+use crate::streams::batch::{Piece, StreamRecord, for_each_piece, for_each_record};
 use crate::streams::error::StreamError;
 use crate::streams::index::{BatchAddress, BatchEntry, Blank, BlankCause, Entry, Key, Query};
 use crate::streams::shared::Streams;
@@ -73,6 +74,32 @@ impl BatchRecords {
             |(), record| records.push_back(record),
         )?;
         Ok(BatchRecords { records, end_lsn: header.end_lsn() })
+    }
+}
+
+/// Like [`BatchRecords`], with the bundles still compressed.
+pub(in crate::streams) struct BatchPieces {
+    pub(in crate::streams) pieces: VecDeque<Piece>,
+    pub(in crate::streams) end_lsn: Lsn,
+}
+
+impl BatchPieces {
+    pub(in crate::streams) fn expand(
+        self,
+        expander: &dyn Expander,
+    ) -> Result<BatchRecords, ReadError> {
+        let mut records = VecDeque::with_capacity(self.pieces.len());
+        for piece in self.pieces {
+            piece.expand(expander, |record| records.push_back(record))?;
+        }
+        Ok(BatchRecords { records, end_lsn: self.end_lsn })
+    }
+}
+
+impl From<BatchRecords> for BatchPieces {
+    fn from(batch: BatchRecords) -> BatchPieces {
+        let pieces = batch.records.into_iter().map(Piece::Record).collect();
+        BatchPieces { pieces, end_lsn: batch.end_lsn }
     }
 }
 
@@ -457,13 +484,28 @@ impl Streams {
         stream_id: Lsn,
         entry: &BatchEntry,
     ) -> Result<BatchRecords, ReadError> {
+        self.read_pieces(stream_id, entry)?.expand(self.view().segments().cache())
+    }
+
+    /// Like [`Streams::read_records`], but expands no bundle.
+    pub(in crate::streams) fn read_pieces(
+        &self,
+        stream_id: Lsn,
+        entry: &BatchEntry,
+    ) -> Result<BatchPieces, ReadError> {
         if entry.stream_id == stream_id.get()
-            && let Some(records) = read_runs(&self.view(), entry)
+            && let Some(pieces) = read_runs(&self.view(), entry)
         {
-            return Ok(records);
+            return Ok(pieces);
         }
         let (header, batch) = self.read_batch(BatchAddress::from(&entry.entry))?;
-        BatchRecords::of(&header, &batch, stream_id)
+        let mut pieces = VecDeque::new();
+        let select = |id| (id == stream_id).then_some(());
+        for_each_piece(&header, &batch, select, |(), piece| {
+            pieces.push_back(piece);
+            Ok(())
+        })?;
+        Ok(BatchPieces { pieces, end_lsn: header.end_lsn() })
     }
 
     /// Searches for the batch that contains the record `sequence`.

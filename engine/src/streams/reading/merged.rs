@@ -3,18 +3,22 @@
 //!
 //! The oldest unread records come first, so no stream can starve the others.
 //!
-//! Bounds: memory for one batch, and for the index entries of each reader.
+//! Invariants
+//!  WHOLEBUNDLE-1. A visitor gets a bundle only if it would otherwise get each of its records.
+//!     Test: `a_bundle_is_offered_only_if_each_record_is_read`.
+//!
+//! Bounds: memory for one batch, one expanded bundle, and the index entries of each reader.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use super::StreamRecords;
-use super::lookup::BatchRecords;
+use super::lookup::BatchPieces;
 use super::replays::ReplayMeter;
 use super::runs::{is_cached, need_most_of_batch};
 use crate::Lsn;
 use crate::format::lsn_map::{LsnMap, LsnSet};
-use crate::streams::batch::{StreamRecord, for_each_record};
+use crate::streams::batch::{Piece, StreamBundle, StreamRecord, for_each_piece};
 use crate::streams::error::StreamError;
 use crate::streams::index::{Entry, RUNS_MAX};
 
@@ -29,26 +33,55 @@ pub enum MergeStep {
     EndAll,
 }
 
+/// Gets what [`read_merged_batches`] reads. `reader` is the index of a reader, and `ends_batch`
+/// says whether its next record needs another batch.
+#[doc(hidden)]
+pub trait MergeVisitor {
+    /// Gets the next record of a reader.
+    fn visit_record(&mut self, reader: usize, record: &StreamRecord, ends_batch: bool)
+    -> MergeStep;
+
+    /// Is offered the next records of a reader as they are stored, compressed. After `None`, these
+    /// records go to `visit_record`.
+    fn visit_bundle(
+        &mut self,
+        _reader: usize,
+        _bundle: &StreamBundle,
+        _ends_batch: bool,
+    ) -> Option<MergeStep> {
+        None
+    }
+}
+
+/// A visitor that is a function of records.
+struct RecordVisitor<F>(F);
+
+impl<F: FnMut(usize, &StreamRecord) -> MergeStep> MergeVisitor for RecordVisitor<F> {
+    fn visit_record(&mut self, reader: usize, record: &StreamRecord, _: bool) -> MergeStep {
+        self.0(reader, record)
+    }
+}
+
 /// One batch, with the records of the wanted streams that no reader has taken yet.
 struct SplitBatch {
     lsn: u64,
     end_lsn: Lsn,
-    records: LsnMap<VecDeque<StreamRecord>>,
+    pieces: LsnMap<VecDeque<Piece>>,
 }
 
 /// Passes the committed records of `readers`, which belong to one log, to `visit`, together with
 /// the index of their reader. Returns the readers that have failed, by their index.
 pub fn read_merged(
     mut readers: Vec<StreamRecords>,
-    mut visit: impl FnMut(usize, &StreamRecord) -> MergeStep,
+    visit: impl FnMut(usize, &StreamRecord) -> MergeStep,
 ) -> Vec<(usize, StreamError)> {
-    read_merged_batches(&mut readers, |index, record, _| visit(index, record))
+    read_merged_batches(&mut readers, &mut RecordVisitor(visit))
 }
 
-/// Like [`read_merged`]. `visit` also learns whether the next record needs another batch.
+/// Like [`read_merged`], for a visitor that needs the ends of batches, or accepts bundles.
 pub fn read_merged_batches(
     readers: &mut [StreamRecords],
-    mut visit: impl FnMut(usize, &StreamRecord, bool) -> MergeStep,
+    visitor: &mut impl MergeVisitor,
 ) -> Vec<(usize, StreamError)> {
     let mut wanted = LsnSet::default();
     wanted.reserve(readers.len());
@@ -76,7 +109,7 @@ pub fn read_merged_batches(
             if is_shared {
                 reader.take_shared_batch(&mut shared, &wanted);
             }
-            match reader.visit_batch(|record, ends_batch| visit(index, record, ends_batch)) {
+            match reader.visit_batch(index, visitor) {
                 Ok(MergeStep::Continue) => queue.push(Reverse((reader.next_batch_lsn(), index))),
                 Ok(MergeStep::EndStream) => {}
                 Ok(MergeStep::EndAll) => return errors,
@@ -126,10 +159,10 @@ impl StreamRecords {
             *shared = self.split_batch(&entry, wanted);
         }
         if let Some(batch) = shared
-            && let Some(records) = batch.records.remove(&self.current_extent().stream_id)
+            && let Some(pieces) = batch.pieces.remove(&self.current_extent().stream_id)
         {
             self.entries.pop_front();
-            self.fill_buffer_from(&entry, BatchRecords { records, end_lsn: batch.end_lsn });
+            self.fill_buffer_from(&entry, BatchPieces { pieces, end_lsn: batch.end_lsn });
         }
     }
 
@@ -137,31 +170,41 @@ impl StreamRecords {
     fn split_batch(&self, entry: &Entry, wanted: &LsnSet) -> Option<SplitBatch> {
         let (header, batch) = self.streams.read_batch(entry.into()).ok()?;
         // Consecutive records of a stream are collected first, to save a lookup for each record.
-        let mut runs: Vec<(Lsn, VecDeque<StreamRecord>)> = Vec::new();
+        let mut runs: Vec<(Lsn, VecDeque<Piece>)> = Vec::new();
         let select = |id| wanted.contains(&id).then_some(id);
-        let collect = |id, record| match runs.last_mut() {
-            Some((last_id, run)) if *last_id == id => run.push_back(record),
-            _ => runs.push((id, VecDeque::from([record]))),
-        };
-        for_each_record(&header, &batch, select, collect).ok()?;
+        let collected = for_each_piece(&header, &batch, select, |&id, piece| {
+            match runs.last_mut() {
+                Some((last_id, run)) if *last_id == id => run.push_back(piece),
+                _ => runs.push((id, VecDeque::from([piece]))),
+            }
+            Ok(())
+        });
+        collected.ok()?;
 
-        let mut records: LsnMap<VecDeque<StreamRecord>> = LsnMap::default();
-        records.reserve(runs.len().min(wanted.len()));
+        let mut pieces: LsnMap<VecDeque<Piece>> = LsnMap::default();
+        pieces.reserve(runs.len().min(wanted.len()));
         for (id, mut run) in runs {
-            records.entry(id).and_modify(|earlier| earlier.append(&mut run)).or_insert(run);
+            pieces.entry(id).and_modify(|earlier| earlier.append(&mut run)).or_insert(run);
         }
-        Some(SplitBatch { lsn: entry.lsn, end_lsn: header.end_lsn(), records })
+        Some(SplitBatch { lsn: entry.lsn, end_lsn: header.end_lsn(), pieces })
     }
 
-    /// Visits the next record, and the later ones of its batch.
+    /// Visits the next record, and the later ones of its batch. `reader` is the own index.
     fn visit_batch(
         &mut self,
-        mut visit: impl FnMut(&StreamRecord, bool) -> MergeStep,
+        reader: usize,
+        visitor: &mut impl MergeVisitor,
     ) -> Result<MergeStep, StreamError> {
-        while let Some(record) = self.next_record()? {
-            let mut step = visit(&record, self.buffer.is_empty());
+        while self.has_next_piece()? {
+            let mut step = match self.offer_bundle(reader, visitor) {
+                Some(step) => step,
+                None => {
+                    let Some(record) = self.next_record()? else { break };
+                    visitor.visit_record(reader, &record, self.buffer.is_empty())
+                }
+            };
             if step == MergeStep::Continue {
-                step = self.visit_consecutive(&mut visit);
+                step = self.visit_consecutive(reader, visitor);
             }
             if step != MergeStep::Continue {
                 return Ok(step);
@@ -176,23 +219,59 @@ impl StreamRecords {
         Ok(MergeStep::EndStream)
     }
 
+    /// Brings the next record or its bundle to the front of the buffer, with the checks of
+    /// [`StreamRecords::next_record`]. Returns false at the end.
+    fn has_next_piece(&mut self) -> Result<bool, StreamError> {
+        if self.has_failed {
+            return Ok(false);
+        }
+        let found = match self.check_not_removed().and_then(|()| self.load_piece()) {
+            Ok(false) => self.check_end_is_known().map(|()| false),
+            found => found,
+        };
+        self.has_failed = found.is_err();
+        found
+    }
+
+    /// Offers the bundle at the front of the buffer, if this reader would return all its records
+    /// (WHOLEBUNDLE-1). `None` if the reader has not moved.
+    fn offer_bundle(
+        &mut self,
+        reader: usize,
+        visitor: &mut impl MergeVisitor,
+    ) -> Option<MergeStep> {
+        let Piece::Bundle(bundle) = self.buffer.front()? else { return None };
+        let end_sequence =
+            self.stop_sequence.min(self.open_sequence).min(self.current_extent().end_sequence);
+        let is_whole = bundle.sequences.start == self.next_sequence
+            && bundle.sequences.end <= end_sequence
+            && bundle.bundle().head.is_complete();
+        if !is_whole {
+            return None;
+        }
+        let step = visitor.visit_bundle(reader, bundle, self.buffer.len() == 1)?;
+        let next_sequence = bundle.sequences.end;
+        self.next_lsn_min = bundle.lsns.end;
+        self.buffer.pop_front();
+        self.advance_to(next_sequence);
+        Some(step)
+    }
+
     /// Visits the records at the front of the buffer that directly follow the last one, and so need
     /// none of the checks of [`StreamRecords::next_record`]: no hole, and no end of an extent.
-    fn visit_consecutive(
-        &mut self,
-        mut visit: impl FnMut(&StreamRecord, bool) -> MergeStep,
-    ) -> MergeStep {
+    fn visit_consecutive(&mut self, reader: usize, visitor: &mut impl MergeVisitor) -> MergeStep {
         let end_sequence = self.stop_sequence.min(self.current_extent().end_sequence - 1);
         let mut step = MergeStep::Continue;
         let mut count = 0;
-        for (record, sequence) in self.buffer.iter().zip(self.next_sequence..end_sequence) {
+        for (piece, sequence) in self.buffer.iter().zip(self.next_sequence..end_sequence) {
+            let Piece::Record(record) = piece else { break };
             if record.sequence != sequence || step != MergeStep::Continue {
                 break;
             }
             count += 1;
             self.next_sequence = sequence + 1;
             self.next_lsn_min = record.record.lsn.next();
-            step = visit(record, count == self.buffer.len());
+            step = visitor.visit_record(reader, record, count == self.buffer.len());
         }
         self.buffer.drain(..count);
         step

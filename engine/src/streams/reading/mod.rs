@@ -8,7 +8,7 @@
 //!  STREAMRECORDS-1. A reader returns no record after its deletion or trim was acknowledged, even
 //!     if the record is in memory. Test: `an_open_read_stops_at_a_removal`.
 //!
-//! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, and one batch.
+//! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, one batch, and one expanded bundle.
 
 mod counting;
 mod holes;
@@ -25,10 +25,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::holes::HolesAhead;
-use self::lookup::BatchRecords;
+use self::lookup::BatchPieces;
 use self::missed::MissedRecord;
 use self::replays::ReplayMeter;
-use super::batch::StreamRecord;
+use super::batch::{Piece, StreamRecord};
 use super::error::StreamError;
 use super::index::{BatchEntry, Entry, Key, Query};
 use super::shared::Streams;
@@ -37,7 +37,7 @@ use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::{Lsn, ReadError};
 
-pub use merged::{MergeStep, read_merged, read_merged_batches};
+pub use merged::{MergeStep, MergeVisitor, read_merged, read_merged_batches};
 pub use tail::StreamTail;
 
 /// One search of the index returns at most this many entries.
@@ -80,8 +80,9 @@ pub struct StreamRecords {
     checked_lsn: Lsn,
     /// The index entries of the next batches to read.
     entries: VecDeque<BatchEntry>,
-    /// Records that were read but not returned. The first ones may precede `next_sequence`.
-    buffer: VecDeque<StreamRecord>,
+    /// Records and bundles that were read but not returned. The first ones may precede
+    /// `next_sequence`.
+    buffer: VecDeque<Piece>,
     has_failed: bool,
     /// `None` for background work, and between the turns of a reader in a merge.
     meter: Option<ReplayMeter>,
@@ -215,7 +216,9 @@ impl StreamRecords {
         if !self.load_next()? || self.next_sequence >= self.open_sequence {
             return self.check_end_is_known().map(|()| None);
         }
-        let record = self.buffer.pop_front().expect("the next record was loaded");
+        let Some(Piece::Record(record)) = self.buffer.pop_front() else {
+            unreachable!("the next record was loaded");
+        };
         self.next_lsn_min = record.record.lsn.next();
         self.advance_to(self.next_sequence + 1);
         Ok(Some(record))
@@ -244,23 +247,39 @@ impl StreamRecords {
         // This comes first, because the log may drop a record for a hole that is not loaded yet.
         let first_lsn = self.streams.view().first_lsn();
         let has_unread = self.unread_end()?.is_some();
-        if has_unread && self.seek_in_buffer() && self.buffer[0].record.lsn < first_lsn {
+        if has_unread && self.seek_in_buffer() && self.buffer[0].lsns().start < first_lsn {
             return Err(self.gap_error(self.next_sequence));
         }
         Ok(())
     }
 
     /// Discards buffered records before `next_sequence`, and returns whether the next record is
-    /// then at the front of the buffer.
+    /// then at the front of the buffer, alone or in a bundle.
     fn seek_in_buffer(&mut self) -> bool {
-        while self.buffer.front().is_some_and(|record| record.sequence < self.next_sequence) {
+        while self.buffer.front().is_some_and(|piece| piece.sequences().end <= self.next_sequence) {
             self.buffer.pop_front();
         }
-        self.buffer.front().is_some_and(|record| record.sequence == self.next_sequence)
+        self.buffer.front().is_some_and(|piece| piece.sequences().start <= self.next_sequence)
     }
 
     /// Reads batches until the next record is in memory. Returns false if there is none.
     fn load_next(&mut self) -> Result<bool, StreamError> {
+        while self.load_piece()? {
+            let Some(Piece::Bundle(bundle)) = self.buffer.front() else { return Ok(true) };
+            let view = self.streams.view();
+            let records = bundle.records_from(self.next_sequence, view.segments().cache())?;
+            self.buffer.pop_front();
+            self.buffer.reserve(records.len());
+            for record in records.into_iter().rev() {
+                self.buffer.push_front(Piece::Record(record));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Like `load_next`, but the next record may still be in a bundle.
+    #[inline]
+    fn load_piece(&mut self) -> Result<bool, StreamError> {
         while self.skip_holes()? {
             if self.seek_in_buffer() {
                 return Ok(true);
@@ -277,8 +296,8 @@ impl StreamRecords {
     /// Replaces a buffer that lacks the next record. Returns false if there is no further batch.
     fn load_batch(&mut self) -> Result<bool, StreamError> {
         let Some(later) = self.buffer.front() else { return self.read_next_batch() };
-        let later_sequence = later.sequence;
-        if !self.search_without_index(later.record.lsn)? {
+        let later_sequence = later.sequences().start;
+        if !self.search_without_index(later.lsns().start)? {
             return Err(self.gap_error(later_sequence));
         }
         Ok(true)
@@ -299,12 +318,12 @@ impl StreamRecords {
         })?;
         let Some(batch) = found else { return Ok(false) };
         self.entries.clear();
-        self.fill_buffer(batch);
+        self.fill_buffer(batch.into());
         Ok(true)
     }
 
-    fn fill_buffer(&mut self, batch: BatchRecords) {
-        self.buffer = batch.records;
+    fn fill_buffer(&mut self, batch: BatchPieces) {
+        self.buffer = batch.pieces;
         self.last_batch_end = batch.end_lsn;
         self.from_lsn = batch.end_lsn;
     }
@@ -382,7 +401,7 @@ impl StreamRecords {
         let Some(entry) = self.pop_entry_before(committed_lsn) else {
             return Ok(false);
         };
-        let batch = match self.streams.read_records(self.current_extent().stream_id, &entry) {
+        let batch = match self.streams.read_pieces(self.current_extent().stream_id, &entry) {
             Ok(batch) => batch,
             // Retention has dropped the batch since the search.
             Err(_) if entry.lsn < self.streams.view().first_lsn().get() => {
@@ -395,9 +414,9 @@ impl StreamRecords {
     }
 
     /// Like `fill_buffer`, and counts the records toward the detection of a replay (`replays`).
-    fn fill_buffer_from(&mut self, entry: &Entry, batch: BatchRecords) {
+    fn fill_buffer_from(&mut self, entry: &Entry, batch: BatchPieces) {
         if let Some(meter) = &mut self.meter {
-            meter.add(&self.streams, entry, &batch.records);
+            meter.add(&self.streams, entry, &batch.pieces);
         }
         self.fill_buffer(batch);
     }

@@ -8,16 +8,16 @@ use std::collections::VecDeque;
 
 use super::StreamRecords;
 use super::runs::is_cached;
-use crate::format::bytes::{to_u64, to_usize};
+use crate::format::bytes::to_usize;
 use crate::read::View;
 use crate::segment::batches::{PREFETCH_BYTES, PREFETCH_STEP_BYTES};
-use crate::streams::batch::StreamRecord;
+use crate::streams::batch::Piece;
 use crate::streams::index::Entry;
 use crate::streams::shared::Streams;
 use crate::{Log, Lsn, LsnRange};
 
 /// Each time that a reader has read this much, it is checked for being a replay.
-const STRETCH_BYTES: usize = 512 << 10;
+const STRETCH_BYTES: u64 = 512 << 10;
 
 /// A read of at most this many records never counts as a replay.
 const SHORT_READ_RECORDS_MAX: u64 = 16;
@@ -53,7 +53,7 @@ impl StreamRecords {
             return false;
         }
         let lsn = match self.buffer.front() {
-            Some(next) => next.record.lsn,
+            Some(next) => next.lsns().start,
             None => Lsn::new(self.next_batch_lsn()),
         };
         self.streams.view().segments().has_more_after(lsn, LIVE_BYTES_MAX)
@@ -65,7 +65,7 @@ impl StreamRecords {
 pub(super) struct ReplayMeter {
     first_lsn: Option<Lsn>,
     records: u64,
-    bytes: usize,
+    bytes: u64,
     /// The first LSN of a segment, and the offset in it up to which the disk was asked to read.
     requested: (Lsn, u64),
 }
@@ -73,20 +73,17 @@ pub(super) struct ReplayMeter {
 impl ReplayMeter {
     /// Counts the records that a reader has got from the batch of `entry`. After each
     /// `STRETCH_BYTES`, reports a replay unless that batch is in memory, and may read ahead.
-    pub(super) fn add(
-        &mut self,
-        streams: &Streams,
-        entry: &Entry,
-        records: &VecDeque<StreamRecord>,
-    ) {
-        let (Some(first), Some(last)) = (records.front(), records.back()) else { return };
-        let first_lsn = *self.first_lsn.get_or_insert(first.record.lsn);
-        self.records += to_u64(records.len());
-        self.bytes += records.iter().map(|next| next.record.stored_bytes()).sum::<usize>();
+    pub(super) fn add(&mut self, streams: &Streams, entry: &Entry, pieces: &VecDeque<Piece>) {
+        let (Some(first), Some(last)) = (pieces.front(), pieces.back()) else { return };
+        let first_lsn = *self.first_lsn.get_or_insert(first.lsns().start);
+        for piece in pieces {
+            self.records += piece.sequences().end - piece.sequences().start;
+            self.bytes += piece.record_bytes();
+        }
         if self.bytes < STRETCH_BYTES || Lsn::new(entry.lsn) <= first_lsn {
             return;
         }
-        let is_dense = 2 * self.records >= last.record.lsn.since(first_lsn);
+        let is_dense = 2 * self.records + 1 >= last.lsns().end.since(first_lsn);
         *self = ReplayMeter { requested: self.requested, ..ReplayMeter::default() };
         let view = streams.view();
         if is_cached(&view, Lsn::new(entry.lsn)) {

@@ -11,15 +11,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::lookup::BatchRecords;
+use super::lookup::BatchPieces;
 use crate::Lsn;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::Cut;
-use crate::format::batch::{BatchHeader, HEADER_BYTES, Kind, record_places};
+use crate::format::batch::{BatchHeader, HEADER_BYTES, Kind};
 use crate::format::bytes::{to_u64, to_usize};
 use crate::read::View;
-use crate::record::{BatchBytes, KeptBytes};
-use crate::streams::batch::StreamRecord;
+use crate::record::BatchBytes;
+use crate::streams::batch::{LocatedRun, Places};
 use crate::streams::index::BatchEntry;
 use crate::wal::scan::Chain;
 
@@ -40,8 +40,9 @@ pub(super) fn is_cached(view: &View, lsn: Lsn) -> bool {
     matches!(view, View::Live(shared) if shared.reads.tail_cache().find(lsn).is_some())
 }
 
-/// The records that an entry points to. `None` if the caller has to take them from the whole batch.
-pub(super) fn read_runs(view: &View, entry: &BatchEntry) -> Option<BatchRecords> {
+/// The records and bundles that an entry points to. `None` if the caller has to take them from the
+/// whole batch.
+pub(super) fn read_runs(view: &View, entry: &BatchEntry) -> Option<BatchPieces> {
     let lsn = Lsn::new(entry.lsn);
     if !entry.has_places() || is_cached(view, lsn) {
         return None;
@@ -74,23 +75,39 @@ pub(super) fn read_runs(view: &View, entry: &BatchEntry) -> Option<BatchRecords>
         }
     }
 
-    let places = record_places(&part, &bytes).ok()?;
-    let all = 0..bytes.len();
     let batch = if bytes.len() <= COPIED_BYTES_MAX {
         BatchBytes::Read(bytes[..].into())
     } else {
-        BatchBytes::Chunk(Arc::new(bytes), all.clone())
+        let all = 0..bytes.len();
+        BatchBytes::Chunk(Arc::new(bytes), all)
     };
-    let kept = KeptBytes::of(&batch, all);
-    let lsns = entry.runs.iter().flat_map(|run| {
-        let first_lsn = lsn.plus(run.first_record.into());
-        (0..u64::from(run.record_count)).map(move |index| first_lsn.plus(index))
-    });
-    let mut records = VecDeque::with_capacity(places.len());
-    for (sequence, (lsn, place)) in (entry.sequence..entry.end_sequence()?).zip(lsns.zip(places)) {
-        records.push_back(StreamRecord::new(sequence, kept.record(&header, lsn, place)));
+    let places = Places::of(&part, &batch).ok()?;
+    pieces_of(entry, &header, &batch, &places)
+}
+
+/// The pieces in `batch`, which has only the runs of `entry` of the batch with this header.
+fn pieces_of(
+    entry: &BatchEntry,
+    header: &BatchHeader,
+    batch: &BatchBytes,
+    places: &Places<'_>,
+) -> Option<BatchPieces> {
+    let mut pieces = VecDeque::with_capacity(places.piece_count());
+    let mut start = 0;
+    for run in &entry.runs {
+        let located = LocatedRun {
+            records: start..start + run.record_count,
+            first_lsn: header.base_lsn.plus(run.first_record.into()),
+            first_sequence: entry.sequence + u64::from(start),
+        };
+        let collected = located.for_each_piece(header, batch, places, |piece| {
+            pieces.push_back(piece);
+            Ok(())
+        });
+        collected.ok()?;
+        start = located.records.end;
     }
-    Some(BatchRecords { records, end_lsn: header.end_lsn() })
+    Some(BatchPieces { pieces, end_lsn: header.end_lsn() })
 }
 
 /// Whether separate reads for these entries of one batch would read at least half of it.

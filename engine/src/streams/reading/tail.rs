@@ -9,7 +9,7 @@ use futures_core::Stream;
 
 use super::StreamRecords;
 use crate::read::{NextRecord, READ_AHEAD_BYTES, Reader, Waiter};
-use crate::streams::batch::StreamRecord;
+use crate::streams::batch::{Piece, StreamRecord};
 use crate::streams::error::StreamError;
 use crate::sync::Instant;
 
@@ -30,18 +30,22 @@ impl StreamRecords {
     /// the prefetch: the reader reports the error when it gets to that batch and reads it again.
     fn prefetch(&mut self) {
         let committed_lsn = self.streams.committed_lsn();
+        if self.buffer.iter().any(|piece| matches!(piece, Piece::Bundle(_))) {
+            // The reader comes back for each bundle, and would read further ahead each time.
+            return;
+        }
         let mut bytes = 0;
         while bytes < READ_AHEAD_BYTES
             && self.drop_entries_in_holes()
             && let Some(entry) = self.entries.front()
             && entry.lsn < committed_lsn.get()
-            && let Ok(batch) = self.streams.read_records(self.current_extent().stream_id, entry)
+            && let Ok(batch) = self.streams.read_pieces(self.current_extent().stream_id, entry)
         {
-            let batch_bytes = batch.records.front().map_or(0, |first| first.record.batch.len());
+            let batch_bytes = batch.pieces.front().map_or(0, Piece::kept_bytes);
             bytes += batch_bytes + BUFFER_OVERHEAD_BYTES;
 
             self.entries.pop_front();
-            self.buffer.extend(batch.records);
+            self.buffer.extend(batch.pieces);
             self.last_batch_end = batch.end_lsn;
             self.from_lsn = batch.end_lsn;
         }
@@ -74,7 +78,9 @@ impl Reader for StreamRecords {
             return Ok(NextRecord::Absent);
         }
         if self.seek_in_buffer() {
-            return Ok(NextRecord::InMemory);
+            // A bundle may take milliseconds to expand, and may lack the record.
+            let is_expanded = matches!(self.buffer[0], Piece::Record(_));
+            return Ok(if is_expanded { NextRecord::InMemory } else { NextRecord::OnDisk });
         }
         if self.buffer.is_empty() && self.entries.is_empty() {
             let end = self.unread_end();

@@ -31,7 +31,7 @@ use self::background::Background;
 use self::fast_path::{Accepted, FastPath};
 use self::waiting::Waited;
 use super::append::new_record::NewRecord;
-use super::append::{Admitted, Enqueue, StreamAppend, admit_append};
+use super::append::{Admitted, StreamAppend, Writing, admit_append};
 use super::error::StreamError;
 use super::operation::settings::StreamSettings;
 use super::reading::{StreamRecords, StreamTail};
@@ -44,16 +44,7 @@ use crate::format::version::FormatLevel;
 use crate::log::shared::LogShared;
 use crate::log::{Manager, Ticket};
 use crate::read::Waiter;
-use crate::wal::payload::WholeRecord;
 use crate::{Config, Log, Lsn, RecoveryReport};
-
-/// Which thread writes the records of an append.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Writing {
-    /// The caller waits for the records next, and writes them unless another thread does.
-    ByCaller,
-    ByCommitThread,
-}
 
 /// A directory with many named streams of records. One process writes to it, from any number of
 /// threads and tasks.
@@ -295,15 +286,11 @@ impl StreamLog {
             self.streams.prepare(appends.to_mut())?;
         }
 
-        let enqueue: Enqueue<WholeRecord<'_>> = match writing {
-            Writing::ByCaller => LogShared::try_append,
-            Writing::ByCommitThread => LogShared::try_submit,
-        };
         let caller = self.log.caller();
         loop {
             let known_refusals = shared.state.lock().refusal_count();
             let attempt =
-                |live: &mut LiveTable| admit_append(live, shared, &appends, None, caller, enqueue);
+                |live: &mut LiveTable| admit_append(live, shared, &appends, None, caller, writing);
             let admitted = match self.retry_until_admitted(attempt) {
                 Err(StreamError::Unprepared(prerequisite)) => {
                     self.streams.fulfill(prerequisite)?;

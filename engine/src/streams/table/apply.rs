@@ -2,9 +2,11 @@
 //!
 //! A slot is the index of a stream in the table.
 //!
-//! Nothing here fails, because the records are already in the log. An operation that refers to a
+//! No operation fails, because the records are already in the log. An operation that refers to a
 //! missing stream is ignored: a repair may have discarded the record that created the stream.
 
+use std::iter::{once, repeat_n};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::consumers::Position;
@@ -12,6 +14,9 @@ use super::metadata::{DeletedName, LostRange, Metadata, is_remembered};
 use super::producers::StoredRequest;
 use super::undo::Undo;
 use super::{Stream, StreamTable};
+use crate::format::bundle::Bundle;
+use crate::format::bytes::to_usize;
+use crate::format::version::Fault;
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::batches::ProduceBatches;
 use crate::streams::operation::options::OptionsChange;
@@ -45,6 +50,31 @@ impl StreamTable {
         let undo = Undo::before_append(slot, stream);
         stream.append(first_lsn, first_sequence, lengths);
         self.push_undo(first_lsn, undo);
+    }
+
+    /// Like [`StreamTable::apply_records`], for the records of a bundle with these indexes. The
+    /// head is enough, unless a trim point of the stream's size limit may fall among them.
+    pub(in crate::streams) fn apply_bundle(
+        &mut self,
+        slot: u32,
+        first_lsn: Lsn,
+        first_sequence: u64,
+        bundle: &Bundle<'_>,
+        records: Range<u32>,
+    ) -> Result<(), Fault> {
+        let bytes = bundle.head.record_bytes();
+        let is_whole = records == (0..bundle.head.record_count);
+        if is_whole && !self.at(slot).may_sample_within(bytes) {
+            // Only the sum of the lengths matters.
+            let lengths = once(to_usize(bytes)).chain(repeat_n(0, records.len() - 1));
+            self.apply_records(slot, first_lsn, first_sequence, lengths);
+            return Ok(());
+        }
+        let places = bundle.expand()?.places;
+        let places = &places[records.start as usize..records.end as usize];
+        let lengths = places.iter().map(|place| place.stored().len());
+        self.apply_records(slot, first_lsn, first_sequence, lengths);
+        Ok(())
     }
 
     /// Applies the operation in the record at `lsn`.

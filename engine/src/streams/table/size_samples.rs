@@ -67,11 +67,16 @@ impl SizeSamples {
     /// Accounts for an appended record of size `bytes`, and adds a sample if one is due.
     /// `bytes_max` is the stream's size limit.
     pub(super) fn add(&mut self, sequence: u64, bytes: u64, bytes_max: u64) {
-        let interval_bytes = sample_interval_bytes(bytes_max);
-        if self.samples.back().is_none_or(|sample| self.bytes_from(sample) >= interval_bytes) {
+        if self.is_due_after(0, bytes_max) {
             self.samples.push_back(SizeSample { sequence, bytes_before: self.bytes });
         }
         self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    /// Whether a sample is due once `bytes` more are appended.
+    pub(super) fn is_due_after(&self, bytes: u64, bytes_max: u64) -> bool {
+        let Some(newest) = self.samples.back() else { return true };
+        self.bytes_from(newest).saturating_add(bytes) >= sample_interval_bytes(bytes_max)
     }
 
     /// Drops the samples before `first_sequence`.

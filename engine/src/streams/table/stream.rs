@@ -204,6 +204,13 @@ impl Stream {
         result
     }
 
+    /// Whether the next records, which have `bytes` together, may add a size sample.
+    pub(super) fn may_sample_within(&self, bytes: u64) -> bool {
+        let Some(extras) = &self.extras else { return false };
+        let bytes_max = extras.settings.retain_bytes;
+        bytes_max.is_some_and(|bytes_max| extras.size_samples.is_due_after(bytes, bytes_max))
+    }
+
     /// Adds records with consecutive LSNs. `lengths` yields each record's size.
     pub(super) fn append(
         &mut self,

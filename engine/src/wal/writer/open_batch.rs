@@ -2,6 +2,9 @@
 //!
 //! A run (`ProducerRun`) marks consecutive records of a batch as belonging to one producer, stream
 //! or append. The runs are stored after the records.
+//!
+//! `Config::batch_bytes_max` counts the bytes that bundles expand to, so that it also bounds the
+//! memory of readers. All else counts the stored bytes.
 
 use std::sync::Arc;
 
@@ -9,7 +12,8 @@ use super::Writer;
 use crate::Lsn;
 use crate::disk::{Appendable, Pool};
 use crate::format::batch::{
-    HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_at_level, record_prefix,
+    HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, bundle_prefix, finish_at_level,
+    record_prefix,
 };
 use crate::format::bytes::to_u32;
 use crate::format::stream_runs::{StreamRun, is_stream_run, resolve_stream_id};
@@ -41,11 +45,11 @@ enum Streams {
 
 impl Streams {
     /// Classifies an append of `record_count` records by its runs.
-    fn of(runs: &[ProducerRun], record_count: usize) -> Streams {
+    fn of(runs: &[ProducerRun], record_count: u32) -> Streams {
         let mut streams = Streams::None;
         for run in runs.iter().filter(|run| is_stream_run(run)) {
             if let Some(StreamRun::Records { stream_id, .. }) = StreamRun::of(run)
-                && run.record_count as usize == record_count
+                && run.record_count == record_count
             {
                 return Streams::One(stream_id);
             }
@@ -65,6 +69,9 @@ pub(super) struct OpenBatch {
     pub(super) record_count: u32,
     runs: Vec<ProducerRun>,
     streams: Streams,
+    has_bundles: bool,
+    /// By how much the payload grows when its bundles are expanded.
+    expansion_bytes: usize,
     /// The earliest time that the batch may get, even if the clock steps back before it closes.
     time_ms_min: u64,
     /// The batch holds records whose appender does not wait for the commit.
@@ -103,22 +110,25 @@ impl Writer {
     /// relative to `records`. The caller has checked the size limits of records and batches.
     pub(crate) fn push<R: Payload>(&mut self, records: &[R], runs: &[ProducerRun]) -> Push {
         // An upper bound: it assumes that no run is merged into an earlier one.
-        let added_bytes = payload_bytes(records) + runs.len() * ProducerRun::BYTES;
+        let stored_bytes = payload_bytes(records);
+        let added_bytes = stored_bytes + runs.len() * ProducerRun::BYTES;
         let payload = self.open_payload_bytes() + added_bytes;
         let length = self.batch_bytes(payload);
         if self.is_backlogged(length) {
             return Push::Backlogged;
         }
 
-        let mut streams = Streams::of(runs, records.len());
+        let record_count = records.iter().map(Payload::record_count).sum();
+        let expansion_bytes = expanded_bytes(records) - stored_bytes;
+        let mut streams = Streams::of(runs, record_count);
         if let Some(open) = &self.open {
+            if payload + open.expansion_bytes + expansion_bytes > self.config.batch_bytes_max {
+                return Push::Full;
+            }
             streams = streams.with(open.streams);
-            let payload_max = match streams {
-                Streams::None | Streams::One(_) => self.config.batch_bytes_max,
-                Streams::Mixed => self.config.batch_bytes_max.min(MIXED_BATCH_BYTES_MAX),
-            };
+            let is_too_mixed = streams == Streams::Mixed && payload > MIXED_BATCH_BYTES_MAX;
             // `length` covers the whole batch, including the `open_bytes` already in the buffer.
-            if payload > payload_max || self.buffer.room() < length - self.buffer.open_bytes() {
+            if is_too_mixed || self.buffer.room() < length - self.buffer.open_bytes() {
                 return Push::Full;
             }
         } else {
@@ -129,7 +139,12 @@ impl Writer {
         let open = self.open.as_mut().expect("a batch is open");
         for record in records {
             let has_envelope = !record.envelope().is_empty();
-            self.buffer.push(&record_prefix(record.length(), has_envelope));
+            if record.bundle_size().is_some() {
+                open.has_bundles = true;
+                self.buffer.push(&bundle_prefix(record.length()));
+            } else {
+                self.buffer.push(&record_prefix(record.length(), has_envelope));
+            }
             if has_envelope {
                 self.buffer.push(record.envelope());
             }
@@ -140,7 +155,8 @@ impl Writer {
         }
         open.add_runs(runs, first_lsn);
         open.streams = streams;
-        open.record_count += to_u32(records.len());
+        open.record_count += record_count;
+        open.expansion_bytes += expansion_bytes;
         Push::Pushed(first_lsn)
     }
 
@@ -178,6 +194,7 @@ impl Writer {
         self.buffer.pad_to(length);
         let mut header = self.batch_header(Kind::Records, &target);
         header.record_count = open.record_count;
+        header.has_bundles = open.has_bundles;
         header.producer_run_count = to_u32(open.runs.len());
         finish_at_level(self.level, self.buffer.open_mut(), payload, &mut header);
         let bytes = self.buffer.freeze();
@@ -276,4 +293,14 @@ impl Writer {
 /// The encoded size of the records in a batch, including their length prefixes.
 pub(crate) fn payload_bytes<R: Payload>(records: &[R]) -> usize {
     records.iter().map(|record| RECORD_PREFIX_BYTES + record.length()).sum()
+}
+
+/// Like [`payload_bytes`], but a bundle counts with the size of its records if that is greater.
+pub(crate) fn expanded_bytes<R: Payload>(records: &[R]) -> usize {
+    let bytes_of = |record: &R| {
+        let stored_bytes = RECORD_PREFIX_BYTES + record.length();
+        let size = record.bundle_size();
+        size.map_or(stored_bytes, |size| stored_bytes.max(size.expanded_bytes as usize))
+    };
+    records.iter().map(bytes_of).sum()
 }

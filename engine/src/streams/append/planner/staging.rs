@@ -121,7 +121,7 @@ impl<'a> Staging<'a> {
 /// Whether an abort takes back all that a part does. The planner refuses commands.
 fn can_be_aborted(part: &StreamAppend<'_>) -> bool {
     let has_valid_changes = match part.changes.as_slice() {
-        [Change::Commit(_, Some(_)) | Change::CommitWith(..)] => part.records.is_empty(),
+        [Change::Commit(_, Some(_)) | Change::CommitWith(..)] => part.record_count() == 0,
         changes => changes.iter().all(|change| matches!(change, Change::ProduceBatch(_))),
     };
     has_valid_changes && part.stream.is_some() && !part.is_reserved && part.mark.is_none()

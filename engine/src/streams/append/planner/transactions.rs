@@ -84,7 +84,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         part: &StreamAppend<'_>,
         request: &TransactionRequest,
     ) -> Result<(), StreamError> {
-        let is_alone = part.is_reserved && part.changes.len() == 1 && part.records.is_empty();
+        let is_alone = part.is_reserved && part.changes.len() == 1 && part.record_count() == 0;
         let id = part.stream_name().and_then(|name| name.strip_prefix(TRANSACTIONS_PREFIX));
         let id = id.filter(|_| is_alone).ok_or_else(not_alone)?;
         self.plan.push_empty_part();

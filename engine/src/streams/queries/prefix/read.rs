@@ -25,9 +25,10 @@ use super::FolderRecord;
 use crate::error::{ReadError, is_file_content_error};
 use crate::format::batch::BatchHeader;
 use crate::format::bytes::{to_u64, to_usize};
+use crate::format::entries::expanded_payload_bytes;
 use crate::read::{Records, View};
 use crate::record::BatchBytes;
-use crate::streams::batch::{StreamRecord, for_each_record};
+use crate::streams::batch::{StreamRecord, for_each_piece};
 use crate::streams::error::StreamError;
 use crate::streams::index::{BatchAddress, Batches, WantedStream};
 use crate::streams::shared::Streams;
@@ -323,7 +324,9 @@ impl<'a> PrefixRead<'a> {
 
     /// Offers the records of the prefix in a batch to the page, and moves past the batch.
     fn add_batch(&mut self, header: &BatchHeader, batch: &BatchBytes) -> Result<(), ReadError> {
-        self.read_bytes += to_u64(batch.len());
+        // The records of the page keep their expanded bundles in memory.
+        let expanded_bytes = expanded_payload_bytes(header, batch).unwrap_or(0);
+        self.read_bytes += to_u64(batch.len().max(expanded_bytes));
         // A batch comes again if compaction has meanwhile made it cover the next one.
         let from_lsn = self.next_lsn;
 
@@ -346,10 +349,16 @@ impl<'a> PrefixRead<'a> {
             }
             Some(selected)
         };
-        for_each_record(header, batch, select, |stream, record| {
-            if stream.keeps(record.sequence) && record.record.lsn >= from_lsn {
-                self.page.push(stream.name, record);
+        for_each_piece(header, batch, select, |stream, piece| {
+            let is_earlier = piece.lsns().end <= from_lsn.max(self.page.from_lsn);
+            if is_earlier || self.page.full_at.is_some() {
+                return Ok(());
             }
+            piece.expand(self.view.segments().cache(), |record| {
+                if stream.keeps(record.sequence) && record.record.lsn >= from_lsn {
+                    self.page.push(Arc::clone(&stream.name), record);
+                }
+            })
         })?;
         self.next_lsn = self.next_lsn.max(header.end_lsn());
         Ok(())
@@ -357,7 +366,6 @@ impl<'a> PrefixRead<'a> {
 }
 
 /// A stream of the prefix, while its records in one batch are visited.
-#[derive(Clone)]
 struct Selected {
     name: Arc<str>,
     first_sequence: u64,

@@ -215,7 +215,7 @@ fn a_task_prefetches_no_batch_in_a_hole() {
     clean(&log);
     let mut records = log.read("s", 0).unwrap();
     records.read_ahead().unwrap();
-    let buffered: Vec<u64> = records.buffer.iter().map(|record| record.sequence).collect();
+    let buffered: Vec<u64> = records.buffer.iter().map(|piece| piece.sequences().start).collect();
     assert_eq!(buffered, [0, 1, 4, 5, 6, 8, 9, 10]);
 }
 

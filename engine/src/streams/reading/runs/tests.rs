@@ -8,6 +8,7 @@ use crate::format::bytes::seal_block;
 use crate::format::file_name;
 use crate::format::living::LivingRecords;
 use crate::offline::repair_on;
+use crate::record::bundles::Uncached;
 use crate::streams::index::{BatchEntry, Key, Query};
 use crate::streams::{StreamAppend, StreamLog, StreamSettings};
 use crate::{Config, Lsn};
@@ -139,7 +140,7 @@ fn several_runs_of_a_batch_are_read_from_the_disk() {
     for (name, texts) in [("a", ["one", "three"]), ("b", ["two", "four"])] {
         let entry = first_entry(&log, name);
         assert_eq!(entry.runs.len(), 2);
-        let records = read_runs(&view, &entry).unwrap().records;
+        let records = read_runs(&view, &entry).unwrap().expand(&Uncached).unwrap().records;
         assert!(records.iter().map(|next| next.record.bytes()).eq(texts.map(str::as_bytes)));
         assert_eq!((records[0].sequence, records[1].sequence), (0, 1));
         assert_eq!(records[1].record.lsn, records[0].record.lsn.plus(2));
@@ -166,7 +167,8 @@ fn a_stale_entry_gives_no_wrong_record() {
     let log = open(&disk);
     let streams = &log.replica_streams().streams;
     let entry = first_entry(&log, "5");
-    let expected = read_runs(&streams.view(), &entry).unwrap().records.pop_front().unwrap();
+    let pieces = read_runs(&streams.view(), &entry).unwrap();
+    let expected = pieces.expand(&Uncached).unwrap().records.pop_front().unwrap();
 
     let mut stale = vec![entry; 5];
     stale[0].runs = first_entry(&log, "6").runs;
