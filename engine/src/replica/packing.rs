@@ -5,7 +5,7 @@ use crate::ChangeError;
 
 impl Replica {
     /// Packs every sealed segment without pauses, even if packing is off or its records are not
-    /// committed. A segment stays plain if packing would save less than a tenth of it.
+    /// committed. A segment stays plain if packing would save too little of it.
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if a segment cannot be rewritten.

@@ -20,6 +20,7 @@ use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::{NewFile, Target};
 use crate::disk::{Aligned, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
+use crate::format::entries::bundle_bytes;
 use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
 use crate::format::sparse_frame::without_padding;
 use crate::format::surveyor::{Survey, Surveyor};
@@ -36,6 +37,11 @@ const WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// Gets each batch that is read back from a new file. An error fails the rewrite.
 pub(super) type ReadBack<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
 
+/// Whether bundles are so much of a payload that compressing it again is not worth the time.
+pub(crate) fn is_mostly_bundles(bundle_bytes: usize, payload_bytes: usize) -> bool {
+    bundle_bytes > 0 && bundle_bytes >= payload_bytes / 10 * 9
+}
+
 /// Writes one segment to a new file.
 #[derive(Debug)]
 pub(crate) struct Rewriter {
@@ -47,6 +53,8 @@ pub(crate) struct Rewriter {
     /// Batches waiting to be written at `buffer_offset`.
     buffer: Vec<u8>,
     buffer_offset: u64,
+    /// Whether each batch in `buffer` consists of bundles. Only a packed file needs this.
+    is_buffer_compressed: bool,
     /// Compresses what is written; `None` for a plain file.
     packer: Option<Packer>,
     /// Gets the batches of a packed file.
@@ -144,6 +152,7 @@ impl Rewriter {
             index: Index::default(),
             buffer: Vec::new(),
             buffer_offset: 0,
+            is_buffer_compressed: false,
             packer: None,
             surveyor: Surveyor::default(),
         }
@@ -198,7 +207,10 @@ impl Rewriter {
         }
         if self.buffer.is_empty() {
             self.buffer_offset = header.offset;
+            self.is_buffer_compressed = self.packer.is_some();
         }
+        self.is_buffer_compressed = self.is_buffer_compressed
+            && is_mostly_bundles(bundle_bytes(header, bytes), header.payload_bytes as usize);
         self.buffer.extend_from_slice(bytes);
 
         // After a gap, the next batch is not contiguous with the buffer.
@@ -217,7 +229,12 @@ impl Rewriter {
             let mut bytes = Aligned::zeroed(self.buffer.len());
             bytes.copy_from_slice(&self.buffer);
             self.buffer.clear();
-            self.write(&bytes, self.buffer_offset)?;
+            match &mut self.packer {
+                Some(packer) if self.is_buffer_compressed => {
+                    packer.add_bundles(&*self.file, &bytes, self.buffer_offset)?;
+                }
+                _ => self.write(&bytes, self.buffer_offset)?,
+            }
         }
         Ok(())
     }

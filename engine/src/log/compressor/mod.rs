@@ -17,10 +17,12 @@
 //! Threads: the holder of the scrub lock.
 //! Crash: leaves the old or the new file, and possibly temporary files that the next open removes.
 
+mod bundles;
 mod compacting;
 
 use std::io;
 
+use self::bundles::packed_bytes_of_bundles;
 use super::horizon::Horizon;
 use super::known_damage::KnownDamage;
 use super::maintenance::MaintenanceLock;
@@ -33,10 +35,12 @@ use super::scrubber::{Cause, Scrubber};
 use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
 use super::space::{Claim, Purpose, SpaceManager};
+use super::superblock_cache::SuperblockCache;
 use crate::directory::files::Target;
 use crate::disk::{Aligned, Disk};
 use crate::error::{fault_of, is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
+use crate::format::version::LEVEL_10;
 use crate::format::{file_name, to_u64};
 use crate::jobs::{Job, Jobs};
 use crate::segment::Segment;
@@ -82,6 +86,7 @@ pub(crate) struct Compressor {
 
     disk: Arc<dyn Disk>,
     config: Arc<Config>,
+    superblock: Arc<SuperblockCache>,
     reads: Arc<ReadState>,
     replication_buffer: Arc<ReplicationBuffer>,
     jobs: Arc<Jobs>,
@@ -111,6 +116,7 @@ impl Compressor {
             is_estimate_due: AtomicBool::new(false),
             disk: Arc::clone(&parts.disk),
             config: Arc::clone(&parts.config),
+            superblock: Arc::clone(&parts.superblock),
             reads: Arc::clone(&parts.reads),
             replication_buffer: Arc::clone(&parts.replication_buffer),
             jobs: Arc::clone(&parts.jobs),
@@ -210,10 +216,20 @@ impl Compressor {
         Ok(())
     }
 
-    /// Estimates how many bytes packing saves, by compressing a sample of the segment.
+    /// Estimates how many bytes packing saves, from a sample of the segment.
     fn estimate_saved_bytes(&self, segment: &Arc<Segment>) -> io::Result<u64> {
         let file = self.scrubber.open_privately(segment)?;
         let used_bytes = segment.extent().end_offset;
+        if self.superblock.level().number() >= LEVEL_10
+            && let Some(index) = self.reads.segments().index(segment, &*self.disk)?
+            && let Some(packed_bytes) = packed_bytes_of_bundles(&*file, &index, used_bytes)?
+        {
+            // A reader takes single bundles from a plain file, so that may have more unused space.
+            let plain_bytes = segment.header.segment_bytes;
+            let saved_bytes = plain_bytes.saturating_sub(packed_bytes);
+            return Ok(if saved_bytes >= plain_bytes / 4 { saved_bytes } else { 0 });
+        }
+
         let mut compressor = zstd::bulk::Compressor::new(LEVEL)?;
         let mut packed_bytes = 0;
         let mut sampled_bytes = 0;

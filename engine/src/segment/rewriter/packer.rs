@@ -25,6 +25,8 @@ use crate::sync::Arc;
 
 /// The I/O size for writing frames, and for reading them back to compute the parity.
 const CHUNK_BYTES: usize = 1 << 20;
+/// At this level, zstd removes the padding of batches, and copies compressed bytes as they are.
+const BUNDLES_LEVEL: i32 = -20;
 
 /// Compresses the bytes of a segment into the frames of a packed file.
 pub(super) struct Packer {
@@ -84,6 +86,18 @@ impl Packer {
             }
         }
         if self.pending.len() >= CHUNK_BYTES { self.write_pending(file) } else { Ok(()) }
+    }
+
+    /// Like [`Packer::add`], for batches whose records are compressed already.
+    pub(super) fn add_bundles(
+        &mut self,
+        file: &dyn DiskFile,
+        bytes: &[u8],
+        offset: u64,
+    ) -> io::Result<()> {
+        self.compressor.set_compression_level(BUNDLES_LEVEL)?;
+        self.add(file, bytes, offset)?;
+        self.compressor.set_compression_level(LEVEL)
     }
 
     /// Adds a batch of a compacted segment, without its padding.
