@@ -13,6 +13,7 @@ use cairnlog_engine::{Config, Log, Lsn, Record};
 
 mod batches;
 mod branches;
+mod bundles;
 mod cleaning;
 mod commands;
 mod compacted;

@@ -8,6 +8,7 @@
 //!
 //! The run is long, so it is a part of `.ci/deep`.
 
+mod bundling;
 mod catching_up;
 mod compacted_repair;
 mod compacting;
@@ -54,6 +55,7 @@ static ENGINE: Subject = Subject {
         splicing::SPLICING,
         compacted_repair::COMPACTED_REPAIR,
         packing::PACKING,
+        bundling::BUNDLING,
         raft::RAFT,
         handing::HANDING,
         guarding::GUARDING,

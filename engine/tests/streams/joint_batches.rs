@@ -20,13 +20,13 @@ const PLAIN_PRODUCERS: [u64; 4] = [1, 2, 3, 4];
 const LETTERS: &[u8] = b"abc";
 
 /// The disk of a new log, which stays below level 10.
-fn disk_at_level_9() -> SimDisk {
+pub(super) fn disk_at_level_9() -> SimDisk {
     let disk = SimDisk::new(1);
     disk.stop_clocks();
     disk
 }
 
-fn disk_at_level_10(config: &Config) -> SimDisk {
+pub(super) fn disk_at_level_10(config: &Config) -> SimDisk {
     let disk = disk_at_level_9();
     open(&disk, config).close().unwrap();
     let (replica, _) = Replica::open_on(sim(&disk), config.clone()).unwrap();

@@ -1,0 +1,92 @@
+//! Batches, truncations and packing with bundles.
+
+use cairnlog_engine::disk::Disk as _;
+use cairnlog_engine::offline::ForkReader;
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::{Log, Lsn};
+
+use super::{RECORDS, Seen, Sent, bundled_batches, config, new_log, open};
+use crate::common::{Random, config_of, sim};
+
+#[test]
+fn a_truncation_and_its_fork_keep_bundles_whole() {
+    let (disk, log) = new_log(&config());
+    let sent = Sent::new(&mut Random(1), disk.now_ms());
+    log.append_all(&[sent.to("a")]).unwrap();
+    // These two appends share a batch.
+    let plain = log.submit("b", &["kept"]).unwrap();
+    let bundle_lsn = log.log().end_lsn();
+    log.append_all(&[sent.to("a")]).unwrap();
+    plain.wait().unwrap();
+    let all = Seen::all(log.log().iter(..).unwrap());
+    let removed = Seen::all(log.log().iter(bundle_lsn..).unwrap());
+    log.close().unwrap();
+
+    let (log, _) = Log::open_on(sim(&disk), config()).unwrap();
+    log.truncate(Lsn::new(bundle_lsn.get() + 5)).unwrap();
+    assert_eq!(log.end_lsn(), bundle_lsn);
+    let (lsn, epoch) = ForkReader::list_on(&disk).unwrap()[0];
+    let mut fork = ForkReader::open_on(&disk, lsn, epoch).unwrap();
+    assert_eq!(Seen::of(&fork.next_record().unwrap().unwrap()), removed[0]);
+    ForkReader::open_on(&disk, lsn, epoch).unwrap().append_to(&log).unwrap();
+    assert!(Seen::all(log.iter(..).unwrap()) == all);
+    log.close().unwrap();
+
+    let log = open(&disk);
+    assert_eq!(log.info("a").unwrap().sequences, 0..u64::from(2 * RECORDS));
+    assert_eq!(bundled_batches(&log), 2);
+}
+
+#[test]
+fn the_limit_of_a_batch_counts_expanded_bundles() {
+    let mut config = config();
+    config.batch_bytes_max = 8 << 10;
+    let (disk, log) = new_log(&config);
+    let sent = Sent::new(&mut Random(1), disk.now_ms());
+    let batches = log.log().stats().batches;
+    let plain = log.submit("a", &["x"]).unwrap();
+    log.append_all(&[sent.to("a")]).unwrap();
+    plain.wait().unwrap();
+    assert_eq!(log.log().stats().batches, batches + 2);
+}
+
+#[test]
+fn dead_bytes_count_expanded_bundles() {
+    let (disk, log) = new_log(&config());
+    let sent = Sent::new(&mut Random(1), disk.now_ms());
+    log.append_all(&[sent.to("a"), sent.to("b")]).unwrap();
+    let bytes = log.info("a").unwrap().bytes;
+    log.delete("a").unwrap();
+    let usage = StreamReader::open_on(sim(&disk)).unwrap().usage().unwrap();
+    assert_eq!((usage.living_bytes, usage.dead_bytes), (bytes, bytes));
+}
+
+/// Fills two segments with appends of so many bundles each, packs them if that is worthwhile, and
+/// returns how many are packed.
+fn packed_segments(bundles: usize) -> u64 {
+    let mut config = config_of(256 << 10);
+    config.block_bytes = 4096;
+    config.batch_bytes_max = 200 << 10;
+    let (disk, log) = new_log(&config);
+    // Equal bundles would shrink to almost nothing if they were compressed again.
+    let sent = Sent::new(&mut Random(1), disk.now_ms());
+    let part = (1..bundles).fold(sent.to("a"), |part, _| sent.add_bundle(part));
+    while log.log().stats().segments < 3 {
+        log.append_all(std::slice::from_ref(&part)).unwrap();
+    }
+    let end_lsn = log.log().end_lsn();
+    log.close().unwrap();
+
+    let (replica, _) = Replica::open_on(sim(&disk), config).unwrap();
+    replica.pack_sealed_segments().unwrap();
+    let first = replica.log().iter(..end_lsn).unwrap().take(500);
+    assert_eq!(Seen::all(first).len(), 500);
+    replica.log().archive().packed
+}
+
+#[test]
+fn a_segment_of_bundles_is_packed_only_to_remove_much_padding() {
+    assert_eq!(packed_segments(16), 0);
+    assert_eq!(packed_segments(1), 2);
+}
