@@ -16,10 +16,10 @@ use cairnlog_client::client::error::ClientError;
 use cairnlog_client::client::logs::log_numbers_for_prefix;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::server::{
-    ConsumerFilter, MergeStep, ReplicaStreams, StreamUse, TOPIC_NOTE, is_server_stream,
-    read_merged_batches,
+    ConsumerFilter, MergeStep, MergeVisitor, ReplicaStreams, StreamBundle, StreamUse, TOPIC_NOTE,
+    is_server_stream, read_merged_batches,
 };
-use cairnlog_engine::streams::{StreamError, StreamInfo};
+use cairnlog_engine::streams::{StreamError, StreamInfo, StreamRecord};
 
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
@@ -35,6 +35,12 @@ const TOPICS_PER_STEP: usize = 256;
 pub trait MergedVisitor: Send + 'static {
     /// Takes the next record of the stream with this index in the request.
     fn visit(&mut self, index: usize, record: RecordView<'_>) -> MergeStep;
+
+    /// Is offered the next records of this stream as this node stores them, compressed together,
+    /// if [`visit`](Self::visit) would get each of them. After `None`, it does get them.
+    fn visit_bundle(&mut self, _index: usize, _bundle: &StreamBundle) -> Option<MergeStep> {
+        None
+    }
 
     /// Decides whether the read continues with another stored batch of this stream.
     fn end_batch(&mut self, _index: usize) -> MergeStep {
@@ -77,8 +83,9 @@ impl<V: MergedVisitor> Merge<V> {
     ) -> Option<Vec<(usize, StreamError)>> {
         let mut failed = Vec::new();
         let mut readers = Vec::with_capacity(wanted.len());
-        let mut ends = Vec::with_capacity(wanted.len());
-        for Wanted { index, name, id, sequences } in wanted {
+        let mut opened = Vec::with_capacity(wanted.len());
+        for stream in wanted {
+            let Wanted { index, name, id, sequences } = stream;
             match streams.read_identified(name, *id, sequences.start) {
                 Ok(mut reader) => {
                     reader.end_before(sequences.end);
@@ -86,31 +93,22 @@ impl<V: MergedVisitor> Merge<V> {
                         return None;
                     }
                     readers.push(reader);
-                    ends.push((*index, sequences.end));
+                    opened.push(stream);
                 }
                 Err(error) => failed.push((*index, error)),
             }
         }
 
         let replay_permit = replay_permit.filter(|_| self.visitor.may_end_early());
-        let failed_readers = read_merged_batches(&mut readers, |reader, next, ends_batch| {
-            let (index, end) = ends[reader];
-            let step =
-                self.visit(index, end, RecordView::of(next.sequence, next.record.borrowed()));
-            if ends_batch && replay_permit.is_some_and(ReplayPermit::is_over) {
-                return MergeStep::EndAll;
-            }
-            match step {
-                MergeStep::Continue if ends_batch => self.visitor.end_batch(index),
-                step => step,
-            }
-        });
-        for (reader, (index, end)) in readers.iter().zip(&ends) {
-            if reader.next_sequence() >= *end {
-                self.visitor.reach_end(*index);
+        let mut local = LocalRead { merge: self, opened: &opened, replay_permit };
+        for (reader, error) in read_merged_batches(&mut readers, &mut local) {
+            failed.push((opened[reader].index, error));
+        }
+        for (reader, stream) in readers.iter().zip(opened) {
+            if reader.next_sequence() >= stream.sequences.end {
+                self.visitor.reach_end(stream.index);
             }
         }
-        failed.extend(failed_readers.into_iter().map(|(reader, error)| (ends[reader].0, error)));
         Some(failed)
     }
 
@@ -122,15 +120,65 @@ impl<V: MergedVisitor> Merge<V> {
             self.visitor.reach_end(index);
             return MergeStep::EndStream;
         }
-        let is_last = record.sequence + 1 >= end;
-        match self.visitor.visit(index, record) {
+        let next_sequence = record.sequence + 1;
+        let step = self.visitor.visit(index, record);
+        self.follow(step, end - next_sequence)
+    }
+
+    /// The step after the visitor's `step`, if this many sequence numbers of the stream are left.
+    fn follow(&mut self, step: MergeStep, sequences_left: u64) -> MergeStep {
+        match step {
             MergeStep::EndAll => {
                 self.has_ended = true;
                 MergeStep::EndAll
             }
-            _ if is_last => MergeStep::EndStream,
+            _ if sequences_left == 0 => MergeStep::EndStream,
             step => step,
         }
+    }
+}
+
+/// Passes what the readers of this node's replica find to a [`Merge`].
+struct LocalRead<'a, V> {
+    merge: &'a mut Merge<V>,
+    /// The stream of each reader.
+    opened: &'a [&'a Wanted],
+    /// Set if the read ends when the turn of this replay is over.
+    replay_permit: Option<&'a ReplayPermit>,
+}
+
+impl<V: MergedVisitor> LocalRead<'_, V> {
+    /// The step at the end of a stored batch, whose last record has led to `step`.
+    fn end_batch(&mut self, index: usize, step: MergeStep) -> MergeStep {
+        if self.replay_permit.is_some_and(ReplayPermit::is_over) {
+            return MergeStep::EndAll;
+        }
+        match step {
+            MergeStep::Continue => self.merge.visitor.end_batch(index),
+            step => step,
+        }
+    }
+}
+
+impl<V: MergedVisitor> MergeVisitor for LocalRead<'_, V> {
+    fn visit_record(&mut self, reader: usize, next: &StreamRecord, ends_batch: bool) -> MergeStep {
+        let Wanted { index, ref sequences, .. } = *self.opened[reader];
+        let record = RecordView::of(next.sequence, next.record.borrowed());
+        let step = self.merge.visit(index, sequences.end, record);
+        if ends_batch { self.end_batch(index, step) } else { step }
+    }
+
+    fn visit_bundle(
+        &mut self,
+        reader: usize,
+        bundle: &StreamBundle,
+        ends_batch: bool,
+    ) -> Option<MergeStep> {
+        let Wanted { index, ref sequences, .. } = *self.opened[reader];
+        let sequences_left = sequences.end.checked_sub(bundle.sequences.end)?;
+        let step = self.merge.visitor.visit_bundle(index, bundle)?;
+        let step = self.merge.follow(step, sequences_left);
+        Some(if ends_batch { self.end_batch(index, step) } else { step })
     }
 }
 
