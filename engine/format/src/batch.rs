@@ -25,7 +25,7 @@ mod records;
 use std::ops::Range;
 
 pub use self::records::{RecordPlace, Records, bundle_prefix};
-pub use self::records::{places_by_lengths, record_offsets, record_places, record_prefix};
+pub use self::records::{places_by_lengths, record_places, record_prefix};
 use super::bytes::{checksum, round_up, to_u32, to_usize};
 use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};

@@ -271,18 +271,3 @@ fn places_with(
     }
     Ok(places)
 }
-
-/// The offset of each length prefix in a batch, and then the end of the last record. Does not look
-/// at envelopes. `None` if a record was removed, or the lengths are invalid.
-pub fn record_offsets(header: &BatchHeader, batch: &[u8]) -> Option<Vec<u32>> {
-    let records = batch.get(..Records::new(header).end).filter(|_| !header.has_bundles)?;
-    let mut offsets = Vec::with_capacity(header.record_count as usize + 1);
-    let mut offset = HEADER_BYTES;
-    for _ in 0..header.record_count {
-        let prefix = u32::from_le_bytes(*records.get(offset..)?.first_chunk()?);
-        offsets.push(to_u32(offset));
-        offset += RECORD_PREFIX_BYTES + (prefix & !ENVELOPE_BIT) as usize;
-    }
-    offsets.push(to_u32(records.len()));
-    (offset == records.len()).then_some(offsets)
-}
