@@ -58,8 +58,8 @@ mod tree;
 pub use cairnlog_engine::disk::keep_heap_for_append;
 pub use cairnlog_engine::streams::server::{
     ClientConnection, ConsumerFilter, InTransaction, KAFKA_LABEL, MergeStep, OpenTransaction,
-    ProducerEpoch, StreamUse, TOPIC_NOTE, TransactionFault, TransactionInfo, TransactionOutcome,
-    TransactionQuery, TransactionRequest,
+    ProducerEpoch, StreamBundle, StreamUse, TOPIC_NOTE, TransactionFault, TransactionInfo,
+    TransactionOutcome, TransactionQuery, TransactionRequest,
 };
 pub use cairnlog_engine::streams::{LogList, ProducerBatch};
 
