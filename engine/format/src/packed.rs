@@ -14,7 +14,7 @@
 //!      segment. Test: `impossible_tables_are_refused`.
 
 use std::cell::Cell;
-use std::io;
+use std::io::{self, Cursor};
 use std::ops::Range;
 
 use zstd::bulk::{Compressor, Decompressor};
@@ -262,10 +262,23 @@ pub fn unpack_intact_frames(bytes: &[u8], plain_bytes: u64) -> Option<Vec<u8>> {
 }
 
 /// Decompresses a zstd frame into at most `plain_bytes`.
-///
+pub(crate) fn decompress(bytes: &[u8], plain_bytes: usize) -> io::Result<Vec<u8>> {
+    with_decompressor(|context| context.decompress(bytes, plain_bytes))
+}
+
+/// Appends the content of a zstd frame to `out`. Fails if it exceeds the spare capacity of `out`.
+pub(crate) fn decompress_into(bytes: &[u8], out: &mut Vec<u8>) -> io::Result<usize> {
+    let start = to_u64(out.len());
+    let mut cursor = Cursor::new(out);
+    cursor.set_position(start);
+    with_decompressor(|context| context.decompress_to_buffer(bytes, &mut cursor))
+}
+
 /// Each thread keeps its context, of about 100 KiB. A new one executes `cpuid`, which traps in a
 /// virtual machine, and then takes longer than a small frame.
-pub(crate) fn decompress(bytes: &[u8], plain_bytes: usize) -> io::Result<Vec<u8>> {
+fn with_decompressor<T>(
+    work: impl FnOnce(&mut Decompressor<'static>) -> io::Result<T>,
+) -> io::Result<T> {
     thread_local! {
         static CONTEXT: Cell<Option<Decompressor<'static>>> = const { Cell::new(None) };
     }
@@ -275,9 +288,9 @@ pub(crate) fn decompress(bytes: &[u8], plain_bytes: usize) -> io::Result<Vec<u8>
         Ok(Some(context)) => context,
         _ => Decompressor::new()?,
     };
-    let plain = context.decompress(bytes, plain_bytes)?;
+    let result = work(&mut context)?;
     let _ = CONTEXT.try_with(|kept| kept.set(Some(context)));
-    Ok(plain)
+    Ok(result)
 }
 
 /// Appends the table of these frames.

@@ -83,6 +83,11 @@ impl<'a> Frame<'a> {
     /// The content. `None` if a block is malformed, or the content has another length.
     pub(super) fn unpack(&self, unpacked_bytes: usize) -> Option<Vec<u8>> {
         let mut unpacked = vec![0; unpacked_bytes];
+        (self.unpack_into(&mut unpacked)? == unpacked_bytes).then_some(unpacked)
+    }
+
+    /// Writes the content, and returns its length. `None` if a block is malformed, or does not fit.
+    fn unpack_into(&self, unpacked: &mut [u8]) -> Option<usize> {
         let mut length = 0;
         for block in &self.blocks {
             // A block sees no earlier output, so it fails if it depends on another one.
@@ -95,7 +100,7 @@ impl<'a> Frame<'a> {
                 Block::Compressed(bytes) => decompress_into(bytes, rest).ok()?,
             };
         }
-        (length == unpacked_bytes).then_some(unpacked)
+        Some(length)
     }
 
     /// Whether the frame has no checksum of its content, or that of `unpacked`.
@@ -104,9 +109,10 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// The content of a stored frame. The checksum of its batch has protected it since it was checked.
-pub(super) fn unpack(frame: &[u8], unpacked_bytes: usize) -> Option<Vec<u8>> {
-    Frame::parse(frame)?.unpack(unpacked_bytes)
+/// Writes the content of a stored frame, and returns its length. The checksum of its batch has
+/// protected the frame since it was checked.
+pub(super) fn unpack_into(frame: &[u8], unpacked: &mut [u8]) -> Option<usize> {
+    Frame::parse(frame)?.unpack_into(unpacked)
 }
 
 /// Takes all blocks, and the mark after the last one.

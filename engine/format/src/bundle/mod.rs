@@ -27,7 +27,7 @@ use crate::bytes::to_u64;
 use crate::envelope::{BodyKind, Fields, StreamTime, put_header};
 use crate::layout;
 use crate::layout::{Decoder, Layout, encode};
-use crate::packed::decompress;
+use crate::packed::decompress_into;
 use crate::version::Fault;
 
 /// The length of the head of a bundle.
@@ -182,15 +182,30 @@ impl<'a> Bundle<'a> {
     /// # Errors
     /// [`Fault::Bundle`] if the frame is malformed, or has another length than the head says.
     pub fn unpack(&self) -> Result<Vec<u8>, Fault> {
+        let mut unpacked = Vec::new();
+        self.unpack_into(&mut unpacked)?;
+        Ok(unpacked)
+    }
+
+    /// Appends the bytes of [`Bundle::unpack`] to `out`.
+    ///
+    /// # Errors
+    /// As for [`Bundle::unpack`]. `out` may then have grown.
+    pub fn unpack_into(&self, out: &mut Vec<u8>) -> Result<(), Fault> {
         if self.head.kept_count == 0 {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let unpacked_bytes = self.head.unpacked_bytes as usize;
-        let unpacked = match self.head.codec {
-            BundleCodec::Lz4 => lz4::unpack(self.compressed, unpacked_bytes),
-            BundleCodec::Zstd => decompress(self.compressed, unpacked_bytes).ok(),
+        out.reserve(unpacked_bytes);
+        let appended_bytes = match self.head.codec {
+            BundleCodec::Lz4 => {
+                let start = out.len();
+                out.resize(start + unpacked_bytes, 0);
+                lz4::unpack_into(self.compressed, &mut out[start..])
+            }
+            BundleCodec::Zstd => decompress_into(self.compressed, out).ok(),
         };
-        unpacked.filter(|unpacked| unpacked.len() == unpacked_bytes).ok_or(Fault::Bundle)
+        if appended_bytes == Some(unpacked_bytes) { Ok(()) } else { Err(Fault::Bundle) }
     }
 
     /// The records, with their envelopes and stream times (BUNDLE-1).

@@ -94,6 +94,9 @@ proptest! {
         let expanded = bundle.expand().unwrap();
         prop_assert!(expanded.bytes == of_level_9(&records, previous).concat());
         prop_assert!(bundle.unpack().unwrap() == kafka_records(&records, records[0].timestamp));
+        let mut response = b"head".to_vec();
+        bundle.unpack_into(&mut response).unwrap();
+        prop_assert!(response == [b"head".to_vec(), bundle.unpack().unwrap()].concat());
 
         let time_of = |place: &RecordPlace| {
             Envelope::decode(&expanded.bytes[place.envelope()]).unwrap().stream_time()
