@@ -30,8 +30,9 @@ pub(crate) struct LaterCheckpoint {
     pub(crate) consumed_lsn: Lsn,
     /// The length of the live records, without compression.
     pub(crate) live_bytes: u64,
-    pub(crate) is_compaction_on: bool,
-    /// The bytes of the checkpoint. `None` unless the replica may compact by it.
+    /// The length of this replica's segments when the checkpoint arrived.
+    pub(crate) segment_bytes: u64,
+    /// The bytes of the checkpoint. `None` if compaction is off in it.
     pub(crate) content: Option<Vec<u8>>,
 }
 

@@ -38,7 +38,7 @@ impl Replica {
         let shared = self.shared();
         let checkpoint = shared.later_checkpoints.usable(shared)?;
         let size_advice = shared.space.advice_for_live_records(checkpoint.live_bytes);
-        if size_advice.is_some() || checkpoint.is_compaction_on {
+        if size_advice.is_some() || checkpoint.content.is_some() {
             return size_advice;
         }
         Some("To free the space of deleted records, run `cairnlog compact --confirm`".to_owned())

@@ -46,15 +46,13 @@ impl ReplicaStreams {
         };
         let first_lsn = replica.log().first_lsn();
         let needed_lsn = StreamTable::needed_lsn(&mut content.as_slice(), first_lsn, true)?;
-        // Compacting rules out a rollback, so it is done only if the live records then fit.
-        let may_compact = live.is_compaction_on && live.bytes <= shared.reads.segments().bytes();
         shared.later_checkpoints.set(LaterCheckpoint {
             lsn,
             needed_lsn: needed_lsn.min(live.consumed_lsn),
             consumed_lsn: live.consumed_lsn,
             live_bytes: live.bytes,
-            is_compaction_on: live.is_compaction_on,
-            content: may_compact.then_some(content),
+            segment_bytes: shared.reads.segments().bytes(),
+            content: live.is_compaction_on.then_some(content),
         });
         Ok(())
     }

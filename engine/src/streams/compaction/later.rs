@@ -54,8 +54,11 @@ impl Compactor {
     fn possible_later_round(&self) -> Option<LaterRound> {
         let shared = &*self.shared;
         let checkpoint = shared.later_checkpoints.usable(shared)?;
+        // Compacting rules out a rollback, so it is done only if the live records then fit.
+        let held_bytes = self.streams.expanded_bytes(&self.view.range(), checkpoint.segment_bytes);
         // No truncation may go before the horizon, so the whole log has to be committed.
         let is_allowed = checkpoint.content.is_some()
+            && checkpoint.live_bytes <= held_bytes
             && checkpoint.lsn >= shared.horizon.lsn()
             && shared.reads.commit_lsn() >= shared.reads.progress().durable_lsn()
             && shared.config.compact != Some(false)

@@ -70,10 +70,16 @@ impl StoredBytes {
             .iter()
             .map(|lsns| index.tallies.bytes_in(lsns))
             .fold(0, u64::saturating_add);
+        drop(index);
         let compacted_bytes: u64 = self.0.values().map(|count| count.bytes).sum();
-        // The index's byte count may be an overestimate, so cap it at the size of the segments.
-        indexed_bytes.min(uncompacted_bytes_max) + compacted_bytes
+        capped(streams, indexed_bytes, uncompacted_bytes_max) + compacted_bytes
     }
+}
+
+/// The index's count may be an overestimate, so this caps it at the length of the segments. With
+/// bundles, that length is no bound.
+fn capped(streams: &Streams, indexed_bytes: u64, segment_bytes: u64) -> u64 {
+    if streams.may_have_bundles() { indexed_bytes } else { indexed_bytes.min(segment_bytes) }
 }
 
 /// Like [`StoredBytes::count`], for a log that this process does not write. Reads the segments that
@@ -95,7 +101,7 @@ pub(super) fn count_in_snapshot(streams: &Streams) -> Result<u64, StreamError> {
             indexed_bytes_max += segment.extent().end_offset;
         }
     }
-    Ok(counted_bytes + u64::min(indexed_bytes, indexed_bytes_max))
+    Ok(counted_bytes + capped(streams, indexed_bytes, indexed_bytes_max))
 }
 
 /// Whether a segment is compacted, or its footer cannot be read. Reads the footer, because the

@@ -381,9 +381,10 @@ impl StreamRetention {
     fn drop_before(&self, state: &mut ReclaimState, dead_lsn: Lsn) -> Result<(), StreamError> {
         let shared = self.log.shared();
         let uncompacted_bytes = || -> u64 {
-            let extents = shared.reads.segments().iter_from(0).map(|segment| segment.extent());
-            let dead = extents.take_while(|extent| extent.end_lsn <= dead_lsn);
-            dead.filter(|extent| !extent.is_compacted()).map(|extent| extent.end_offset).sum()
+            let segments = shared.reads.segments().iter_from(0);
+            let dead = segments.take_while(|one| one.extent().end_lsn <= dead_lsn);
+            let uncompacted = dead.filter(|one| !one.extent().is_compacted());
+            uncompacted.map(|one| self.streams.expanded_bytes_of(&one)).sum()
         };
         let bytes_before = uncompacted_bytes();
         shared.retention.trim(shared, dead_lsn, DropReason::Dead)?;

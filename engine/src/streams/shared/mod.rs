@@ -11,6 +11,7 @@
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
 //! waits for the disk. The table's lock is not held when the index is locked.
 
+mod expanded_bytes;
 pub(super) mod first_records;
 mod guard;
 pub(super) mod indexing;
