@@ -33,6 +33,7 @@ use super::shared::timeline_of;
 use super::table::{Stream, StreamTable};
 use crate::Lsn;
 use crate::format::batch::{BatchHeader, record_places};
+use crate::format::entries::expand;
 use crate::format::envelope::{Command, Envelope};
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::format::version::Fault;
@@ -460,6 +461,10 @@ impl<'a> KeyFinder<'a> {
         });
         if runs.is_empty() {
             return Ok(0);
+        }
+        if header.has_bundles {
+            let expanded = expand(header, batch)?;
+            return self.count_in(&expanded.header, &expanded.bytes);
         }
         let places = record_places(header, batch)?;
         let mut count = 0;

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use crate::Lsn;
 use crate::error::ReadError;
 use crate::format::batch::BatchHeader;
+use crate::format::entries::expand;
 use crate::format::stream_runs::{StreamRun, stream_runs};
-use crate::streams::batch::places_in;
+use crate::streams::batch::{malformed_records, places_in};
 use crate::streams::table::{Holes, StreamTable};
 
 /// Records that a stream has according to a checkpoint, and that the log lacks.
@@ -139,7 +140,13 @@ impl LivingCheck {
         }
         self.end_lsn = header.end_lsn();
 
-        let places = places_in(header, batch)?;
+        let places = if header.has_bundles {
+            let expanded =
+                expand(header, batch).map_err(|fault| malformed_records(header, fault))?;
+            places_in(&expanded.header, &expanded.bytes)?
+        } else {
+            places_in(header, batch)?
+        };
         for run in stream_runs(header, batch) {
             let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(&run) else {
                 continue;
