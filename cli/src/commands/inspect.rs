@@ -167,7 +167,8 @@ fn batch_text(header: &BatchHeader) -> String {
     } else {
         format!("durable below {durable_lsn}")
     };
-    format!("  batch at {offset}: {length} bytes, epoch {epoch}, {content}, {progress}")
+    let bundles = if header.has_bundles { ", with bundles" } else { "" };
+    format!("  batch at {offset}: {length} bytes, epoch {epoch}, {content}{bundles}, {progress}")
 }
 
 /// The records of a compacted batch, some of which may be removed, and the gap after them.

@@ -110,6 +110,7 @@ fn batch_json(header: &BatchHeader) -> Value {
     value["content"] = content.into();
     value["end_lsn"] = json!(header.end_lsn());
     value["checksum"] = header.checksum.into();
+    value["has_bundles"] = header.has_bundles.into();
     value
 }
 
@@ -134,8 +135,8 @@ mod tests {
         });
         inspected.unwrap();
         let expected = [
-            "base_lsn body_is_whole checksum commit_lsn content durable_lsn end_lsn epoch kind \
-             length offset payload_bytes prev_checksum record_count segment time_ms",
+            "base_lsn body_is_whole checksum commit_lsn content durable_lsn end_lsn epoch \
+             has_bundles kind length offset payload_bytes prev_checksum record_count segment time_ms",
             "beginning block_bytes cell_bytes copy cut first_lsn first_segment incarnation \
              inflight_bytes_max kind last_truncation_lsn lineage_id log_id promised_epoch \
              restore_end_lsn sequence start_counter truncations",
