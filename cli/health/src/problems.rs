@@ -245,7 +245,8 @@ impl Checker<'_> {
             );
             self.add(Kind::CompactionBehind, &text);
         }
-        if let Some("table_differs" | "space" | "failure") = compaction.waits_for.as_deref()
+        if let Some("table_differs" | "trims" | "space" | "failure") =
+            compaction.waits_for.as_deref()
             && let Some(reason) = compaction.waits_because.as_deref()
         {
             self.add(Kind::CompactionFails, &format!("cannot compact the log: {reason}"));

@@ -19,8 +19,8 @@
 //!  ERASE-COMMAND-2. Nothing is erased unless the named stream or key was deleted by this run, in
 //!      a log that the erasure covers. Test: `a_mistyped_name_erases_nothing`.
 //!  ERASE-COMMAND-3. The next command resumes the erasure of a log only if this run has started or
-//!      resumed it, and no branch or partition is in the way: their records die after that erasure.
-//!      Tests: `the_next_command_confirms_an_erasure_in_a_busy_log`,
+//!      resumed it, and no branch, partition or trim is in the way: their records die after that
+//!      erasure. Tests: `the_next_command_confirms_an_erasure_in_a_busy_log`,
 //!      `the_next_command_fails_while_a_branch_keeps_records`.
 
 mod backup;
@@ -45,7 +45,7 @@ use super::{connecting, open};
 use crate::args::{EraseArgs, Location, NamedTopic, TopicEraseArgs};
 use crate::completeness::Completeness;
 use crate::exit::Failure;
-use crate::output::{escape_controls, print_as};
+use crate::output::{escape_controls, print_as, print_message};
 
 /// The shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -74,12 +74,21 @@ fn erase(args: &EraseArgs, completeness: &Completeness, unfinished: &str) -> Res
         }
     };
     if report.is_erased() {
-        return print(args, &report.to_text(None), &report.to_json(None));
+        return print(args, &report.to_text(&[], None), &report.to_json(None));
     }
     // Suggest a command that resumes the erasure, unless files may still have the key: that command
     // has no `--key`, so it would succeed in spite of this.
     let next = (!report.has_key_problems()).then(|| next_command(args, &report));
-    let _ = print(args, &report.to_text(next.as_deref()), &report.to_json(next.as_deref()));
+    let trims = trim_commands(args, &report);
+    let _ = print(args, &report.to_text(&trims, next.as_deref()), &report.to_json(next.as_deref()));
+    if !trims.is_empty()
+        && let Some(seconds) = args.dead_for.filter(|seconds| *seconds > 0)
+    {
+        print_message(format_args!(
+            "with --dead-for, an erasure covers a trim only after {seconds} s: wait that long, or \
+             omit the flag"
+        ));
+    }
     completeness.incomplete(unfinished);
     Ok(())
 }
@@ -194,10 +203,9 @@ fn explanation(args: &EraseArgs, deletion: Option<String>) -> String {
     format!("With --confirm, this command:\n- {}\n", effects.join("\n- "))
 }
 
-/// The command that continues an unfinished erasure. It deletes no stream, because a new one may
-/// have taken the name.
-fn next_command(args: &EraseArgs, report: &Report) -> String {
-    let mut flags: Vec<(&str, String)> = Vec::new();
+/// The flags that lead another command to the same directory or servers.
+fn location_flags(args: &EraseArgs) -> Vec<(&'static str, String)> {
+    let mut flags = Vec::new();
     match &args.target.location {
         Location::Directory(path) => {
             flags.push(("dir", directory::root_of(args, path).display().to_string()));
@@ -208,6 +216,36 @@ fn next_command(args: &EraseArgs, report: &Report) -> String {
             flags.extend(cluster.round_trip_ms.map(|time| ("round-trip-ms", time.to_string())));
         }
     }
+    flags
+}
+
+fn with_flags(command: &str, flags: Vec<(&str, String)>) -> String {
+    let mut command = command.to_owned();
+    for (flag, value) in flags {
+        command += &format!(" --{flag} {}", quoted(&value));
+    }
+    command
+}
+
+/// The commands for the trims that the erasure needs.
+fn trim_commands(args: &EraseArgs, report: &Report) -> Vec<String> {
+    let mut commands = Vec::new();
+    for (stream, offset) in report.trims() {
+        let command = format!("cairnlog stream trim --before {offset}");
+        // A name may begin with a dash.
+        commands.push(format!(
+            "{} -- {}",
+            with_flags(&command, location_flags(args)),
+            quoted(stream)
+        ));
+    }
+    commands
+}
+
+/// The command that continues an unfinished erasure. It deletes no stream, because a new one may
+/// have taken the name.
+fn next_command(args: &EraseArgs, report: &Report) -> String {
+    let mut flags = location_flags(args);
     flags.extend(args.target.log.number.map(|log| ("log", log.to_string())));
     flags.extend(args.dead_for.map(|seconds| ("dead-for", seconds.to_string())));
     flags.extend(args.backup.iter().map(|url| ("backup", url.to_string())));
@@ -215,10 +253,7 @@ fn next_command(args: &EraseArgs, report: &Report) -> String {
     flags.extend(report.partitions_value().map(|value| ("check-partitions", value)));
     flags.extend(report.resume_value().map(|value| ("resume", value)));
 
-    let mut command = "cairnlog stream erase --confirm".to_owned();
-    for (flag, value) in flags {
-        command += &format!(" --{flag} {}", quoted(&value));
-    }
+    let mut command = with_flags("cairnlog stream erase --confirm", flags);
     if args.delete_copies {
         command += " --delete-copies";
     }

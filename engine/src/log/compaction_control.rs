@@ -119,6 +119,11 @@ impl CompactionControl {
         Lsn::new(self.erased_lsn.load(Ordering::SeqCst))
     }
 
+    /// What was dead at this LSN is erased in this directory, or has to be.
+    pub(crate) fn requested_erase_lsn(&self) -> Lsn {
+        Lsn::new(self.erase_lsn.load(Ordering::SeqCst)).max(self.erased_lsn())
+    }
+
     /// Whether an erasure is committed, but not finished in this directory.
     pub(super) fn is_erasure_pending(&self) -> bool {
         self.erase_lsn.load(Ordering::SeqCst) > self.erased_lsn().get()

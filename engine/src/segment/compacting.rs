@@ -21,7 +21,7 @@ use crate::directory::files::Target;
 use crate::disk::DiskFile;
 use crate::format::batch::HEADER_BYTES;
 use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch, sample_live};
-use crate::format::living::LivingRecords;
+use crate::format::living::{LiveRange, LivingRecords};
 use crate::format::watched::{RecordSampler, WatchedRecords};
 use crate::format::{BatchHeader, Cut, Digest, DigestWriter, to_u64};
 use crate::sync::Arc;
@@ -47,6 +47,16 @@ pub(crate) struct Estimate {
     pub(crate) watched: Option<WatchedRecords>,
     /// The digest of the records that were read, if the segment had none.
     pub(crate) digest: Option<Digest>,
+    /// See [`Compacted::unremoved`]. Their dead records are not in `dead_records`.
+    pub(crate) unremoved: Vec<LiveRange>,
+}
+
+/// The new file of a segment.
+pub(crate) struct Compacted<'a> {
+    pub(crate) file: Rewritten<'a>,
+    pub(crate) digest: Digest,
+    /// The bundles that still have dead records, because they would be too long without them.
+    pub(crate) unremoved: Vec<LiveRange>,
 }
 
 impl Estimate {
@@ -58,6 +68,7 @@ impl Estimate {
             new_file_bytes: EMPTY_FILE_BYTES,
             watched: None,
             digest: None,
+            unremoved: Vec::new(),
         }
     }
 }
@@ -98,6 +109,7 @@ pub(crate) fn estimate(
         new_file_bytes: EMPTY_FILE_BYTES + new_bytes,
         watched: Some(sampler.finish()),
         digest: digest.map(DigestWriter::finish),
+        unremoved: compactor.unremoved().to_vec(),
     })
 }
 
@@ -106,7 +118,7 @@ fn used_bytes(header: &BatchHeader) -> u64 {
     to_u64(HEADER_BYTES) + u64::from(header.payload_bytes)
 }
 
-/// Copies the live records of a segment to a new file. Returns it with its digest.
+/// Copies the live records of a segment to a new file.
 ///
 /// # Errors
 /// [`Fault::Digest`] if the records in `source` do not have `known_digest`.
@@ -117,7 +129,7 @@ pub(crate) fn write_compacted<'a>(
     known_digest: Digest,
     live: &LivingRecords,
     progress: Progress<'_>,
-) -> io::Result<(Rewritten<'a>, Digest)> {
+) -> io::Result<Compacted<'a>> {
     let (file, mut rewriter) = begin_rewrite(target, &segment.header, Storage::Packed, None)?;
     let mut compactor = BatchCompactor::new(live, segment.header.block_bytes);
     let mut put = |batch: Option<OwnedBatch>| match batch {
@@ -140,7 +152,8 @@ pub(crate) fn write_compacted<'a>(
     if new.live.finish() != old.live.finish() {
         return Err(io::Error::other("the compacted file does not have the live records"));
     }
-    Ok((rewritten, new.all.finish()))
+    let unremoved = compactor.unremoved().to_vec();
+    Ok(Compacted { file: rewritten, digest: new.all.finish(), unremoved })
 }
 
 /// The digests over all records of a file, and over its live ones.

@@ -45,7 +45,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::server::LivingStreams;
 use cairnlog_engine::{Config, Lsn};
-use cairnlog_format::living::LivingRecords;
+use cairnlog_format::living::{LiveRange, LivingRecords};
 use cairnlog_format::segment::SegmentHeader;
 
 use super::edit::{Change, edit_manifest};
@@ -61,7 +61,7 @@ use super::store::Store;
 use super::{BackupError, Progress};
 use history::LastRound;
 pub(super) use object::{Filter, summarize};
-use object::{Gain, Rewritten, Uploaded};
+use object::{Gain, Outcome, Rewritten, Uploaded};
 pub(super) use unlisted::delete_late_uploads;
 
 /// New objects are added to the manifest this often. Each change of the manifest makes a running
@@ -104,6 +104,8 @@ pub(super) struct Compacted {
     /// the first one.
     pub(super) skipped_objects: u64,
     pub(super) obstacle: Option<BackupError>,
+    /// The bundles that keep dead records, because they would be too long without them.
+    pub(super) unremoved: Vec<LiveRange>,
 }
 
 /// The state of a running round.
@@ -125,8 +127,14 @@ struct Postponed {
 
 impl Work {
     fn new(outline: Outline, total_bytes: u64) -> Work {
-        let compacted =
-            Compacted { outline, objects: 0, freed_bytes: 0, skipped_objects: 0, obstacle: None };
+        let compacted = Compacted {
+            outline,
+            objects: 0,
+            freed_bytes: 0,
+            skipped_objects: 0,
+            obstacle: None,
+            unremoved: Vec::new(),
+        };
         Work {
             compacted,
             pending: BTreeMap::new(),
@@ -319,7 +327,9 @@ impl<'a> Round<'a> {
             work.skip(&object, error);
         }
 
-        unlisted::delete_unlisted(store, &work.compacted.outline, filter, self.last_segment)?;
+        let outline = &work.compacted.outline;
+        let unremoved = unlisted::delete_unlisted(store, outline, filter, self.last_segment)?;
+        work.compacted.unremoved.extend(unremoved);
         let last_round = LastRound::new(&cut.checkpoint, self.last_segment, work.skipped_segments);
         match last_round.save(store) {
             // Without it, the next round only reads more. An error would keep a prune from the
@@ -371,14 +381,16 @@ impl<'a> Round<'a> {
     fn handle_rewrite(
         &self,
         old: &Object,
-        result: Result<Option<Rewritten>, BackupError>,
+        result: Result<Outcome, BackupError>,
         work: &mut Work,
         uploaded: &Uploaded,
     ) -> Result<(), BackupError> {
         let mut done_bytes = old.bytes;
         match result {
-            Ok(Some(new)) => _ = work.pending.insert(old.name(), new),
-            Ok(None) => {}
+            Ok(Outcome { new, unremoved }) => {
+                work.pending.extend(new.map(|new| (old.name(), new)));
+                work.compacted.unremoved.extend(unremoved);
+            }
             Err(BackupError::Store(error)) if error.is_full() => {
                 work.postponed.push(Postponed { object: old.clone(), error: error.into() });
                 done_bytes = 0;

@@ -11,8 +11,10 @@
 //!           Test: `an_erasure_deletes_unlisted_objects`.
 //!  ERASE-3. An erasure deletes all forks, because no checkpoint tells which of their records it
 //!           means. Test: `an_erasure_deletes_all_forks` in owner/tests.rs.
+//!  ERASE-4. If a bundle keeps dead records, the erasure removes all else, and is not "erased".
+//!           Test: `a_backup_names_the_trim_for_a_bundle_that_does_not_fit`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairnlog_client::wire::erasure::{ErasureProgress, ErasureState};
@@ -37,7 +39,7 @@ use super::{BackupError, Copier, Progress};
 const ATTEMPTS_MAX: usize = 5;
 
 /// How far an erasure has come in the backup of one log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupErasure {
     /// No object has a record that was dead at `end_lsn`. A bucket with versioning or Object Lock
     /// still has the old objects.
@@ -48,22 +50,26 @@ pub enum BackupErasure {
     /// Nothing was erased, because the log has no usable checkpoint after the segment of `end_lsn`
     /// yet. Try again.
     NeedsCheckpoint,
+    /// All is erased but the dead records of bundles that would be too long without them. Trim
+    /// these streams before these offsets, and erase with a later `end_lsn`.
+    NeedsTrims(BTreeMap<String, u64>),
 }
 
 impl BackupErasure {
     /// The least LSN to which the log can be restored, once the backup has erased.
     #[must_use]
-    pub fn restorable_from_lsn(self) -> Option<Lsn> {
+    pub fn restorable_from_lsn(&self) -> Option<Lsn> {
         match self {
-            BackupErasure::Erased { restorable_from_lsn } => Some(restorable_from_lsn),
-            BackupErasure::NeedsCheckpoint => None,
+            BackupErasure::Erased { restorable_from_lsn } => Some(*restorable_from_lsn),
+            BackupErasure::NeedsCheckpoint | BackupErasure::NeedsTrims(_) => None,
         }
     }
-}
 
-impl From<BackupErasure> for ErasureProgress {
-    fn from(erasure: BackupErasure) -> ErasureProgress {
-        match erasure {
+    /// What the operator is told.
+    #[must_use]
+    pub fn progress(&self) -> ErasureProgress {
+        match self {
+            BackupErasure::NeedsTrims(trims) => ErasureProgress::needing_trims(trims.clone()),
             BackupErasure::Erased { .. } => ErasureProgress::new(ErasureState::Erased),
             BackupErasure::NeedsCheckpoint => ErasureProgress::because(
                 ErasureState::Waiting,
@@ -148,7 +154,9 @@ pub fn erase_copied(
     let store = &OwnedStore::of_first_read(store);
     for _ in 0..ATTEMPTS_MAX {
         let result = erase_once(store, end_lsn, observer).and_then(|erasure| match erasure {
-            BackupErasure::Erased { .. } => erase_forks(store).map(|()| erasure),
+            BackupErasure::Erased { .. } | BackupErasure::NeedsTrims(_) => {
+                erase_forks(store).map(|()| erasure)
+            }
             BackupErasure::NeedsCheckpoint => Ok(erasure),
         });
         match result {
@@ -199,10 +207,16 @@ fn erase_once(
             Round::erasure(&space_maker, &planned.outline, &cut, live.records, last_segment)?;
         let compacted =
             round.check(&outline, observer).map_err(explain)?.run(&outline, observer)?;
-        return match compacted.obstacle {
-            Some(error) => Err(error),
-            None => Ok(erased(&compacted.outline.sparse, lsn)),
-        };
+        if let Some(error) = compacted.obstacle {
+            return Err(error);
+        }
+        if compacted.unremoved.is_empty() {
+            return Ok(erased(&compacted.outline.sparse, lsn));
+        }
+        let trims = read_checkpoint(store, checkpoint, |content| {
+            LivingStreams::trims_for(content, &compacted.unremoved)
+        });
+        return trims.map(BackupErasure::NeedsTrims).map_err(explain);
     }
     Ok(BackupErasure::NeedsCheckpoint)
 }

@@ -322,7 +322,7 @@ fn cut_and_compact(
     }
 
     if let Some(round) = round {
-        let Compacted { outline, objects, freed_bytes, skipped_objects, obstacle } =
+        let Compacted { outline, objects, freed_bytes, skipped_objects, obstacle, unremoved: _ } =
             round.run(&outline, observer)?;
         report.outline = outline;
         report.pruned.compacted_objects = objects;

@@ -86,7 +86,7 @@ pub(super) fn erase(
         return;
     }
     let (progress, restorable_from_lsn) = match erase_log(url, log, source, end_lsn) {
-        Ok(Some(erasure)) => (erasure.into(), erasure.restorable_from_lsn()),
+        Ok(Some(erasure)) => (erasure.progress(), erasure.restorable_from_lsn()),
         Ok(None) => (ErasureProgress::because(ErasureState::Erased, "never copied there"), None),
         Err(failure) => {
             let reason = failure.message.unwrap_or_default();

@@ -142,12 +142,30 @@ impl Report {
     /// The value of `--resume` for the next run, if it can resume any log (ERASE-COMMAND-3).
     pub(super) fn resume_value(&self) -> Option<String> {
         let resumable = self.end_lsns.iter().filter(|(log, _)| !self.is_held_by_branch(**log));
+        let resumable = resumable.filter(|(log, _)| !self.needs_trims(**log));
         let value = join(resumable.map(|(log, lsn)| format!("{log}={lsn}")), ",");
         (!value.is_empty() && self.partitions.is_none()).then_some(value)
     }
 
     fn is_held_by_branch(&self, log: u32) -> bool {
         !self.keeps_branches && self.branches.get(&log).is_some_and(|names| !names.is_empty())
+    }
+
+    fn needs_trims(&self, log: u32) -> bool {
+        let mut entries = self.entries.values().filter_map(|logs| logs.get(&log));
+        entries.any(|entry| !entry.progress.trims.is_empty())
+    }
+
+    /// The streams that any node or backup needs trimmed, each with the greatest offset.
+    pub(super) fn trims(&self) -> BTreeMap<&str, u64> {
+        let mut trims = BTreeMap::new();
+        for entry in self.entries.values().flat_map(BTreeMap::values) {
+            for (stream, offset) in &entry.progress.trims {
+                let greatest = trims.entry(stream.as_str()).or_insert(*offset);
+                *greatest = u64::max(*greatest, *offset);
+            }
+        }
+        trims
     }
 
     pub(super) fn set(&mut self, subject: Subject, log: u32, progress: ErasureProgress) {
@@ -245,8 +263,8 @@ impl Report {
         texts.join("; ")
     }
 
-    /// `next` is the command that continues the erasure.
-    pub(super) fn to_text(&self, next: Option<&str>) -> String {
+    /// `next` is the command that continues the erasure, after the commands in `trims`.
+    pub(super) fn to_text(&self, trims: &[String], next: Option<&str>) -> String {
         let mut lines = Vec::new();
         if let Some(count) = self.removed_records {
             lines.push(("key".to_owned(), format!("records removed: {count}")));
@@ -284,6 +302,7 @@ impl Report {
             );
             lines.push(("resumed".to_owned(), text));
         }
+        lines.extend(trims.iter().map(|command| ("trim".to_owned(), command.clone())));
         lines.extend(next.map(|command| ("next".to_owned(), command.to_owned())));
         lines.iter().map(|(label, text)| format!("{label:8} {text}\n")).collect()
     }

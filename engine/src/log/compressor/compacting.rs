@@ -12,11 +12,11 @@
 use std::io;
 
 use super::Compressor;
-use crate::format::living::LivingRecords;
+use crate::format::living::{LiveRange, LivingRecords};
 use crate::log::rate_limiter::interrupted;
 use crate::log::space::Purpose;
 use crate::segment::Segment;
-use crate::segment::compacting::{Estimate, estimate, write_compacted};
+use crate::segment::compacting::{Compacted, Estimate, estimate, write_compacted};
 use crate::sync::Arc;
 
 impl Compressor {
@@ -33,7 +33,8 @@ impl Compressor {
     }
 
     /// Removes the dead records of a sealed segment. The records are checked against the digest of
-    /// the segment or, if it has none yet, against the digest in `estimate`.
+    /// the segment or, if it has none yet, against the digest in `estimate`. Returns the
+    /// bundles that keep dead records.
     ///
     /// # Errors
     /// `Interrupted` if the log stops, or has dropped the segment.
@@ -42,7 +43,7 @@ impl Compressor {
         segment: &Arc<Segment>,
         live: &LivingRecords,
         estimate: &Estimate,
-    ) -> io::Result<()> {
+    ) -> io::Result<Vec<LiveRange>> {
         let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;
         let is_damaged = self.damage.fault_of(segment.number()).is_some();
         let known_digest =
@@ -53,7 +54,7 @@ impl Compressor {
         let paced = self.rate_limiter.paced(segment, &*file);
         let progress = |bytes| paced.report(bytes);
         let source = Arc::clone(&file);
-        let (rewritten, digest) =
+        let Compacted { file: rewritten, digest, unremoved } =
             write_compacted(claim.target(), segment, source, known_digest, live, &progress)?;
         let mut maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
         // COMPACTING-1.
@@ -72,6 +73,6 @@ impl Compressor {
         // Readers and other replicas must not get erased records from memory.
         self.reads.tail_cache().evict_before(segment.extent().end_lsn);
         self.replication_buffer.evict_through(segment.number());
-        Ok(())
+        Ok(unremoved)
     }
 }

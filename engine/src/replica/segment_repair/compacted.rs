@@ -14,6 +14,8 @@
 //!  COMPACTED-REPAIR-3. A repair that has to wait for the horizon still reveals the epochs that the
 //!     damage hides. Without them the replica cannot follow a leader, and so would never reach
 //!     that horizon. Test: `a_repair_that_waits_for_the_horizon_reveals_the_epochs`.
+//!  COMPACTED-REPAIR-4. In a segment that an erasure covers, a repair fails if it cannot remove the
+//!     dead records from a bundle. Test: `a_repair_refuses_a_bundle_that_keeps_erased_records`.
 
 use std::io;
 
@@ -111,14 +113,18 @@ impl SegmentRepair {
         let is_erased = self.segment.header.base_lsn < shared.compaction.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
             let live = shared.horizon.live_records(shared, self.segment.number())?;
-            return write_compacted(
-                Target::free_space(&*shared.disk),
-                fetched,
-                source,
-                digest,
-                &live,
-                &progress,
-            );
+            let target = Target::free_space(&*shared.disk);
+            let compacted = write_compacted(target, fetched, source, digest, &live, &progress)?;
+            let is_covered = self.segment.header.base_lsn < shared.compaction.requested_erase_lsn();
+            if is_covered && let Some(bundle) = compacted.unremoved.first() {
+                return Err(io::Error::other(format!(
+                    "a compressed batch of the other replica may have erased records, and would be \
+                     too long without them: trim the stream with the id {} before offset {}, and \
+                     erase again",
+                    bundle.stream_id, bundle.end_sequence
+                )));
+            }
+            return Ok((compacted.file, compacted.digest));
         }
         Ok((
             rewrite(

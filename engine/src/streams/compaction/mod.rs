@@ -5,7 +5,8 @@
 //! directory has its own, so replicas need not agree on what goes. The work is done in rounds
 //! (`round`), which `planning` starts. `check` verifies a checkpoint before it becomes the horizon,
 //! `live` reads it, and `log::compressor::compacting` replaces the file of one segment. `surveyed`
-//! remembers the segments that a round need not read.
+//! remembers the segments that a round need not read. `trims` handles an erasure that cannot
+//! remove a record from its bundle.
 //!
 //! A round is routine, or runs for a full disk, or for an erasure: an operator's request to remove
 //! from the files all that was dead at some LSN. `reclaim` is the job that drops the oldest
@@ -37,6 +38,7 @@ mod requests;
 mod round;
 mod status;
 mod surveyed;
+mod trims;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -322,6 +324,7 @@ impl Compactor {
         if matches!(round.purpose, Purpose::Erasure(_)) && round.obstacle.is_none() {
             self.streams.erase_from_index(&round.live.records).map_err(failure)?;
         }
+        let checkpoint_lsn = round.checkpoint_lsn();
         // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
         if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon.lsn() {
             *self.for_index.lock() = Some(round.live.records);
@@ -330,6 +333,18 @@ impl Compactor {
             return Err(obstacle.wait);
         }
         if let Purpose::Erasure(end_lsn) = round.purpose {
+            if !round.unremoved.is_empty() {
+                // This removes the copies outside the batches, and leaves the erased LSN as it is.
+                self.shared.finish_erasure(Lsn::NONE).map_err(failure)?;
+                let trims = self.trims_at(checkpoint_lsn, &round.unremoved).map_err(failure)?;
+                if trims.is_empty() && round.is_resumed {
+                    // Those bundles have died meanwhile. The next round begins anew.
+                    return Ok(true);
+                }
+                let wait = CompactionWait::Trims { erase_lsn: end_lsn, trims };
+                work.history.needed_trims = Some(wait.clone());
+                return Err(wait);
+            }
             self.shared.finish_erasure(end_lsn).map_err(failure)?;
             event!(INFO, self.shared.disk, "erased the dead records", end_lsn = end_lsn);
         }
@@ -377,6 +392,7 @@ impl Compactor {
             None | Some(CompactionWait::UndoWindow) => jobs.finish_round(Job::Compaction),
             Some(
                 error @ (CompactionWait::TableDiffers(_)
+                | CompactionWait::Trims { .. }
                 | CompactionWait::Space(_)
                 | CompactionWait::Failure(_)),
             ) => {
@@ -410,7 +426,10 @@ fn pause_ms_for(wait: Option<&CompactionWait>) -> u64 {
         Some(CompactionWait::Checkpoint | CompactionWait::ActiveSegment) => ERASURE_PAUSE_MS,
         Some(CompactionWait::TableDiffers(_)) => CHECK_PAUSE_MS,
         Some(
-            CompactionWait::Failure(_) | CompactionWait::Space(_) | CompactionWait::LostRecords,
+            CompactionWait::Failure(_)
+            | CompactionWait::Space(_)
+            | CompactionWait::LostRecords
+            | CompactionWait::Trims { .. },
         ) => FAILURE_PAUSE_MS,
         Some(_) => WAIT_PAUSE_MS,
     }

@@ -18,6 +18,7 @@ use super::round::{Obstacle, Purpose, Round, read_live};
 use super::status::CompactionWait;
 use super::{Compactor, failure};
 use crate::Lsn;
+use crate::format::living::LiveRange;
 use crate::segment::Segment;
 use crate::sync::Arc;
 
@@ -37,6 +38,10 @@ pub(super) struct History {
     obstacle: Option<Obstacle>,
     /// The `end_lsn` of an unfinished erasure, and where it goes on.
     erasure_obstacle: Option<(Lsn, Obstacle)>,
+    /// The bundles in which that erasure has left dead records so far.
+    erasure_unremoved: Vec<LiveRange>,
+    /// Set if the last erasure has done all that it can, and needs trims (TRIMS-2).
+    pub(super) needed_trims: Option<CompactionWait>,
     /// What has died since the last routine round began.
     dead_bytes: DeadBytes,
     /// The checkpoint of the last round that finished on a full disk.
@@ -68,6 +73,7 @@ impl History {
             }
             Purpose::Erasure(end_lsn) => {
                 self.erasure_obstacle = obstacle.map(|obstacle| (end_lsn, obstacle));
+                self.erasure_unremoved.clone_from(&round.unremoved);
             }
         }
     }
@@ -80,6 +86,11 @@ impl Compactor {
         history: &History,
         end_lsn: Lsn,
     ) -> Result<Round, CompactionWait> {
+        if let Some(wait @ CompactionWait::Trims { erase_lsn, .. }) = &history.needed_trims
+            && *erase_lsn == end_lsn
+        {
+            return Err(wait.clone());
+        }
         let purpose = Purpose::Erasure(end_lsn);
         let segments_end =
             self.erasure_segments_end(end_lsn).ok_or(CompactionWait::ActiveSegment)?;
@@ -92,7 +103,12 @@ impl Compactor {
         for lsn in self.usable_checkpoints().into_iter().rev().filter(|lsn| *lsn >= lsn_min) {
             if let Some(live) = self.live_at(lsn)? {
                 let segments = self.segments_within(first_segment, segments_end);
-                return Ok(Round::new(purpose, live, segments));
+                let mut round = Round::new(purpose, live, segments);
+                if first_segment > 0 {
+                    round.unremoved.clone_from(&history.erasure_unremoved);
+                    round.is_resumed = true;
+                }
+                return Ok(round);
             }
         }
         Err(CompactionWait::Checkpoint)
@@ -186,7 +202,9 @@ impl Compactor {
         if is_requested || self.inputs.lock().is_nearly_full {
             return 0;
         }
-        let live_segments = live_bytes / self.shared.config.segment_bytes;
+        // With bundles, the records are longer than the segments that hold them.
+        let stored_bytes = live_bytes.min(self.shared.reads.segments().bytes());
+        let live_segments = stored_bytes / self.shared.config.segment_bytes;
         POSTPONEMENTS_MIN.max(live_segments / LIVE_SEGMENTS_PER_POSTPONEMENT)
     }
 
@@ -216,12 +234,13 @@ impl Compactor {
         }
     }
 
-    /// The length of the batches in the segments that end between two checkpoints.
+    /// The length of the batches in the segments that end between two checkpoints. Bundles count
+    /// with the length of their records, as they do in the live bytes.
     fn bytes_between(&self, earlier_lsn: Lsn, lsn: Lsn) -> u64 {
         let first = self.shared.reads.segments().find(earlier_lsn);
         let segments = self.segments_within(first.map_or(0, |first| first.number()), lsn);
-        let extents = segments.iter().map(|segment| segment.extent());
-        extents.filter(|extent| extent.end_lsn > earlier_lsn).map(|extent| extent.end_offset).sum()
+        let later = segments.iter().filter(|segment| segment.extent().end_lsn > earlier_lsn);
+        later.map(|segment| self.streams.expanded_bytes_of(segment)).sum()
     }
 
     /// The intact checkpoints that have only committed records of this log, newest first.

@@ -15,6 +15,7 @@
 //!  ROUND-2. A routine round rewrites a file only if a third of it can go, or all its watched
 //!      records are dead. So it writes at most two bytes for each byte that it frees.
 //!  ROUND-3. A round ends, and an erasure counts as done, only when no segment is left.
+//!  ROUND-4. The round lists each bundle in which it has left dead records (`trims`).
 
 use std::collections::VecDeque;
 use std::io::{self, BufReader};
@@ -85,6 +86,10 @@ pub(super) struct Round {
     has_rewritten: bool,
     /// The first segment that the round could not finish.
     pub(super) obstacle: Option<Obstacle>,
+    /// The bundles that keep dead records, because they would be too long without them.
+    pub(super) unremoved: Vec<LiveRange>,
+    /// Whether the round continues an erasure, whose `unremoved` come from an older checkpoint.
+    pub(super) is_resumed: bool,
 }
 
 impl Round {
@@ -101,6 +106,8 @@ impl Round {
             consumers: ConsumerListing::default(),
             has_rewritten: false,
             obstacle: None,
+            unremoved: Vec::new(),
+            is_resumed: false,
         }
     }
 
@@ -229,7 +236,10 @@ impl Round {
                     |(other, _): &(Estimate, _)| other.new_file_bytes > estimate.new_file_bytes;
                 self.chosen.insert(self.chosen.partition_point(is_longer), (estimate, segment));
             }
-            Ok(estimate) => self.note_surveyed(shared, &segment, estimate.watched),
+            Ok(estimate) => {
+                self.unremoved.extend(estimate.unremoved);
+                self.note_surveyed(shared, &segment, estimate.watched);
+            }
             Err(error) => self.handle_error(shared, &segment, &error),
         }
     }
@@ -321,7 +331,8 @@ impl Round {
         // The horizon can change at any moment, so `compact_segment` checks ROUND-1 under its lock.
         let old_bytes = segment.file_bytes();
         match shared.compressor.compact_segment(segment, &self.live.records, &estimate) {
-            Ok(()) => {
+            Ok(unremoved) => {
+                self.unremoved.extend(unremoved);
                 count(&mut compactor.status.lock(), old_bytes, segment.file_bytes());
                 let number = segment.number();
                 event!(DEBUG, shared.disk, "compacted a segment", segment = number);

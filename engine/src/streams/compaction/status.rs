@@ -1,5 +1,6 @@
 //! What compaction reports to operators.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::Lsn;
@@ -68,6 +69,14 @@ pub enum CompactionWait {
     TableDiffers(Lsn),
     /// The disk needs about this many more free bytes for the new file of a segment.
     Space(u64),
+    /// An erasure has left dead records, because they are compressed together with live ones, and
+    /// the batch would be too long without them. Trim the streams, and erase again.
+    Trims {
+        /// The `end_lsn` of that erasure.
+        erase_lsn: Lsn,
+        /// The names of up to 100 streams, each with the offset before which to trim it.
+        trims: BTreeMap<String, u64>,
+    },
     /// The last attempt has failed with this error.
     Failure(String),
 }
@@ -90,6 +99,7 @@ impl CompactionWait {
             CompactionWait::LostRecords => "lost_records",
             CompactionWait::TableDiffers(_) => "table_differs",
             CompactionWait::Space(_) => "space",
+            CompactionWait::Trims { .. } => "trims",
             CompactionWait::Failure(_) => "failure",
         }
     }
@@ -130,6 +140,13 @@ impl fmt::Display for CompactionWait {
             ),
             CompactionWait::Space(bytes) => {
                 write!(f, "the disk is full: free {bytes} more bytes to rewrite a segment")
+            }
+            CompactionWait::Trims { trims, .. } => {
+                f.write_str("a compressed batch would be too long without its erased records: ")?;
+                for (stream, offset) in trims {
+                    write!(f, "trim {stream:?} before offset {offset}, ")?;
+                }
+                f.write_str("and erase again")
             }
             CompactionWait::Failure(error) => write!(f, "the last attempt failed: {error}"),
         }

@@ -12,7 +12,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
-use cairnlog_format::living::LivingRecords;
+use cairnlog_format::living::{LiveRange, LivingRecords};
 use parking_lot::Mutex;
 
 use crate::BackupError;
@@ -40,6 +40,14 @@ pub(super) struct Rewritten {
     pub(super) freed_bytes: u64,
 }
 
+/// What has become of an object.
+pub(super) struct Outcome {
+    /// `None` if compacting it gains too little.
+    pub(super) new: Option<Rewritten>,
+    /// See [`Filtered::unremoved`].
+    pub(super) unremoved: Vec<LiveRange>,
+}
+
 /// Removes dead records from the objects of one log.
 #[derive(Clone, Copy)]
 pub(crate) struct Filter<'a> {
@@ -53,12 +61,14 @@ pub(crate) struct Filtered {
     pub(crate) content: Vec<u8>,
     horizon_lsn: Lsn,
     pub(crate) removed_records: u64,
+    /// The bundles that keep dead records, because they would be too long without them.
+    pub(super) unremoved: Vec<LiveRange>,
     /// The payload of the batches before and after the removal.
     old_payload_bytes: u64,
     new_payload_bytes: u64,
 }
 
-/// Stores the compacted form of an object. `None` if that gains too little.
+/// Stores the compacted form of an object, unless that gains too little.
 pub(super) fn rewrite(
     store: &dyn Store,
     old: &Object,
@@ -66,11 +76,11 @@ pub(super) fn rewrite(
     gain: Gain,
     owner_tag: u32,
     uploaded: &Uploaded,
-) -> Result<Option<Rewritten>, BackupError> {
+) -> Result<Outcome, BackupError> {
     let old_content = read_intact(store, old.to_ref())?;
     let filtered = filter.apply(&old_content, old.start)?;
     if filtered.removed_records == 0 {
-        return Ok(None);
+        return Ok(Outcome { new: None, unremoved: filtered.unremoved });
     }
     let old_bytes = store.head(&old.name())?.map_or(old.bytes, |(bytes, _)| bytes);
     // Nearly every object has dead operations. As in a log, the rest is expected to compress about
@@ -78,10 +88,10 @@ pub(super) fn rewrite(
     let is_compressed = old_bytes < old.bytes;
     let is_mostly_kept = filtered.new_payload_bytes > filtered.old_payload_bytes / 4 * 3;
     if gain == Gain::Third && is_compressed && is_mostly_kept {
-        return Ok(None);
+        return Ok(Outcome { new: None, unremoved: filtered.unremoved });
     }
 
-    let Filtered { content, horizon_lsn, .. } = filtered;
+    let Filtered { content, horizon_lsn, unremoved, .. } = filtered;
     let old_summary = summarize(&old_content, old.start, filter.live)?;
     // Several objects are rewritten at once, so each holds as little as it can.
     drop(old_content);
@@ -90,7 +100,7 @@ pub(super) fn rewrite(
     let stored = Compression::On.apply(content);
     let new_bytes = stored.len() as u64;
     if gain == Gain::Third && new_bytes > old_bytes / 3 * 2 {
-        return Ok(None);
+        return Ok(Outcome { new: None, unremoved });
     }
 
     // OBJECT-2.
@@ -106,7 +116,8 @@ pub(super) fn rewrite(
         let name = old.name();
         return Err(BackupError::Compaction(format!("the new form of {name} has other records")));
     }
-    Ok(Some(Rewritten { object, freed_bytes: old_bytes.saturating_sub(new_bytes) }))
+    let new = Rewritten { object, freed_bytes: old_bytes.saturating_sub(new_bytes) };
+    Ok(Outcome { new: Some(new), unremoved })
 }
 
 impl Filter<'_> {
@@ -128,6 +139,7 @@ impl Filter<'_> {
         }
         filtered.push(compactor.finish());
         filtered.removed_records = compactor.removed_records();
+        filtered.unremoved = compactor.unremoved().to_vec();
         Ok(filtered)
     }
 }

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_engine::Lsn;
+use cairnlog_format::living::LiveRange;
 use cairnlog_format::packed::{unpack_object, unpacked_bytes};
 
 use super::object::Filter;
@@ -40,22 +41,25 @@ struct Settled<'a> {
 }
 
 /// Deletes the unlisted objects of the segments up to `last_segment`, and the unlisted checkpoints
-/// before that of `filter`, which must be the oldest one of the backup.
+/// before that of `filter`, which must be the oldest one of the backup. Returns the bundles with
+/// dead records in the objects that have to stay (UNLISTED-1).
 pub(super) fn delete_unlisted(
     store: &dyn Store,
     known: &Outline,
     filter: Filter<'_>,
     last_segment: u64,
-) -> Result<(), BackupError> {
+) -> Result<Vec<LiveRange>, BackupError> {
     let horizon_lsn = filter.live.horizon_lsn().get();
+    let mut unremoved = Vec::new();
     visit_stretches(store, known, last_segment, &mut |names, outline| {
         let settled = Settled { manifest: &outline.sparse, horizon_lsn, last_segment };
         let (own, foreign) = names.into_iter().partition(|name| outline.sparse.is_own(name));
-        settled.delete_unlisted(store, own, &|name, listed| {
-            is_free_of_dead_records(store, name, listed, filter)
+        settled.delete_unlisted(store, own, &mut |name, listed| {
+            is_fully_compacted(store, name, listed, filter, &mut unremoved)
         })?;
         delete_foreign(store, foreign, outline)
-    })
+    })?;
+    Ok(unremoved)
 }
 
 /// Deletes those uploads of a failed copy or prune that can never be listed. An erasure may have
@@ -93,7 +97,8 @@ fn delete_late_uploads_of_owner(store: &dyn Store, names: &[String]) -> Result<(
     let Some(span) = span else { return Ok(()) };
     let last_segment =
         span.last_segment_before(Lsn::new(horizon_lsn)).max(span.start_place().segment);
-    Settled { manifest, horizon_lsn, last_segment }.delete_unlisted(store, names, &|_, _| Ok(true))
+    Settled { manifest, horizon_lsn, last_segment }
+        .delete_unlisted(store, names, &mut |_, _| Ok(true))
 }
 
 /// Whether one of `names` precedes the newest checkpoint or the newest segment. `manifest.json`
@@ -110,7 +115,7 @@ fn may_be_settled(recent: &Manifest, names: &[String]) -> bool {
 }
 
 /// Whether an unlisted object may be the compacted form of the listed one with the same range.
-type MayReplace<'a> = dyn Fn(&str, &Object) -> Result<bool, BackupError> + 'a;
+type MayReplace<'a> = dyn FnMut(&str, &Object) -> Result<bool, BackupError> + 'a;
 
 impl Settled<'_> {
     /// Deletes those of `names` that lie in this part, and that nobody lists or is about to list.
@@ -118,7 +123,7 @@ impl Settled<'_> {
         self,
         store: &dyn Store,
         names: Vec<String>,
-        may_replace: &MayReplace<'_>,
+        may_replace: &mut MayReplace<'_>,
     ) -> Result<(), BackupError> {
         let listed: BTreeSet<_> = self.manifest.object_refs().map(|object| object.name).collect();
         let objects = self.manifest.spans.iter().flat_map(|span| &span.objects);
@@ -151,18 +156,26 @@ impl Settled<'_> {
     }
 }
 
-/// Whether an object with the same range as `listed` is intact, and has no dead record. One that a
-/// copier has written may be compacted only in part, whatever its horizon is.
-fn is_free_of_dead_records(
+/// Whether an object with the same range as `listed` is intact, and has no record that can be
+/// removed. One that a copier has written may be compacted only in part, whatever its horizon is.
+/// If the result is true, `unremoved` gets the object's bundles with dead records.
+fn is_fully_compacted(
     store: &dyn Store,
     name: &str,
     listed: &Object,
     filter: Filter<'_>,
+    unremoved: &mut Vec<LiveRange>,
 ) -> Result<bool, BackupError> {
     let Some((stored, _)) = store.get(name)? else { return Ok(true) };
     let unpacked = unpacked_bytes(&stored)
         .filter(|bytes| *bytes <= OBJECT_BYTES_MAX)
         .and_then(|bytes| unpack_object(&stored, bytes).ok());
     let filtered = filter.apply(unpacked.as_ref().unwrap_or(&stored), listed.start);
-    Ok(filtered.is_ok_and(|filtered| filtered.removed_records == 0))
+    match filtered {
+        Ok(filtered) if filtered.removed_records == 0 => {
+            unremoved.extend(filtered.unremoved);
+            Ok(true)
+        }
+        _ => Ok(false),
+    }
 }

@@ -6,7 +6,9 @@
 //! truncation has removed.
 //!
 //! Bounds: a response lists at most [`NAMES_MAX`] names of such copies for each node, or as many
-//! names of branches (streams that begin with the records of another one).
+//! names of streams to trim, or of branches (streams that begin with the records of another one).
+
+use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{CompactionWait, Erasure};
@@ -55,13 +57,24 @@ pub struct ErasureProgress {
     pub total: u64,
     /// The names of up to 100 forks and replaced files of a node that may have the records.
     pub copies: Vec<String>,
+    /// Up to 100 streams that have to be trimmed, each with the offset before which to trim it. A
+    /// new erasure then removes the rest. See [`CompactionWait::Trims`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub trims: BTreeMap<String, u64>,
 }
 
 impl ErasureProgress {
     /// A state without further details.
     #[must_use]
     pub fn new(state: ErasureState) -> ErasureProgress {
-        ErasureProgress { state, reason: None, done: 0, total: 0, copies: Vec::new() }
+        ErasureProgress {
+            state,
+            reason: None,
+            done: 0,
+            total: 0,
+            copies: Vec::new(),
+            trims: BTreeMap::new(),
+        }
     }
 
     /// A state with its reason.
@@ -69,11 +82,21 @@ impl ErasureProgress {
     pub fn because(state: ErasureState, reason: impl Into<String>) -> ErasureProgress {
         ErasureProgress { reason: Some(reason.into()), ..ErasureProgress::new(state) }
     }
+
+    /// The state of an erasure that needs these [trims](ErasureProgress::trims).
+    #[must_use]
+    pub fn needing_trims(trims: BTreeMap<String, u64>) -> ErasureProgress {
+        let reason = "a compressed batch would be too long without its erased records: a trim has \
+                      to remove its live records too, and all earlier ones";
+        ErasureProgress { trims, ..ErasureProgress::because(ErasureState::Blocked, reason) }
+    }
 }
 
 impl From<Erasure> for ErasureProgress {
     fn from(erasure: Erasure) -> ErasureProgress {
-        use CompactionWait::{Backup, LostRecords, Paused, Replica, TableDiffers, UndoWindow};
+        use CompactionWait::{
+            Backup, LostRecords, Paused, Replica, TableDiffers, Trims, UndoWindow,
+        };
 
         let status = &erasure.status;
         let mut progress = match &status.waits_for {
@@ -82,8 +105,11 @@ impl From<Erasure> for ErasureProgress {
             _ if status.erased_lsn >= erasure.end_lsn => {
                 ErasureProgress::new(ErasureState::Blocked)
             }
-            // These concern an earlier round of compaction: an erasure waits for none of them.
-            None | Some(UndoWindow | Backup | Replica) => ErasureProgress {
+            Some(Trims { erase_lsn, trims }) if *erase_lsn == status.erase_lsn => {
+                ErasureProgress::needing_trims(trims.clone())
+            }
+            // These concern an earlier round of compaction: this erasure waits for none of them.
+            None | Some(UndoWindow | Backup | Replica | Trims { .. }) => ErasureProgress {
                 done: status.segments_done,
                 total: status.segments_total,
                 ..ErasureProgress::new(ErasureState::Working)

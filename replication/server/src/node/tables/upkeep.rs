@@ -119,6 +119,7 @@ impl CompactionWarnings {
         let wait = log.streams.get().and_then(|streams| streams.compaction().waits_for);
         let Some(
             wait @ (CompactionWait::TableDiffers(_)
+            | CompactionWait::Trims { .. }
             | CompactionWait::Space(_)
             | CompactionWait::Failure(_)),
         ) = wait

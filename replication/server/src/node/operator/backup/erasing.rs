@@ -44,7 +44,7 @@ impl ServerBackup {
                 ErasureProgress { done, total, ..ErasureProgress::new(ErasureState::Working) },
                 None,
             ),
-            Stage::Finished(Ok(erasure)) => (erasure.into(), erasure.restorable_from_lsn()),
+            Stage::Finished(Ok(erasure)) => (erasure.progress(), erasure.restorable_from_lsn()),
             Stage::Finished(Err(reason)) => {
                 (ErasureProgress::because(ErasureState::Blocked, reason), None)
             }
@@ -54,7 +54,7 @@ impl ServerBackup {
 
     /// Returns the stage to report, and requests a new attempt unless one is pending or has already
     /// erased up to `end_lsn`. An unsuccessful attempt for the same `end_lsn` is reported, and
-    /// repeated.
+    /// repeated unless it needs trims, which only a later erasure can see.
     fn request_erasure(&self, end_lsn: Lsn) -> Stage {
         let waiting = Stage::Working(Progress::default());
         let last = &mut self.state.lock().erasure;
@@ -63,6 +63,11 @@ impl ServerBackup {
             Some(Erasure { stage: Some(working @ Stage::Working(_)), .. }) => return working,
             Some(Erasure { end_lsn: last_lsn, stage: Some(finished) }) if last_lsn >= end_lsn => {
                 if matches!(finished, Stage::Finished(Ok(BackupErasure::Erased { .. }))) {
+                    return finished;
+                }
+                let needs_trims =
+                    matches!(finished, Stage::Finished(Ok(BackupErasure::NeedsTrims(_))));
+                if needs_trims && last_lsn == end_lsn {
                     return finished;
                 }
                 if last_lsn == end_lsn { finished } else { waiting }
