@@ -1,5 +1,6 @@
 //! The durability of compaction and erasure in one directory.
 
+mod bundles;
 mod checkpoints;
 mod crashes;
 mod erased_keys;

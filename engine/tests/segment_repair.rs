@@ -2,6 +2,7 @@
 //! one thread. Whatever the other replica sends, only the original batches get into the log.
 //! Afterwards both files are identical.
 
+mod bundles;
 mod compacted;
 mod damage;
 mod headers;

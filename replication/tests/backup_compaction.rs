@@ -3,6 +3,7 @@
 //! Unless a test says otherwise, the log has paused compaction. It keeps every record, and is the
 //! twin with which each restored log is compared.
 
+mod bundles;
 mod copying;
 mod erasing;
 mod full;

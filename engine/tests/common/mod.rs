@@ -6,6 +6,7 @@
 //!  P2. The log is exactly a prefix of what was appended, byte for byte.
 //!  P3, P4. A torn write damages no acknowledged record, and recovery removes it.
 
+pub(crate) mod bundled;
 pub(crate) mod hooked;
 pub(crate) mod replicas;
 pub(crate) mod sweep;

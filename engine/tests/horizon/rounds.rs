@@ -9,9 +9,11 @@ use cairnlog_engine::streams::{
     CompactionStatus, CompactionWait, StreamAppend, StreamError, StreamLog, StreamSettings,
 };
 use cairnlog_engine::{Config, Log, Lsn};
+use cairnlog_format::bundle::BundleCodec;
 use cairnlog_format::segment::file_name;
 
 use super::fixture::{UNDO_SECONDS, positions};
+use crate::common::bundled::{assert_has_bundles, bundle_to, creation, orders, resisting};
 use crate::common::replicas::{LOG, Node};
 use crate::common::{Random, config_of, sim};
 
@@ -432,6 +434,81 @@ fn a_round_starts_when_an_eighth_has_died() {
         leader.pass_undo_window();
         assert_eq!(leader.compact().segments_compacted > 0, is_due, "{stream}");
     }
+}
+
+/// A new log that can store bundles.
+fn leader_at_level_10(mut config: Config) -> Leader {
+    config.record_bytes_max = 200 << 10;
+    config.batch_bytes_max = 200 << 10;
+    let leader = Leader::with(config);
+    leader.node.replica.raise_to_level_10().unwrap();
+    leader
+}
+
+/// The records are many times as long as the segments.
+#[test]
+fn a_round_starts_when_an_eighth_of_the_bundles_has_died() {
+    let leader = leader_at_level_10(config());
+    leader.append(creation("doomed"));
+    segments_read_by_next_round(&leader);
+    let bundle = orders(BundleCodec::Lz4);
+    for (stream, segments) in [("doomed", 2), ("kept", 3)] {
+        while leader.node.log().stats().segments < segments {
+            leader.append(bundle_to(stream, &bundle));
+        }
+    }
+    assert_has_bundles(leader.node.log());
+    let doomed_bytes = leader.streams.info("doomed").0.unwrap().bytes;
+    leader.append(StreamAppend::to("doomed").deleting());
+    assert!(leader.streams.usage().unwrap().dead_bytes >= doomed_bytes);
+    leader.checkpoint();
+    leader.pass_undo_window();
+    assert!(leader.compact().segments_compacted > 0);
+}
+
+/// ROUND-4. The second erasure has nothing to remove from the segment of the bundle.
+#[test]
+fn a_resumed_erasure_remembers_a_bundle_that_keeps_dead_records() {
+    let leader = leader_at_level_10(config());
+    leader.append(creation("s"));
+    leader.append(bundle_to("s", &resisting()));
+    leader.trim("s", 1);
+    for _ in 0..2 {
+        leader.fill("kept", 2);
+        let mut holds = CompactionHolds::default();
+        holds.disputed_segments = vec![2];
+        leader.node.replica.hold_compaction(holds);
+        leader.request_erasure();
+        leader.fill("kept", 1);
+        leader.checkpoint();
+        assert_eq!(leader.compact().waits_for, Some(CompactionWait::Disputed(2)));
+
+        leader.node.replica.hold_compaction(CompactionHolds::default());
+        let status = leader.compact();
+        assert!(matches!(status.waits_for, Some(CompactionWait::Trims { .. })), "{status:?}");
+        assert_eq!(status.erased_lsn, Lsn::NONE);
+    }
+}
+
+#[test]
+fn a_resumed_erasure_removes_a_bundle_that_has_died_meanwhile() {
+    let leader = leader_at_level_10(config());
+    leader.append(creation("s"));
+    leader.append(bundle_to("s", &resisting()));
+    leader.trim("s", 1);
+    leader.fill("kept", 2);
+    let mut holds = CompactionHolds::default();
+    holds.disputed_segments = vec![2];
+    leader.node.replica.hold_compaction(holds);
+    let end_lsn = leader.request_erasure();
+    leader.fill("kept", 1);
+    leader.checkpoint();
+    assert_eq!(leader.compact().waits_for, Some(CompactionWait::Disputed(2)));
+
+    leader.append(StreamAppend::to("s").deleting());
+    leader.checkpoint();
+    leader.node.replica.hold_compaction(CompactionHolds::default());
+    assert_eq!(leader.compact().erased_lsn, end_lsn);
 }
 
 /// SURVEYED-1.

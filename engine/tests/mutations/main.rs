@@ -8,6 +8,7 @@
 //!
 //! The run is long, so it is a part of `.ci/deep`.
 
+mod bundles_removal;
 mod bundling;
 mod catching_up;
 mod compacted_repair;
@@ -65,6 +66,7 @@ static ENGINE: Subject = Subject {
         gaps::GAPS,
         compacting::COMPACTING,
         rounds::ROUNDS,
+        bundles_removal::BUNDLES_REMOVAL,
         keys_cleaning::KEYS_CLEANING,
         keys_erasure::KEYS_ERASURE,
         keys_oracle::KEYS_ORACLE,

@@ -8,9 +8,11 @@ use cairnlog_engine::sim::{PowerCut, SimDisk};
 use cairnlog_engine::streams::server::ReplicaStreams;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 use cairnlog_engine::{Config, Lsn};
+use cairnlog_format::bundle::BundleCodec;
 use cairnlog_format::segment::{Trailer, file_name};
 
 use super::gaps::{commit_and_checkpoint, copy, kept_records, streams_of, submit};
+use crate::common::bundled::{bundle_to, creation, orders};
 use crate::common::replicas::{LOG, Node};
 use crate::common::{Random, config_of};
 
@@ -129,6 +131,44 @@ fn a_full_follower_compacts_what_is_dead_later() {
     assert_eq!(kept_records(&follower), ROUNDS);
     assert_eq!(follower.replica.way_back().unwrap(), None);
     assert!(follower.log().archive().compacted_saved_bytes > 1 << 20);
+}
+
+/// The live records are longer than all segments of the follower, and yet they fit.
+#[test]
+fn a_full_follower_compacts_although_live_bundles_expand_beyond_its_disk() {
+    let [leader, follower] = [1, 2].map(|number| open(number, SimDisk::new(number)));
+    leader.lead(1);
+    follower.promise_to(&leader);
+    leader.replica.raise_to_level_10().unwrap();
+    ReplicaStreams::switch_on(&leader.replica).unwrap();
+    let streams = streams_of(&leader);
+    streams.lead(Epoch::new(1)).unwrap();
+    let bundle = orders(BundleCodec::Zstd);
+    let doomed = || StreamAppend::to("doomed").creating(StreamSettings::default());
+    submit(&leader, &streams, creation("kept"));
+    for round in 0..150 {
+        if round < 50 {
+            (0..4).for_each(|_| submit(&leader, &streams, bundle_to("kept", &bundle)));
+        }
+        submit(&leader, &streams, doomed().record(&[5; 16_000]));
+        if round == 50 {
+            follow(&follower, &leader);
+            commit_and_checkpoint(&follower);
+            follower.log().scrub().unwrap();
+            follower.disk.set_free_bytes(Some(0));
+        }
+    }
+    submit(&leader, &streams, deletion());
+    submit(&leader, &streams, compaction());
+    commit_and_checkpoint(&leader);
+    follow(&follower, &leader);
+    assert!(!follower.replica.has_room());
+
+    let streams = supply(&follower, &leader);
+    // This indexes the records, as a server does in the background.
+    streams.usage().unwrap();
+    let _ = streams.drop_dead();
+    assert!(streams.compaction().segments_compacted > 0, "{:?}", streams.compaction());
 }
 
 /// LATER-1. A deletion frees nothing either while compaction is off, and the front lives.

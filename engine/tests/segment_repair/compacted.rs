@@ -21,11 +21,29 @@ fn kept_record(sequence: usize) -> String {
     format!("kept record {sequence}")
 }
 
-fn streams_of(node: &Node) -> ReplicaStreams {
+pub(super) fn streams_of(node: &Node) -> ReplicaStreams {
     ReplicaStreams::open(&node.replica).expect("the log has a table of streams")
 }
 
-fn checkpoint(node: &Node) {
+/// Appends in the first epoch, and waits until the records are durable.
+pub(super) fn submit(leader: &Node, streams: &ReplicaStreams, append: StreamAppend<'_>) {
+    let append = [append];
+    loop {
+        match streams.submit(Epoch::new(1), &append, None) {
+            Ok(StreamSubmission::New(ticket, _)) => {
+                ticket.wait().expect("it is written");
+                return;
+            }
+            Ok(StreamSubmission::NoRoom) => leader.log().wait_for_room().expect("it has space"),
+            Err(StreamError::Unprepared(prerequisite)) => {
+                streams.fulfill(prerequisite).expect("the disk works");
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+pub(super) fn checkpoint(node: &Node) {
     let streams = streams_of(node);
     let saved = streams.begin_saving();
     let written = node.log().checkpoint_unless_taken(saved.lsn(), |out| saved.write(out));
@@ -33,7 +51,7 @@ fn checkpoint(node: &Node) {
 }
 
 /// Lets a node do the compaction that is due.
-fn run_compaction(node: &Node) -> ReplicaStreams {
+pub(super) fn run_compaction(node: &Node) -> ReplicaStreams {
     let streams = streams_of(node);
     node.disk.pass_ms(61_000);
     let _ = streams.drop_dead();
@@ -53,21 +71,7 @@ fn pair_with_erasure() -> ([Node; 2], Lsn) {
     ReplicaStreams::switch_on(&leader.replica).expect("the disk works");
     let streams = streams_of(leader);
     streams.lead(epoch).expect("it leads");
-    let submit = |append: StreamAppend<'_>| {
-        let append = [append];
-        loop {
-            match streams.submit(epoch, &append, None) {
-                Ok(StreamSubmission::New(ticket, _)) => {
-                    break ticket.wait().expect("it is written");
-                }
-                Ok(StreamSubmission::NoRoom) => leader.log().wait_for_room().expect("it has space"),
-                Err(StreamError::Unprepared(prerequisite)) => {
-                    streams.fulfill(prerequisite).expect("the disk works");
-                }
-                other => panic!("{other:?}"),
-            }
-        }
-    };
+    let submit = |append: StreamAppend<'_>| submit(leader, &streams, append);
     let to = |name| StreamAppend::to(name).creating(StreamSettings::default());
     let doomed_record = MARKER.repeat(60);
     for sequence in 0..RECORDS {

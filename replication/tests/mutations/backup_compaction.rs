@@ -71,6 +71,11 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
         test: "all::an_erasure_leaves_the_marker_in_no_object",
     },
     Mutation {
+        what: "backups: an erasure that does not fit counts as done",
+        edits: &[("backup/src/erase.rs", "if compacted.unremoved.is_empty() {", "if true {")],
+        test: "all::a_backup_names_the_trim_for_a_bundle_that_does_not_fit",
+    },
+    Mutation {
         what: "backups: an erasure leaves unlisted objects",
         edits: &[(
             "backup/src/compact/unlisted.rs",
