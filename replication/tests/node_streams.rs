@@ -2,6 +2,7 @@
 //! was acknowledged.
 
 mod basins;
+mod bundles;
 mod many;
 mod receipts;
 mod replays;

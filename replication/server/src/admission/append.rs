@@ -43,7 +43,7 @@ impl<'a> Content<'a> {
 
     /// The number of records in each of [`Content::parts`].
     pub(crate) fn records_per_part(&self) -> Vec<u32> {
-        let counts = self.parts().iter().map(|part| part.record_bytes().len());
+        let counts = self.parts().iter().map(StreamAppend::record_count);
         counts.map(|count| u32::try_from(count).unwrap_or(u32::MAX)).collect()
     }
 }

@@ -16,11 +16,13 @@ use std::sync::Arc;
 use cairnlog_client::boxed::BoxFuture;
 use cairnlog_client::client::append::{AppendAttempt, Completed, SequenceUse};
 use cairnlog_client::client::error::ClientError;
+use cairnlog_client::client::handle::Client;
 use cairnlog_client::client::options::Ack;
 use cairnlog_client::client::streams::{AppendedToStreams, appended_from_response};
 use cairnlog_client::wire::request::{Outcome, Sequence};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::server::ExpandedBundles;
 use tokio::time::timeout;
 
 use super::NodeStreams;
@@ -227,8 +229,24 @@ impl LogHandle {
 
         let attempt = AppendAttempt { sequence, is_in_doubt };
         // Boxed, so that the future of a local append stays small.
-        Box::pin(client.forward_append(appends, ack, attempt)).await
+        Box::pin(forward(client, appends, ack, attempt)).await
     }
+}
+
+/// Sends an append to the leader. The protocol has no bundles, so their records take their place.
+async fn forward(
+    client: &Client,
+    appends: &[StreamAppend<'_>],
+    ack: Ack,
+    attempt: AppendAttempt,
+) -> Result<Completed<AppendedToStreams>, ClientError> {
+    if !appends.iter().any(StreamAppend::has_bundles) {
+        return client.forward_append(appends, ack, attempt).await;
+    }
+    // An earlier attempt on this node may have stored the append.
+    let expanded =
+        ExpandedBundles::of(appends).map_err(|error| ClientError::unknown(error.to_string()))?;
+    client.forward_append(&expanded.parts(), ack, attempt).await
 }
 
 fn record_bytes(appends: &[StreamAppend<'_>]) -> usize {

@@ -16,6 +16,7 @@
 mod access;
 mod append;
 mod basins;
+mod bundling;
 mod chunks;
 mod claims;
 mod clients;
@@ -73,6 +74,7 @@ pub use crate::traffic::{
 };
 pub use access::{AccessError, AccessPolicy, Caller};
 pub use basins::{BasinConfig, BasinError, BasinInfo, ReconfiguredBasin, StreamConfig};
+pub use bundling::Bundling;
 pub use cairnlog_client::status::kafka_groups::KafkaGroups;
 pub use cairnlog_client::text_file::decode_utf8;
 pub use cairnlog_client::transport::{
@@ -80,6 +82,7 @@ pub use cairnlog_client::transport::{
 };
 pub use cairnlog_datadir::dates_ahead::is_dated_ahead;
 pub use cairnlog_datadir::wall_clock::now_ms;
+pub use cairnlog_format::bundle;
 pub use cairnlog_format::serial::SERIAL_BASE;
 pub use cairnlog_protocol::history::HistoryPosition;
 pub use chunks::{

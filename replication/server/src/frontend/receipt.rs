@@ -174,7 +174,7 @@ impl NodeStreams {
             // This is last, so that it does not use up the deadline before the lookups that every
             // caller needs.
             let created_ms = match appends {
-                [part] if part.may_begin_streams() && part.record_bytes().is_empty() => {
+                [part] if part.may_begin_streams() && part.record_count() == 0 => {
                     Box::pin(lookup.time_in_first_record(TimeOf::Creation)).await
                 }
                 _ => None,

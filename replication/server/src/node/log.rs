@@ -72,7 +72,7 @@ pub(crate) struct Log {
     pub(super) appends: Appends,
     /// The table of streams. It is empty as long as the log has no streams, and shortly after a
     /// start.
-    pub(super) streams: OnceLock<ReplicaStreams>,
+    pub(crate) streams: OnceLock<ReplicaStreams>,
     /// Notified when the log gets its first stream.
     pub(super) streams_enabled: Notify,
 }

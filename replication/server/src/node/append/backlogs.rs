@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::replica::JobBacklog;
+use cairnlog_engine::streams::StreamAppend;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -51,7 +52,7 @@ impl Backlogs {
     /// Waits until the limit admits an append. One without records never waits.
     pub(super) async fn wait_for(&self, append: &Append<'_>) {
         if self.has_limit.load(Ordering::Relaxed) && has_records(append) {
-            let delay_us = self.backpressure.lock().delay_us(self.now_us(), append.bytes as u64);
+            let delay_us = self.backpressure.lock().delay_us(self.now_us(), log_bytes(append));
             if delay_us > 0 {
                 // Boxed, so that the timer does not enlarge the future of every append.
                 Box::pin(sleep(Duration::from_micros(delay_us))).await;
@@ -62,7 +63,13 @@ impl Backlogs {
 
 fn has_records(append: &Append<'_>) -> bool {
     let Content::Streams(parts) = append.content else { return true };
-    parts.iter().any(|part| !part.record_bytes().is_empty())
+    parts.iter().any(|part| part.record_count() > 0)
+}
+
+/// The bytes that an append adds to the backlogs, which count bundles as they are stored.
+fn log_bytes(append: &Append<'_>) -> u64 {
+    let saved = append.content.parts().iter().map(StreamAppend::bytes_saved_by_bundles);
+    append.bytes.saturating_sub(saved.sum()) as u64
 }
 
 /// Samples the backlogs until the log closes.

@@ -33,7 +33,7 @@ impl Log {
         // conditions of the part imply.
         for (part, position) in append.content.parts().iter().zip(&mut positions) {
             if let Some(stream) = part.stream_name()
-                && part.record_bytes().is_empty()
+                && part.record_count() == 0
             {
                 let tail = self.tail_before(stream, lsns.end).await?;
                 *position = tail.unwrap_or_else(|| part.proven_place());

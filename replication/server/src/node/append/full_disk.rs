@@ -25,7 +25,7 @@ impl Log {
     ) -> Result<(), Failure> {
         let Content::Streams(parts) = append.content else { return Err(refusal) };
         let frees_space = parts.iter().any(|part| part.frees_space())
-            && parts.iter().all(|part| part.record_bytes().is_empty());
+            && parts.iter().all(|part| part.record_count() == 0);
         if !frees_space || refusal.reason != Reason::Storage {
             return Err(refusal);
         }
