@@ -36,8 +36,9 @@ const WARNINGS_MAX: usize = 32;
 const FRAMES_BYTES_MAX: usize = 48 << 20;
 /// The share of that memory for requests that have arrived completely, and are decoded.
 const DECODED_BYTES_MAX: usize = 24 << 20;
-/// How many batches may be decompressed at a time, for the same reason.
-const UNPACKING_MAX: usize = 2;
+/// Limits the batches that are compressed or decompressed at a time, for the same reason. Each
+/// permit stands for 8 MiB.
+const CODEC_PERMITS: usize = 6;
 /// How many large responses of one kind may be built at a time.
 const LARGE_RESPONSES_MAX: usize = 4;
 /// Building a list of all topics takes this much memory for each partition.
@@ -97,8 +98,8 @@ pub(super) struct Broker {
     pub(super) cluster: Cluster,
     /// Becomes true when the server stops.
     pub(super) stopping: watch::Sender<bool>,
-    /// One permit for each batch that is being decompressed.
-    pub(super) unpacking: Semaphore,
+    /// The permits of the batches that are being compressed or decompressed.
+    pub(super) codecs: Semaphore,
     /// The share of memory for frames. The next two are those for decoded requests, and for the
     /// partitions that connections cache between two Fetch requests.
     pub(super) frames: MemoryBudget,
@@ -135,7 +136,7 @@ impl Broker {
             streams: streams.with_consumers(ConsumerFilter::None),
             cluster: Cluster::new(monitor),
             stopping: watch::Sender::new(false),
-            unpacking: Semaphore::new(UNPACKING_MAX),
+            codecs: Semaphore::new(CODEC_PERMITS),
             frames: MemoryBudget::new(FRAMES_BYTES_MAX),
             decoded: MemoryBudget::new(DECODED_BYTES_MAX),
             subscriptions: MemoryBudget::new(SUBSCRIPTIONS_BYTES_MAX),

@@ -1,14 +1,16 @@
-//! Checks and unpacks the batch of a producer, and turns it into ordinary records.
+//! Checks and unpacks the batch of a producer, and turns it into ordinary records or a bundle.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use cairnlog_replication::{Epoch, NewRecord, StreamAppend};
+use cairnlog_server::frontend::bundle::{KafkaBatch, NewBundle};
 use cairnlog_server::frontend::{InTransaction, MemoryBudget, ProducerBatch, Reservation};
 
 use super::retries::{Checksum, checksum_of};
 use crate::broker::Client;
 use crate::guards::{BatchFacts, Timestamps};
+use crate::names::signed;
 use crate::producers::permitted_transaction;
 use crate::refusal::Refusal;
 use crate::wire::ErrorCode;
@@ -22,14 +24,23 @@ const CODEC_BYTES_MAX: usize = 8 << 20;
 const ENVELOPE_GROWTH_BYTES_MAX: usize = 8;
 /// The memory for a record in an append, besides its envelope and its body.
 const RECORD_BYTES: usize = 40;
+/// What expanding a bundle needs for each record, besides its envelope and its body.
+const EXPANDED_RECORD_BYTES: usize = 32;
 
 /// A transaction, and the epoch in which this node may add records to it.
 pub(super) type Transaction = (InTransaction, Epoch);
 
-/// A valid batch. Its records stay where they have arrived, or where they were unpacked.
+/// The valid records of a batch.
+enum Content {
+    /// They stay where they have arrived, or where they were unpacked.
+    Records(Records),
+    Bundle(Box<NewBundle>),
+}
+
+/// A valid batch.
 pub(super) struct Decoded {
     pub(super) stream: String,
-    pub(super) records: Records,
+    content: Content,
     /// The producer's id, epoch and sequence numbers, by which a retry is recognized. `None` if the
     /// producer is not idempotent.
     pub(super) numbers: Option<ProducerBatch>,
@@ -40,6 +51,13 @@ pub(super) struct Decoded {
     /// An upper bound for the envelopes of the records: their keys, timestamps and headers in the
     /// log.
     envelope_bytes: usize,
+}
+
+/// What a pass over the records of a batch has found.
+struct Measured {
+    unpacked_bytes: usize,
+    body_bytes: usize,
+    timestamps: Timestamps,
 }
 
 /// A batch whose head is valid.
@@ -68,6 +86,16 @@ impl<'a> Parsed<'a> {
 
     pub(super) fn is_compressed(&self) -> bool {
         self.batch.is_compressed()
+    }
+
+    pub(super) fn lz4_frame(&self) -> Option<&'a [u8]> {
+        self.batch.lz4_frame()
+    }
+
+    /// What a bundle needs from the head.
+    pub(super) fn head(&self) -> KafkaBatch {
+        let Batch { record_count, base_timestamp, .. } = self.batch;
+        KafkaBatch { record_count, base_timestamp }
     }
 
     /// The records of a batch that is not compressed.
@@ -121,10 +149,40 @@ impl<'a> Parsed<'a> {
             timestamps.add(record.timestamp, arrival_ms);
             body_bytes += record.value.map_or(0, <[u8]>::len);
         })?;
-        let growth_bytes = records.count() as usize * ENVELOPE_GROWTH_BYTES_MAX;
+        let measured = Measured { unpacked_bytes, body_bytes, timestamps };
+        self.with_content(stream, Content::Records(records), &measured)
+    }
+
+    /// Like [`Parsed::decode`], for a batch whose records were checked when they became `bundle`.
+    pub(super) fn with_bundle(
+        self,
+        stream: String,
+        bundle: NewBundle,
+        arrival_ms: u64,
+    ) -> Result<Decoded, Refusal> {
+        let mut timestamps = Timestamps::default();
+        for timestamp in bundle.timestamps() {
+            timestamps.add(signed(timestamp), arrival_ms);
+        }
+        let measured = Measured {
+            unpacked_bytes: bundle.unpacked_bytes(),
+            body_bytes: bundle.body_bytes(),
+            timestamps,
+        };
+        self.with_content(stream, Content::Bundle(Box::new(bundle)), &measured)
+    }
+
+    fn with_content(
+        self,
+        stream: String,
+        content: Content,
+        measured: &Measured,
+    ) -> Result<Decoded, Refusal> {
+        let Measured { unpacked_bytes, body_bytes, timestamps } = *measured;
+        let growth_bytes = self.batch.record_count as usize * ENVELOPE_GROWTH_BYTES_MAX;
         Ok(Decoded {
             stream,
-            records,
+            content,
             numbers: producer_batch(&self.batch)?,
             transaction: self.transaction,
             facts: BatchFacts { bytes: self.bytes.len() as u64, timestamps },
@@ -136,15 +194,33 @@ impl<'a> Parsed<'a> {
 }
 
 impl Decoded {
-    /// An upper bound for the length of the records in the log.
+    pub(super) fn record_count(&self) -> u32 {
+        match &self.content {
+            Content::Records(records) => records.count(),
+            Content::Bundle(bundle) => bundle.record_count(),
+        }
+    }
+
+    pub(super) fn is_bundle(&self) -> bool {
+        matches!(self.content, Content::Bundle(_))
+    }
+
+    /// An upper bound for the length of the records in the log, if they are not compressed.
     pub(super) fn stored_bytes(&self) -> usize {
         self.body_bytes + self.envelope_bytes
     }
 
-    /// The memory that the batch needs until it is stored, besides that of its records.
+    /// The memory that the batch needs until it is stored, besides that of its records. A bundle
+    /// counts with its expanded records, because a change of the leader or of the stream's options
+    /// can make the append expand it.
     pub(super) fn memory_bytes(&self) -> usize {
         let own_bytes = size_of::<Decoded>() + size_of::<StreamAppend<'_>>() + self.stream.len();
-        own_bytes + self.envelope_bytes + self.records.count() as usize * RECORD_BYTES
+        let count = self.record_count() as usize;
+        let encoded_bytes = match self.content {
+            Content::Records(_) => self.envelope_bytes,
+            Content::Bundle(_) => self.stored_bytes() + count * EXPANDED_RECORD_BYTES,
+        };
+        own_bytes + encoded_bytes + count * RECORD_BYTES
     }
 
     /// Whether this batch can share one part of an append with an `earlier` one for the same
@@ -165,16 +241,22 @@ impl Decoded {
         if let Some((transaction, epoch)) = first.transaction.as_deref() {
             part = part.in_transaction(transaction).led_in(*epoch);
         }
+        let ordinary = batches.clone().filter(|batch| !batch.is_bundle());
         part.reserve(
-            batches.clone().map(|batch| batch.records.count() as usize).sum(),
-            batches.clone().map(|batch| batch.envelope_bytes).sum(),
+            ordinary.clone().map(|batch| batch.record_count() as usize).sum(),
+            ordinary.map(|batch| batch.envelope_bytes).sum(),
         );
         for batch in batches {
             if let Some(numbers) = batch.numbers {
                 part = part.with_batch(numbers);
             }
-            for record in batch.records.iter() {
-                part.push_whole(&new_record(record));
+            match &batch.content {
+                Content::Records(records) => {
+                    for record in records.iter() {
+                        part.push_whole(&new_record(record));
+                    }
+                }
+                Content::Bundle(bundle) => part.push_bundle(bundle),
             }
         }
         part

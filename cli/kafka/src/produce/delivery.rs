@@ -26,7 +26,7 @@ struct Shared {
     /// `None` only during the drop.
     sender: Option<oneshot::Sender<Results>>,
     _memory: Reservation,
-    _frame_memory: Arc<Reservation>,
+    _frame_memory: Option<Arc<Reservation>>,
 }
 
 /// The handle with which the writer reports the result of one batch.
@@ -36,11 +36,11 @@ pub(super) struct Reply {
 }
 
 impl Delivery {
-    /// `frame_memory` is that of the frame to which the batches refer.
+    /// `frame_memory` is that of the frame, if the batches refer to it.
     pub(super) fn new(
         batches: Vec<Decoded>,
         memory: Reservation,
-        frame_memory: Arc<Reservation>,
+        frame_memory: Option<Arc<Reservation>>,
     ) -> (Delivery, oneshot::Receiver<Results>) {
         let (sender, receiver) = oneshot::channel();
         let shared = Shared {

@@ -6,6 +6,9 @@
 //! The batches of a request are decoded here, and passed to the writer in one message, a delivery.
 //! A request takes several deliveries if it has to wait, as for memory.
 //!
+//! On the leader, a large batch becomes a bundle: one compressed entry of the log. An lz4 batch
+//! stays as it was sent if its topic allows that. `bundling` compresses all others.
+//!
 //! Invariants
 //!  PRODUCE-1. After an error that the client retries, the connection stores no later batch of that
 //!      partition, and is closed. Otherwise that batch would overtake the retry. Test:
@@ -17,6 +20,7 @@
 //!
 //! Bounds: a request unpacks to [`REQUEST_BYTES_MAX`].
 
+mod bundling;
 mod decoding;
 mod delivery;
 mod description;
@@ -29,12 +33,14 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_server::frontend::{Permission, Reservation, now_ms};
+use cairnlog_server::frontend::bundle::NewBundle;
+use cairnlog_server::frontend::{Bundling, MemoryBudget, Permission, Reservation, now_ms};
 use futures_util::FutureExt;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
+use self::bundling::{Bundled, Bundler, LZ4_BYTES_MAX, compression_bytes};
 use self::decoding::{Decoded, Parsed};
 use self::delivery::{Delivery, Results};
 pub(super) use self::description::Descriptions;
@@ -42,8 +48,11 @@ use self::description::Stored;
 use self::retries::behind_failure;
 use self::writer::Writer;
 use super::broker::Client;
-use super::names::{check_partition, signed, stream_of_partition, stream_of_topic};
+use super::names::{
+    check_partition, partition_of_stream, signed, stream_of_partition, stream_of_topic,
+};
 use super::refusal::Refusal;
+use super::topic_compression::TopicCompression;
 use super::wire::ErrorCode;
 use super::wire::batch::UNPACKED_BYTES_MAX;
 use super::wire::messages::{
@@ -57,6 +66,10 @@ const REQUEST_BYTES_MAX: usize = 64 << 20;
 const USUAL_BATCHES_MAX: usize = 1024;
 /// Short batches share a reservation of this size.
 const RESERVATION_BYTES_MIN: usize = 32 << 10;
+/// Decompressing a batch needs up to 24 MiB, and so this many of `Broker::codecs`.
+const UNPACKING_PERMITS: u32 = 3;
+/// The same for making a bundle.
+const BUNDLING_PERMITS: u32 = 1;
 
 /// Takes the Produce requests of one connection.
 pub(super) struct Producer {
@@ -66,6 +79,7 @@ pub(super) struct Producer {
     connected: Instant,
     /// Set to true after an error that the client retries (PRODUCE-1).
     must_close: watch::Sender<bool>,
+    bundler: Bundler,
 }
 
 /// The frame of a request, which stays in memory until its batches are stored.
@@ -100,12 +114,29 @@ struct Submission<'a> {
     spare_bytes: usize,
     /// The streams of the batches that have a wrong checksum (PRODUCE-1).
     corrupt_streams: BTreeSet<String>,
+    /// The topic of the last lz4 batch.
+    last_topic: Option<KnownTopic>,
     deliveries: Vec<oneshot::Receiver<Results>>,
+}
+
+struct KnownTopic {
+    /// The stream of partition 0.
+    first: String,
+    compression: TopicCompression,
+}
+
+/// A valid batch that is not in a delivery yet.
+struct Checked<'a> {
+    decoded: Decoded,
+    /// The memory of its records, unless they are in the frame.
+    memory: Reservation,
+    /// Limits the batches that hold such memory while they wait for more.
+    permit: Option<SemaphorePermit<'a>>,
 }
 
 impl Producer {
     pub(super) fn new(must_close: watch::Sender<bool>) -> Producer {
-        Producer { queue: None, connected: Instant::now(), must_close }
+        Producer { queue: None, connected: Instant::now(), must_close, bundler: Bundler::default() }
     }
 
     /// Hands the batches of a request to the writer.
@@ -132,6 +163,7 @@ impl Producer {
             memory: Reservation::default(),
             spare_bytes: 0,
             corrupt_streams: BTreeSet::new(),
+            last_topic: None,
             deliveries: Vec::new(),
         };
         let mut topics = Vec::new();
@@ -181,7 +213,7 @@ impl Producer {
     }
 }
 
-impl Submission<'_> {
+impl<'a> Submission<'a> {
     /// Adds a batch to the next delivery, within the budget of memory.
     async fn add(&mut self, stream: String, bytes: &Bytes) -> Result<(), Refusal> {
         if self.bytes_left == 0 {
@@ -189,26 +221,14 @@ impl Submission<'_> {
             return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text));
         }
         let parsed = self.parse(&stream, bytes)?;
-        let broker = &self.client.broker;
-        let budget = broker.config.resources.request_memory();
-        let mut _guard = None;
-        let unpacked = if parsed.is_compressed() {
-            _guard = self.deliver_before_waiting(broker.unpacking.acquire()).await.ok();
-            self.deliver_before_waiting(parsed.unpack(budget)).await
-        } else {
-            parsed.plain_records().map(|records| (records, Reservation::default()))
-        };
-        // A batch that fails may have cost as much work as the largest one.
-        let cost = unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, |(records, _)| records.len());
-        self.bytes_left = self.bytes_left.saturating_sub(cost);
-        let (records, records_memory) = unpacked?;
-        let decoded = parsed.decode(stream, records, self.arrival_ms)?;
+        let Checked { decoded, memory: records_memory, permit: _permit } =
+            self.check(stream, parsed).await?;
 
         // The first batch of each delivery also counts the frame, and a wait begins a new delivery.
         let frame_bytes = self.frame.bytes.saturating_sub(self.frame.memory.bytes());
         let most_bytes = decoded.memory_bytes() + frame_bytes;
         if self.spare_bytes < most_bytes {
-            let reserving = budget.reserve_counted(most_bytes.max(RESERVATION_BYTES_MIN));
+            let reserving = self.budget().reserve_counted(most_bytes.max(RESERVATION_BYTES_MIN));
             let added = self.deliver_before_waiting(reserving).await?;
             self.spare_bytes += added.bytes();
             self.memory.merge(added);
@@ -218,6 +238,81 @@ impl Submission<'_> {
         self.memory.merge(records_memory);
         self.batches.push(decoded);
         Ok(())
+    }
+
+    /// Checks the records of a batch, and makes a bundle of them if that pays.
+    async fn check(&mut self, stream: String, parsed: Parsed<'_>) -> Result<Checked<'a>, Refusal> {
+        let streams = self.client.streams();
+        if let Some(frame) = parsed.lz4_frame()
+            && self.compression_of(&stream).keeps_lz4()
+            && streams.bundling_of(&stream) != Bundling::Off
+        {
+            let permit = self.acquire(BUNDLING_PERMITS).await;
+            let memory = self.deliver_before_waiting(self.budget().reserve(LZ4_BYTES_MAX)).await?;
+            if let Ok(bundle) = NewBundle::from_lz4(frame, parsed.head()) {
+                self.bytes_left = self.bytes_left.saturating_sub(bundle.unpacked_bytes());
+                let Bundled { bundle, memory } = Bundled::new(bundle, memory);
+                let decoded = parsed.with_bundle(stream, bundle, self.arrival_ms)?;
+                return Ok(Checked { decoded, memory, permit });
+            }
+        }
+
+        let mut permit = None;
+        let unpacked = if parsed.is_compressed() {
+            permit = self.acquire(UNPACKING_PERMITS).await;
+            self.deliver_before_waiting(parsed.unpack(self.budget())).await
+        } else {
+            parsed.plain_records().map(|records| (records, Reservation::default()))
+        };
+        // A batch that fails may have cost as much work as the largest one.
+        let cost = unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, |(records, _)| records.len());
+        self.bytes_left = self.bytes_left.saturating_sub(cost);
+        let (records, memory) = unpacked?;
+
+        let bundling = || streams.bundling_of(&stream);
+        if self.producer.bundler.begin_attempt(records.len(), bundling) {
+            permit = match permit {
+                Some(mut unpacking) => unpacking.split(BUNDLING_PERMITS as usize),
+                None => self.acquire(BUNDLING_PERMITS).await,
+            };
+            if let Some(Bundled { bundle, memory }) = self.compress(&records, &parsed).await? {
+                let decoded = parsed.with_bundle(stream, bundle, self.arrival_ms)?;
+                return Ok(Checked { decoded, memory, permit });
+            }
+        }
+        Ok(Checked { decoded: parsed.decode(stream, records, self.arrival_ms)?, memory, permit })
+    }
+
+    async fn compress(
+        &mut self,
+        records: &Bytes,
+        parsed: &Parsed<'_>,
+    ) -> Result<Option<Bundled>, Refusal> {
+        let reserving = self.budget().reserve(compression_bytes(records, parsed.head()));
+        let memory = self.deliver_before_waiting(reserving).await?;
+        Ok(self.producer.bundler.compress(records.clone(), parsed.head(), memory).await)
+    }
+
+    /// The setting of the topic that has this stream. Only the leader looks it up.
+    fn compression_of(&mut self, stream: &str) -> TopicCompression {
+        let (first, _) = partition_of_stream(stream);
+        if let Some(known) = self.last_topic.as_ref().filter(|known| known.first == first) {
+            return known.compression;
+        }
+        let info = self.client.streams().peek_as_leader(first);
+        let compression = info.as_ref().map(TopicCompression::of).unwrap_or_default();
+        self.last_topic = Some(KnownTopic { first: first.to_owned(), compression });
+        compression
+    }
+
+    fn budget(&self) -> &'a MemoryBudget {
+        self.client.broker.config.resources.request_memory()
+    }
+
+    /// Waits for permits to run a codec. The semaphore is never closed.
+    async fn acquire(&mut self, count: u32) -> Option<SemaphorePermit<'a>> {
+        let codecs = &self.client.broker.codecs;
+        self.deliver_before_waiting(codecs.acquire_many(count)).await.ok()
     }
 
     /// Refuses a corrupt batch, and the later ones of its partition.
@@ -253,7 +348,10 @@ impl Submission<'_> {
             return;
         }
         let batches = std::mem::take(&mut self.batches);
-        let (delivery, results) = Delivery::new(batches, memory, Arc::clone(&self.frame.memory));
+        // A bundle does not refer to the frame.
+        let keeps_frame = !batches.iter().all(Decoded::is_bundle);
+        let frame_memory = keeps_frame.then(|| Arc::clone(&self.frame.memory));
+        let (delivery, results) = Delivery::new(batches, memory, frame_memory);
         self.deliveries.push(results);
         self.producer.send(self.client, delivery);
     }

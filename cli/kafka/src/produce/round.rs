@@ -148,7 +148,7 @@ fn choose(waiting: &[Accepted]) -> Vec<Chosen<'_>> {
     for (index, accepted) in waiting.iter().enumerate() {
         let batch = &accepted.batch;
         let (number, bytes, records) =
-            (parts.len(), batch.stored_bytes(), batch.records.count() as usize);
+            (parts.len(), batch.stored_bytes(), batch.record_count() as usize);
         let part = match parts.entry(&batch.stream) {
             Entry::Vacant(vacant) => {
                 vacant.insert(Part { number, first: batch, bytes, records, is_open: true })
@@ -217,7 +217,7 @@ async fn append(broker: &Broker, batches: &[Chosen<'_>]) -> Result<Vec<Fate>, Cl
         let mut offset = receipt.sequences.start;
         for one in part {
             fates.push(Fate::Stored { offset, time_ms: receipt.first_stream_time_ms });
-            offset += u64::from(one.accepted.batch.records.count());
+            offset += u64::from(one.accepted.batch.record_count());
         }
     }
     Ok(fates)

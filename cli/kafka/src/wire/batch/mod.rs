@@ -126,7 +126,7 @@ pub struct Batch<'a> {
     pub base_sequence: i32,
     pub record_count: u32,
     pub is_transactional: bool,
-    base_timestamp: i64,
+    pub base_timestamp: i64,
     codec: Option<Codec>,
     packed: &'a [u8],
 }
@@ -183,6 +183,11 @@ impl<'a> Batch<'a> {
 
     pub fn is_compressed(&self) -> bool {
         self.codec.is_some()
+    }
+
+    /// The compressed records, if the codec is lz4.
+    pub fn lz4_frame(&self) -> Option<&'a [u8]> {
+        (self.codec == Some(Codec::Lz4)).then_some(self.packed)
     }
 
     /// The bytes of the records. The limit holds for an uncompressed batch too.
