@@ -6,10 +6,10 @@
 //!  BUNDLE-3. The frame of a new bundle has been decompressed, and has given regular records. A
 //!      fault in it would reach every replica. Test: `irregular_records_make_no_bundle`.
 //!
-//! Bounds: twice the length of the records while a bundle is made. Each thread that compresses
-//! keeps a context of up to 600 KiB.
+//! Bounds: twice the length of the records while a bundle is made. A context of up to 600 KiB
+//! stays for each compression that has run at the same time as the others.
 
-use std::cell::Cell;
+use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
 use zstd::bulk::Compressor;
@@ -126,6 +126,12 @@ impl NewBundle {
     #[must_use]
     pub fn codec(&self) -> BundleCodec {
         self.codec
+    }
+
+    /// The length of Kafka's uncompressed records.
+    #[must_use]
+    pub fn unpacked_bytes(&self) -> usize {
+        self.unpacked_bytes
     }
 
     /// The timestamp of each record.
@@ -293,16 +299,17 @@ fn check_ratio(compressed_bytes: usize, unpacked_bytes: usize) -> Result<(), Not
     if has_shrunk { Ok(()) } else { Err(NotBundled::Incompressible) }
 }
 
-/// Compresses with the context of this thread. A new one would take longer than a small batch.
+/// Compresses with an idle context, because a new one would take longer than a small batch. Threads
+/// share the contexts, so that their number does not follow the size of a thread pool.
 fn compress_quickly(plain: &[u8]) -> io::Result<Vec<u8>> {
-    thread_local! {
-        static CONTEXT: Cell<Option<Compressor<'static>>> = const { Cell::new(None) };
-    }
-    let mut context = match CONTEXT.take() {
+    static IDLE: Mutex<Vec<Compressor<'static>>> = Mutex::new(Vec::new());
+    let idle = || IDLE.lock().unwrap_or_else(PoisonError::into_inner);
+    let reused = idle().pop();
+    let mut context = match reused {
         Some(context) => context,
         None => Compressor::new(LEVEL)?,
     };
     let frame = context.compress(plain)?;
-    CONTEXT.set(Some(context));
+    idle().push(context);
     Ok(frame)
 }
