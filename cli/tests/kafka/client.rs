@@ -144,9 +144,14 @@ pub(crate) fn fetch_request(name: &str, offsets: &[i64], partition_bytes: i32) -
     FetchRequest::default().with_topics(vec![wanted])
 }
 
-pub(super) fn records_in(partition: &PartitionData) -> Vec<Record> {
+pub(crate) fn records_in(partition: &PartitionData) -> Vec<Record> {
     let sets = RecordBatchDecoder::decode_all(&mut partition.records.clone().unwrap()).unwrap();
     sets.into_iter().flat_map(|set| set.records).collect()
+}
+
+pub(crate) fn kafka_address(node: &Node) -> String {
+    let status: Value = serde_json::from_str(&node.status()).unwrap();
+    status["advertised"]["kafka"][0].as_str().unwrap().to_owned()
 }
 
 trait Wire: Read + Write {}
@@ -162,11 +167,13 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn to(node: &Node) -> Connection {
-        let status: Value = serde_json::from_str(&node.status()).unwrap();
-        let socket =
-            TcpStream::connect(status["advertised"]["kafka"][0].as_str().unwrap()).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Connection { socket, tls: None, client_id: text(""), versions: VecDeque::new() }
+        Connection::at(&kafka_address(node)).unwrap()
+    }
+
+    pub(crate) fn at(address: &str) -> io::Result<Connection> {
+        let socket = TcpStream::connect(address)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        Ok(Connection { socket, tls: None, client_id: text(""), versions: VecDeque::new() })
     }
 
     /// The handshake happens with the first request.
@@ -262,7 +269,7 @@ impl Connection {
         Some((partition.error_code, partition.base_offset))
     }
 
-    pub(super) fn fetch(&mut self, request: FetchRequest) -> Vec<PartitionData> {
+    pub(crate) fn fetch(&mut self, request: FetchRequest) -> Vec<PartitionData> {
         self.call(12, request).responses.remove(0).partitions
     }
 

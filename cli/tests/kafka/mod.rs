@@ -4,6 +4,7 @@
 //! client does not retry a request that an election has failed.
 
 mod access;
+pub(crate) mod batches;
 mod changes;
 pub(crate) mod client;
 mod clients;
@@ -29,6 +30,7 @@ mod stable_reads;
 mod stuck;
 mod topics;
 pub(crate) mod transactions;
+mod twins;
 mod zones;
 
 use std::io::{Read, Write};

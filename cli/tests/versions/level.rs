@@ -14,7 +14,7 @@ fn level_of(node: &Node) -> u64 {
 }
 
 /// Waits until all logs of these nodes have level 10.
-fn wait_for_level_10(cluster: &Cluster<Loopback>, numbers: &[usize]) {
+pub(super) fn wait_for_level_10(cluster: &Cluster<Loopback>, numbers: &[usize]) {
     for number in numbers {
         eventually("level 10", || {
             let status = cluster.status(*number);

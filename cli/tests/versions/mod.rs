@@ -2,6 +2,8 @@
 //!
 //! `.ci/released FILE` builds the last release, and the variable `RELEASED_CAIRNLOG` names it.
 
+#[cfg(feature = "kafka")]
+mod bundles;
 mod du;
 mod holes;
 mod level;
