@@ -29,8 +29,11 @@ class Record(NamedTuple):
 
 
 def record(number):
-    """The record with this number. Its value is repetitive, or libraries would not compress it."""
-    value = {4: None, 5: b""}.get(number % 11, f"{number} {'a plum ' * 40}".encode())
+    """The record with this number. Its value is repetitive, or libraries would not compress it.
+
+    The ten records that a partition gets at once are long enough to become a bundle.
+    """
+    value = {4: None, 5: b""}.get(number % 11, f"{number} {'a plum ' * 180}".encode())
     # Two of the libraries refuse a record that has neither key nor value.
     key = None if number % 7 == 3 and value is not None else f"key {number}".encode()
     headers = [("trace", str(number).encode()), ("trace", b"again")] if number % 2 else []
@@ -109,7 +112,8 @@ def run(library, name):
     records += later
     read_over_http(topic, records)
 
-    wanted = records[20 * PARTITIONS + 1]
+    # It lies within a batch.
+    wanted = records[23 * PARTITIONS + 1]
     same(library.first_since(topic, 1, wanted.timestamp), wanted)
     same(library.first_since(topic, 1, wanted.timestamp - 1), wanted)
     same(library.first_since(topic, 1, records[-1].timestamp + 1), None)

@@ -18,7 +18,7 @@ const kafka = new Kafka({ brokers, logLevel: logLevel.WARN, logCreator });
 const admin = kafka.admin();
 
 function record(number) {
-  const text = number % 11 === 5 ? "" : `${number} ${"a plum ".repeat(40)}`;
+  const text = number % 11 === 5 ? "" : `${number} ${"a plum ".repeat(180)}`;
   return {
     partition: number % PARTITIONS,
     offset: String(Math.floor(number / PARTITIONS)),
@@ -113,10 +113,10 @@ await consume(later);
 records.push(...later);
 await readOverHttp(records);
 
-const wanted = records[20 * PARTITIONS + 1];
+const wanted = records[23 * PARTITIONS + 1];
 const since = Number(wanted.timestamp);
 const found = byPartition(await admin.fetchTopicOffsetsByTimestamp(topic, since));
-assert.deepEqual(found.map(({ offset }) => offset), ["21", "20", "20"]);
+assert.deepEqual(found.map(({ offset }) => offset), ["24", "23", "23"]);
 await admin.setOffsets({ groupId, topic, partitions: found });
 await consume(records.slice(records.indexOf(wanted)));
 

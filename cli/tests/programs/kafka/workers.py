@@ -7,10 +7,10 @@ Worker.java, kafkajs-worker.mjs and go_worker/ have the same roles, settings and
 - `copy` writes each record to the same partition of TOPIC.copies, in a transaction that has the
   offsets of the group. GROUP is also its transactional id.
 
-The settings `ca` and `token` turn on TLS and SASL, and `send.interval.ms` slows the producer. The
-others are for the consumer. A worker prints each event as a JSON array on a line, which begins with
-the time. It ends in good order at SIGTERM, and with a failure at an error that its library calls
-fatal.
+The settings `ca` and `token` turn on TLS and SASL, `send.interval.ms` slows the producer, and
+`compression.type=lz4` compresses the copies, except with kafkajs. The others are for the consumer.
+A worker prints each event as a JSON array on a line, which begins with the time. It ends in good
+order at SIGTERM, and with a failure at an error that its library calls fatal.
 """
 
 import asyncio
@@ -41,6 +41,7 @@ from txn_workers import fields_of, retrying
 LIBRARY, ROLE, ADDRESSES, TOPIC, GROUP = sys.argv[1:6]
 SETTINGS = dict(setting.split("=", 1) for setting in sys.argv[6:])
 SEND_INTERVAL = int(SETTINGS.pop("send.interval.ms", 10)) / 1000
+COMPRESSION = SETTINGS.pop("compression.type", "none")
 SERVER: dict[str, Any] = {"bootstrap.servers": ADDRESSES}
 if "token" in SETTINGS:
     SERVER |= login_settings(SETTINGS.pop("ca"), SETTINGS.pop("token"))
@@ -175,7 +176,7 @@ def consume_with_confluent() -> None:
 
 
 def copy_with_confluent() -> None:
-    producer = Producer(SERVER | {"transactional.id": GROUP})
+    producer = Producer(SERVER | {"transactional.id": GROUP, "compression.type": COMPRESSION})
     retrying(producer.init_transactions)
     consumer = join_with_confluent()
     while not stopping.is_set():

@@ -20,6 +20,9 @@ func franzOptions(work job) []kgo.Opt {
 		kgo.SeedBrokers(work.addresses...),
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, now)),
 	}
+	if work.usesLz4 {
+		options = append(options, kgo.ProducerBatchCompression(kgo.Lz4Compression()))
+	}
 	if work.token != "" {
 		login := plain.Auth{User: userName, Pass: work.token}
 		options = append(options, kgo.DialTLSConfig(work.tls), kgo.SASL(login.AsMechanism()))

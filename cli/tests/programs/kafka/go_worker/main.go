@@ -28,6 +28,7 @@ type job struct {
 	group        string
 	sendInterval time.Duration
 	newProtocol  bool
+	usesLz4      bool
 	// Zero stands for the default.
 	metadataMinAge time.Duration
 	// Without a token, the client uses neither TLS nor SASL.
@@ -73,6 +74,8 @@ func (work *job) set(setting string) (err error) {
 		work.metadataMinAge, err = time.ParseDuration(value + "ms")
 	case "group.protocol":
 		work.newProtocol = value == "consumer"
+	case "compression.type":
+		work.usesLz4 = value == "lz4"
 	default:
 		err = fmt.Errorf("no setting is called %s", name)
 	}

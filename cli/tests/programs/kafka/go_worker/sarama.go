@@ -35,6 +35,9 @@ func saramaProducerConfig(work job) *sarama.Config {
 	config.Producer.RequiredAcks = sarama.WaitForAll
 	config.Net.MaxOpenRequests = 1
 	config.Producer.Return.Successes = true
+	if work.usesLz4 {
+		config.Producer.Compression = sarama.CompressionLZ4
+	}
 	return config
 }
 
