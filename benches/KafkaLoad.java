@@ -48,7 +48,7 @@ final class KafkaLoad {
     private static final Duration WAIT_MAX = Duration.ofSeconds(60);
     /** An orderly close would wait for the last Fetch, which the server holds for 500 ms. */
     private static final CloseOptions AT_ONCE = CloseOptions.timeout(Duration.ZERO);
-    private static final Map<Integer, Orders> ORDERS_BY_SIZE = new HashMap<>();
+    private static final Map<String, Orders> ORDERS_BY_KIND = new HashMap<>();
 
     private final Map<String, String> arguments;
     private final String topic;
@@ -113,7 +113,7 @@ final class KafkaLoad {
         return Map.of();
     }
 
-    /** With `flush`, the figure `records` is the size of the topic. Without, the producer drops its backlog. */
+    /** With `flush`, the figure `records` is what it has added to the topic. Without, the producer drops its backlog. */
     private Map<String, Number> produce() throws Exception {
         var orders = orders();
         var producer = readyProducer(orders);
@@ -136,20 +136,39 @@ final class KafkaLoad {
         }
     }
 
-    private Map<String, Number> replay() {
+    /** The consumers divide the partitions among them, and each has a thread. */
+    private Map<String, Number> replay() throws Exception {
         long expected = Long.parseLong(arguments.get("records"));
-        var consumer = consumerAt(0, connection());
-        long stored = storedRecords(consumer);
+        int count = Integer.parseInt(arguments.get("consumers"));
+        var consumers = new ArrayList<KafkaConsumer<byte[], byte[]>>();
+        var replays = new ArrayList<FutureTask<Long>>();
+        long stored = 0;
+        for (int index = 0; index < count; index++) {
+            var consumer = consumerAt(0, connection(), IntStream.iterate(index, one -> one < PARTITIONS, one -> one + count));
+            long share = storedRecords(consumer);
+            stored += share;
+            consumers.add(consumer);
+            replays.add(new FutureTask<>(() -> receiveAtLeast(consumer, share)));
+        }
         var start = sample(0);
+        replays.forEach(replay -> new Thread(replay).start());
         long received = 0;
-        while (received < expected) {
-            received += poll(consumer).count();
+        for (var replay : replays) {
+            received += replay.get();
         }
         var end = sample(received);
-        consumer.close(AT_ONCE);
+        consumers.forEach(consumer -> consumer.close(AT_ONCE));
         require(received == expected && stored == expected,
                 expected + " records were acknowledged, " + stored + " stored and " + received + " received");
         return rates(start, end, received);
+    }
+
+    private static long receiveAtLeast(KafkaConsumer<byte[], byte[]> consumer, long records) {
+        long received = 0;
+        while (received < records) {
+            received += poll(consumer).count();
+        }
+        return received;
     }
 
     private Map<String, Number> oneInFlight() throws Exception {
@@ -301,10 +320,14 @@ final class KafkaLoad {
         return producer;
     }
 
-    /** A consumer of all partitions that is connected to their leaders, and has fetched nothing. */
     private KafkaConsumer<byte[], byte[]> consumerAt(long offset, Map<String, Object> settings) {
+        return consumerAt(offset, settings, IntStream.range(0, PARTITIONS));
+    }
+
+    /** A consumer of these partitions that is connected to their leaders, and has fetched nothing. */
+    private KafkaConsumer<byte[], byte[]> consumerAt(long offset, Map<String, Object> settings, IntStream indexes) {
         var consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
-        var partitions = IntStream.range(0, PARTITIONS).mapToObj(index -> new TopicPartition(topic, index)).toList();
+        var partitions = indexes.mapToObj(index -> new TopicPartition(topic, index)).toList();
         consumer.assign(partitions);
         partitions.forEach(partition -> consumer.seek(partition, offset));
         consumer.beginningOffsets(partitions);
@@ -358,7 +381,10 @@ final class KafkaLoad {
     }
 
     private Orders orders() {
-        return ORDERS_BY_SIZE.computeIfAbsent(Integer.valueOf(arguments.get("bytes")), Orders::new);
+        int bytes = Integer.parseInt(arguments.get("bytes"));
+        String values = arguments.get("values");
+        return ORDERS_BY_KIND.computeIfAbsent(
+                values + bytes, kind -> values.equals("random") ? Orders.withRandomValues(bytes) : new Orders(bytes));
     }
 
     private static Map<String, String> pairs(String text, String separator) {

@@ -24,6 +24,15 @@ final class Orders {
         }
     }
 
+    /** The same keys, with values that do not compress. */
+    static Orders withRandomValues(int bytes) {
+        var orders = new Orders(bytes);
+        for (byte[] value : orders.values) {
+            orders.random.nextBytes(value);
+        }
+        return orders;
+    }
+
     ProducerRecord<byte[], byte[]> next(String topic) {
         position = (position + 1) % COUNT;
         return new ProducerRecord<>(topic, keys[position], values[position]);

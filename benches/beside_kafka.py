@@ -21,7 +21,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from nodes import BROKERS, NODES, listens, running_nodes, running_servers, wait_until
+from nodes import (
+    BROKERS,
+    NODES,
+    listens,
+    node_status,
+    running_nodes,
+    running_servers,
+    wait_until,
+)
 
 TARGETS = {"cairnlog": "Cairnlog", "kafka": "Kafka", "kafka-fsync": "Kafka, fsync"}
 RATE_ROWS = {
@@ -29,10 +37,18 @@ RATE_ROWS = {
     "produce-1k": "default producer, 1 KiB",
     "produce-large": "`batch.size` 1 MiB, `linger.ms` 10, 1 KiB",
     "produce-lz4": "lz4, `batch.size` 128 KiB, `linger.ms` 10, 1 KiB",
+    "produce-zstd": "the same with zstd",
+    "produce-snappy": "the same with snappy",
+    "produce-random": "`batch.size` 1 MiB, `linger.ms` 10, 1 KiB of random bytes",
     "replay-100": "replay, 100 B",
     "replay-large": "replay, 1 KiB in large batches",
     "replay-lz4": "replay of the lz4 load",
+    "replay-zstd": "replay of the zstd load",
+    "replay-snappy": "replay of the snappy load",
+    "replay-random": "replay of random bytes",
 }
+# Each replay runs a second time with this many consumers, because the thread of one consumer limits its rate.
+CONSUMERS = 4
 LATENCY_ROWS = {
     "one-in-flight": "one record of 100 B in flight",
     "end-to-end": "5,000 records of 1 KiB a second, from producer to consumer",
@@ -42,6 +58,10 @@ TRANSACTION_ROWS = {
     "transactions-16": "10 records in 3 partitions, with offsets, 16 producers",
 }
 ROWS = RATE_ROWS | LATENCY_ROWS | TRANSACTION_ROWS
+
+# A log of this size has segments of the full length, and has begun to compress them.
+GROWN_LOG_BYTES = 320 << 20
+SEGMENT_BYTES = 64 << 20
 
 CLUSTER_ID = "YmVzaWRlLWthZmthLTAwMQ"
 BROKER_PORTS = {node: 29190 + node for node in NODES}
@@ -85,13 +105,23 @@ class Load:
     producer_settings: str = ""
     replay_row: str | None = None
     producers: int = 1
+    # "orders" or "random"
+    values: str = "orders"
+    topic_settings: str = ""
 
 
+LARGE_BATCHES = "batch.size=1048576,linger.ms=10"
+COMPRESSED_BATCHES = "batch.size=131072,linger.ms=10,compression.type="
+# Only such a topic sends lz4 batches as they are stored.
+LZ4_TOPIC = "compression.type=lz4"
 LOADS = [
     Load("produce-100", "produce", 100, "", "replay-100"),
     Load("produce-1k", "produce", 1024),
-    Load("produce-large", "produce", 1024, "batch.size=1048576,linger.ms=10", "replay-large"),
-    Load("produce-lz4", "produce", 1024, "compression.type=lz4,batch.size=131072,linger.ms=10", "replay-lz4"),
+    Load("produce-large", "produce", 1024, LARGE_BATCHES, "replay-large"),
+    Load("produce-lz4", "produce", 1024, COMPRESSED_BATCHES + "lz4", "replay-lz4", topic_settings=LZ4_TOPIC),
+    Load("produce-zstd", "produce", 1024, COMPRESSED_BATCHES + "zstd", "replay-zstd"),
+    Load("produce-snappy", "produce", 1024, COMPRESSED_BATCHES + "snappy", "replay-snappy"),
+    Load("produce-random", "produce", 1024, LARGE_BATCHES, "replay-random", values="random"),
     Load("one-in-flight", "one-in-flight", 100, "linger.ms=0"),
     Load("end-to-end", "end-to-end", 1024, "linger.ms=0"),
 ]
@@ -186,6 +216,27 @@ def peak_mib(process_id: int) -> float:
     return memory_mib(process_id, "VmHWM")
 
 
+def backlog_bytes() -> int | None:
+    """What waits for parity or compression on all nodes. `None` while the log is too short to have a backlog."""
+    statuses = [node_status(node) for node in NODES]
+    if any(status["log_bytes"] < GROWN_LOG_BYTES for status in statuses):
+        return None
+    return sum(max(status["parity_backlog_bytes"], status["archive"]["waiting"] * SEGMENT_BYTES) for status in statuses)
+
+
+def shared_row(replay_row: str) -> str:
+    return f"{replay_row}-x{CONSUMERS}"
+
+
+@dataclass
+class LeadIn:
+    """The part of a load that precedes its measurement, in steps as long as that measurement."""
+
+    steps: int = 0
+    records: float = 0
+    is_steady: bool = False
+
+
 @dataclass
 class Bench:
     program: str
@@ -193,6 +244,9 @@ class Bench:
     client: Client
     broker_process_ids: list[int]
     seconds: float
+    lead_in_seconds_max: float
+    # By row, the steps of Cairnlog's latest lead-in. Kafka gets as many.
+    lead_in_steps: dict[str, int] = field(default_factory=dict)
     topic_numbers: Iterator[int] = field(default_factory=itertools.count)
 
     def signal_brokers(self, number: signal.Signals) -> None:
@@ -200,7 +254,7 @@ class Bench:
             os.kill(process_id, number)
 
     @contextlib.contextmanager
-    def cairnlog_topic(self) -> Iterator[Topic]:
+    def cairnlog_topic(self, settings: str) -> Iterator[Topic]:
         """A topic on new nodes. While they run, the brokers are frozen."""
         self.signal_brokers(signal.SIGSTOP)
         with (
@@ -208,46 +262,74 @@ class Bench:
             running_nodes(self.program, Path(folder)) as process_ids,
         ):
             topic = Topic("load", BROKERS, process_ids)
-            self.client.run("create", topic, settings="")
+            self.client.run("create", topic, settings=settings)
             yield topic
         self.signal_brokers(signal.SIGCONT)
 
     @contextlib.contextmanager
-    def kafka_topic(self, fsync: bool) -> Iterator[Topic]:
+    def kafka_topic(self, settings: str) -> Iterator[Topic]:
         """A new topic. Its deletion leaves no dirty pages to the next turn."""
         brokers = ",".join(f"127.0.0.1:{port}" for port in BROKER_PORTS.values())
         topic = Topic(f"load-{next(self.topic_numbers)}", brokers, self.broker_process_ids)
         self.client.run("await-brokers", topic)
-        self.client.run("create", topic, settings="flush.messages=1" if fsync else "")
+        self.client.run("create", topic, settings=settings)
         yield topic
         self.client.run("delete", topic)
         wait_until("Kafka has deleted the topic", lambda: not any(self.folder.glob("broker-*/load-*")))
 
+    def measure(self, command: str, topic: Topic, **arguments: object) -> Figures:
+        figures = self.client.run(command, topic, **arguments)
+        return figures | {"peak_mib": max(map(peak_mib, topic.process_ids))}
+
+    def run_load(self, load: Load, topic: Topic) -> Figures:
+        return self.measure(
+            load.command,
+            topic,
+            bytes=load.record_bytes,
+            values=load.values,
+            settings=load.producer_settings,
+            producers=load.producers,
+            seconds=self.seconds,
+            flush=load.replay_row is not None,
+        )
+
+    def lead_in_cairnlog(self, load: Load, topic: Topic) -> LeadIn:
+        """Runs the load until a step has not raised the backlog."""
+        lead_in, before = LeadIn(), None
+        while not lead_in.is_steady and lead_in.steps * self.seconds < self.lead_in_seconds_max:
+            lead_in.steps += 1
+            lead_in.records += self.run_load(load, topic)["records"]
+            after = backlog_bytes()
+            lead_in.is_steady = before is not None and after is not None and after <= before
+            before = after
+        self.lead_in_steps[load.row] = lead_in.steps
+        return lead_in
+
+    def lead_in_kafka(self, load: Load, topic: Topic) -> LeadIn:
+        steps = self.lead_in_steps.get(load.row, 0)
+        return LeadIn(steps, sum(self.run_load(load, topic)["records"] for _ in range(steps)), is_steady=True)
+
     def turn(self, load: Load, target: str) -> Iterator[tuple[str, Figures]]:
-        """Yields the row of the load, and then that of its replay."""
+        """Yields the row of the load, and then those of its replays."""
         fsync = target == "kafka-fsync"
         if fsync and load in TRANSACTION_LOADS:
             # Kafka's internal topics would not sync.
             return
-        replay_row = None if fsync else load.replay_row
-        with self.cairnlog_topic() if target == "cairnlog" else self.kafka_topic(fsync) as topic:
-
-            def measure(command: str, **arguments: object) -> Figures:
-                figures = self.client.run(command, topic, **arguments)
-                return figures | {"peak_mib": max(map(peak_mib, topic.process_ids))}
-
+        if fsync:
+            load = replace(load, replay_row=None, topic_settings=f"flush.messages=1,{load.topic_settings}")
+        new_topic = self.cairnlog_topic if target == "cairnlog" else self.kafka_topic
+        with new_topic(load.topic_settings) as topic:
             os.sync()
-            loaded = measure(
-                load.command,
-                bytes=load.record_bytes,
-                settings=load.producer_settings,
-                producers=load.producers,
-                seconds=self.seconds,
-                flush=replay_row is not None,
-            )
-            yield load.row, loaded
-            if replay_row:
-                yield replay_row, measure("replay", records=loaded["records"])
+            if load.command != "produce":
+                yield load.row, self.run_load(load, topic)
+                return
+            lead_in = self.lead_in_cairnlog(load, topic) if target == "cairnlog" else self.lead_in_kafka(load, topic)
+            loaded = self.run_load(load, topic)
+            yield load.row, loaded | {"lead_in_steps": lead_in.steps, "is_unsteady": not lead_in.is_steady}
+            if load.replay_row:
+                records = int(lead_in.records + loaded["records"])
+                yield load.replay_row, self.measure("replay", topic, records=records, consumers=1)
+                yield shared_row(load.replay_row), self.measure("replay", topic, records=records, consumers=CONSUMERS)
 
 
 @dataclass
@@ -270,10 +352,19 @@ class Results:
                 print(f"| {' | '.join(cells)} |")
             print()
 
+    def rate_titles(self) -> dict[str, str]:
+        titles = {}
+        for row, title in RATE_ROWS.items():
+            turns = self.turns.get((row, "cairnlog"), [])
+            unsteady = sum(bool(turn.get("is_unsteady")) for turn in turns)
+            titles[row] = f"{title} (NOT STEADY in {unsteady} of {len(turns)} rounds)" if unsteady else title
+            titles[shared_row(row)] = f"{title}, {CONSUMERS} consumers"
+        return titles
+
     def print_rates(self) -> None:
         others = self.targets[1:] if self.targets[0] == "cairnlog" else []
         rows = []
-        for row, title in RATE_ROWS.items():
+        for row, title in self.rate_titles().items():
             if rates := self.medians(row, "per_second"):
                 cells = [f"{rates[target] / 1000:,.1f}" if target in rates else "" for target in self.targets]
                 ratios = [f"{rates['cairnlog'] / rates[other]:.2f}" if other in rates else "" for other in others]
@@ -309,7 +400,7 @@ class Results:
 
 def print_progress(stage: str, row: str, target: str, figures: Figures) -> None:
     values = (f"{name}={value:.{2 if value < 100 else 0}f}" for name, value in sorted(figures.items()))
-    print(f"{stage:8} {row:13} {target:11}", *values, file=sys.stderr)
+    print(f"{stage:8} {row:16} {target:11}", *values, file=sys.stderr)
 
 
 def warm_up(bench: Bench, loads: list[Load], targets: list[str], seconds: float) -> None:
@@ -324,6 +415,7 @@ def warm_up(bench: Bench, loads: list[Load], targets: list[str], seconds: float)
 def measure_rounds(bench: Bench, loads: list[Load], targets: list[str], rounds: int) -> Results:
     results = Results(targets)
     for number in range(rounds):
+        # In the first round, Cairnlog precedes Kafka, whose lead-in follows its own.
         first = number % len(targets)
         for load, target in itertools.product(loads, targets[first:] + targets[:first]):
             for row, figures in bench.turn(load, target):
@@ -345,6 +437,7 @@ def parse_options() -> argparse.Namespace:
     add("--jars", type=Path, default=os.environ.get("TEST_KAFKA_JARS"), help="Kafka's jars (default: TEST_KAFKA_JARS)")
     add("--rounds", type=int, default=5, help="default: 5")
     add("--seconds", type=float, default=3, help="of each load (default: 3)")
+    add("--lead-in-seconds", type=float, default=45, help="the longest wait for a steady backlog (default: 45)")
     add("--warm-up-seconds", type=float, help="default: 180, or 3 without Kafka")
     add("--only", action="append", choices=ROWS, metavar="ROW", help="repeatable: %(choices)s")
     add("--target", action="append", choices=TARGETS, help="repeatable")
@@ -369,8 +462,8 @@ def main() -> None:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.folder)))
         client = stack.enter_context(running_client("KafkaLoad", folder, options.jars))
         brokers = stack.enter_context(running_brokers(options.jars, folder)) if kafka_targets else []
-        bench = Bench(options.program, folder, client, brokers, options.seconds)
-        warm_up(bench, loads, kafka_targets or targets, options.warm_up_seconds)
+        bench = Bench(options.program, folder, client, brokers, options.seconds, options.lead_in_seconds)
+        warm_up(replace(bench, lead_in_seconds_max=0), loads, kafka_targets or targets, options.warm_up_seconds)
         results = measure_rounds(bench, loads, targets, options.rounds)
     results.print_rates()
     results.print_latencies()

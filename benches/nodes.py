@@ -3,11 +3,13 @@
 import contextlib
 import ctypes
 import http.client
+import json
 import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 NODES = [1, 2, 3]
 SERVERS = ",".join(f"127.0.0.1:2740{node}" for node in NODES)
@@ -70,6 +72,12 @@ def node_is_ready(node: int) -> bool:
             return connection.getresponse().status == 200
         except OSError:
             return False
+
+
+def node_status(node: int) -> Any:
+    with contextlib.closing(http.client.HTTPConnection(f"127.0.0.1:2748{node}", timeout=30)) as connection:
+        connection.request("GET", "/status")
+        return json.load(connection.getresponse())
 
 
 def running_nodes(program: str, folder: Path) -> contextlib.AbstractContextManager[list[int]]:
