@@ -1,6 +1,6 @@
 //! `restore --topic` and `--keep-offsets`: copies streams with their offsets and consumers.
 //!
-//! A *bundle* is a topic or one stream. One append creates it, and one completes it. In between,
+//! An *item* is a topic or one stream. One append creates it, and one completes it. In between,
 //! its streams are *unfinished*: their content type is [`RESTORING_TYPE`], with the offset that the
 //! copy has reached. Kafka's clients wait meanwhile, and nothing expires or is cleaned.
 //!
@@ -35,7 +35,7 @@ use crate::output::print_message;
 const COMMITS_MAX: usize = 32;
 /// The maximum number of attempts to replace a topic that clients keep creating.
 const REPLACEMENTS_MAX: usize = 20;
-/// Marks that a run with several bundles has copied all records. The mark and the number of streams
+/// Marks that a run with several items has copied all records. The mark and the number of streams
 /// are appended to the content type of the last stream.
 const FILLED: &str = "; filled=";
 
@@ -54,7 +54,7 @@ pub(super) fn check(
     connecting::run(async {
         let destination = Destination { client: connecting::connect(cluster).await?, args };
         if destination.left_to_complete(streams).await?.is_none() {
-            destination.check(streams, destination.bundle_length(streams)).await?;
+            destination.check(streams, destination.item_length(streams)).await?;
         }
         destination.client.close().await;
         Ok(())
@@ -99,42 +99,42 @@ struct Destination<'a> {
 }
 
 impl Destination<'_> {
-    /// The number of streams in each bundle.
-    fn bundle_length(&self, streams: &[Selected]) -> usize {
+    /// The number of streams in each item.
+    fn item_length(&self, streams: &[Selected]) -> usize {
         if self.args.topic.is_some() { streams.len() } else { 1 }
     }
 
-    /// Creates all bundles, fills them, and then completes them.
+    /// Creates all items, fills them, and then completes them.
     async fn copy(
         &self,
         nodes: Vec<Reached>,
         streams: &[Selected],
         spool: &mut Spool,
     ) -> Result<(), Failure> {
-        let bundle_length = self.bundle_length(streams);
+        let item_length = self.item_length(streams);
         if let Some(remaining) = self.left_to_complete(streams).await? {
             print_message("an interrupted run has copied all records: completing its streams");
-            return self.complete(remaining, bundle_length).await;
+            return self.complete(remaining, item_length).await;
         }
-        self.check(streams, bundle_length).await?;
+        self.check(streams, item_length).await?;
         let mut watch = check_space(&self.client, nodes, streams, spool).await?;
 
         // The servers refuse an option before any record is copied.
-        for (index, bundle) in streams.chunks(bundle_length).enumerate() {
-            let created = self.create(bundle).await;
+        for (index, item) in streams.chunks(item_length).enumerate() {
+            let created = self.create(item).await;
             created.map_err(|failure| if index == 0 { failure } else { unfinished(failure) })?;
         }
-        for bundle in streams.chunks(bundle_length) {
-            let is_topic = bundle[0].info.options.notes.contains_key(TOPIC_NOTE);
-            for stream in bundle {
+        for item in streams.chunks(item_length) {
+            let is_topic = item[0].info.options.notes.contains_key(TOPIC_NOTE);
+            for stream in item {
                 let filling = Filling::new(&self.client, stream, is_topic);
                 if let Err(failure) = filling.run(spool, &mut watch).await {
                     return Err(self.give_up(streams, &mut watch, failure).await);
                 }
             }
         }
-        // Until now, a repeated run can replace every bundle. From now on, it completes the rest.
-        if streams.len() > bundle_length
+        // Until now, a repeated run can replace every item. From now on, it completes the rest.
+        if streams.len() > item_length
             && let Some(last) = streams.last()
         {
             let end = last.info.sequences.end;
@@ -143,7 +143,7 @@ impl Destination<'_> {
             let parts = [part_for(last).setting(settings)];
             send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
         }
-        self.complete(streams, bundle_length).await
+        self.complete(streams, item_length).await
     }
 
     /// After a failed copy: deletes the unfinished streams if they take space that other streams
@@ -157,8 +157,8 @@ impl Destination<'_> {
         if !watch.detect_lack_of_space().await {
             return unfinished(failure);
         }
-        for bundle in streams.chunks(self.bundle_length(streams)) {
-            if self.clear(bundle).await.is_err() {
+        for item in streams.chunks(self.item_length(streams)) {
+            if self.clear(item).await.is_err() {
                 return unfinished(failure);
             }
         }
@@ -199,9 +199,9 @@ impl Destination<'_> {
         }
     }
 
-    async fn complete(&self, streams: &[Selected], bundle_length: usize) -> Result<(), Failure> {
-        for bundle in streams.chunks(bundle_length) {
-            let parts: Vec<_> = bundle.iter().map(completion_of).collect();
+    async fn complete(&self, streams: &[Selected], item_length: usize) -> Result<(), Failure> {
+        for item in streams.chunks(item_length) {
+            let parts: Vec<_> = item.iter().map(completion_of).collect();
             send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
         }
         Ok(())
@@ -209,10 +209,10 @@ impl Destination<'_> {
 
     /// Fails if a destination has records that must stay, or would be replaced without `--confirm`.
     /// Changes nothing.
-    async fn check(&self, streams: &[Selected], bundle_length: usize) -> Result<(), Failure> {
+    async fn check(&self, streams: &[Selected], item_length: usize) -> Result<(), Failure> {
         let mut empty = None;
-        for bundle in streams.chunks(bundle_length) {
-            let existing = self.replaceable(bundle).await?;
+        for item in streams.chunks(item_length) {
+            let existing = self.replaceable(item).await?;
             empty = empty.or(existing.into_iter().find(|info| !is_untouched_copy(info)));
         }
         match empty {
@@ -225,9 +225,9 @@ impl Destination<'_> {
         }
     }
 
-    /// The streams that are in the place of a bundle. Fails if one of them must stay (EXACT-1).
-    async fn replaceable(&self, bundle: &[Selected]) -> Result<Vec<StreamInfo>, Failure> {
-        let mut names: BTreeSet<String> = bundle.iter().map(|one| one.new_name.clone()).collect();
+    /// The streams that are in the place of an item. Fails if one of them must stay (EXACT-1).
+    async fn replaceable(&self, item: &[Selected]) -> Result<Vec<StreamInfo>, Failure> {
+        let mut names: BTreeSet<String> = item.iter().map(|one| one.new_name.clone()).collect();
         let mut existing = Vec::new();
         while let Some(name) = names.pop_first() {
             let Some(info) = self.look_up(&name).await? else { continue };
@@ -259,21 +259,21 @@ impl Destination<'_> {
         failure.with_note("to bring back a single partition, use --stream with --keep-offsets")
     }
 
-    /// Creates the unfinished streams of a bundle.
-    async fn create(&self, bundle: &[Selected]) -> Result<(), Failure> {
-        let parts: Vec<_> = bundle.iter().map(creation_of).collect();
+    /// Creates the unfinished streams of an item.
+    async fn create(&self, item: &[Selected]) -> Result<(), Failure> {
+        let parts: Vec<_> = item.iter().map(creation_of).collect();
         for _ in 0..REPLACEMENTS_MAX {
             match send(&self.client, &parts).await {
-                Err(ClientError::Stream(StreamError::Exists(_))) => self.clear(bundle).await?,
+                Err(ClientError::Stream(StreamError::Exists(_))) => self.clear(item).await?,
                 result => return result.map_err(Failure::from),
             }
         }
-        Err(Failure::no(format!("clients keep creating {:?}: stop them", bundle[0].new_name)))
+        Err(Failure::no(format!("clients keep creating {:?}: stop them", item[0].new_name)))
     }
 
-    /// Deletes the streams that are in the place of a bundle.
-    async fn clear(&self, bundle: &[Selected]) -> Result<(), Failure> {
-        let existing = self.replaceable(bundle).await?;
+    /// Deletes the streams that are in the place of an item.
+    async fn clear(&self, item: &[Selected]) -> Result<(), Failure> {
+        let existing = self.replaceable(item).await?;
         let mut parts = Vec::new();
         for info in &existing {
             if !self.args.confirm && !is_untouched_copy(info) {
