@@ -18,6 +18,7 @@
 //! Bounds: see `response`. A waiting request holds no memory for its records.
 
 mod ahead;
+mod bundles;
 mod pace;
 mod response;
 mod spans;

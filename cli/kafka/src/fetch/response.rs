@@ -1,12 +1,15 @@
 //! Fills the response to a Fetch with records, in up to three rounds:
 //!
-//! 1. The partition that has missed the most responses. Only the first record of a response may
-//!    exceed the limits, so each partition must come first at some time.
+//! 1. The partition that has missed the most responses. Only the first record or bundle of a
+//!    response may exceed a limit, so each partition must come first at some time.
 //! 2. All others, oldest records first, which reads each stored batch once. This round ends at half
 //!    of the response, unless it has reached every partition by then.
 //! 3. Partitions that it has not reached, as [`choose`] decides.
 //!
-//! Bounds: the limit of [`Pace`] before compression, or one longer record.
+//! A bundle is a producer's batch that the log stores compressed: see `bundles`.
+//!
+//! Bounds: the limit of [`Pace`], or one longer record. Records count before compression, but a
+//! bundle that stays compressed counts as it is, up to [`UNPACKED_BYTES_MAX`].
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -14,11 +17,12 @@ use std::collections::BTreeMap;
 
 use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
 use cairnlog_server::frontend::{
-    MemoryBudget, MergeStep, MergedVisitor, RecordView, Reservation, keep_heap_for_append,
-    read_many,
+    MemoryBudget, MergeStep, MergedVisitor, RecordView, Reservation, StreamBundle,
+    keep_heap_for_append, read_many,
 };
 use tokio::task::spawn_blocking;
 
+use super::bundles::OutgoingBundle;
 use super::pace::{Pace, Scarcity};
 use super::turns::{Candidate, choose, share_of};
 use crate::broker::Client;
@@ -35,6 +39,9 @@ const RECORD_OVERHEAD_BYTES: usize = 96;
 const COPIES: usize = 2;
 /// The most that a compressor needs besides its input and its output.
 const CODEC_BYTES_MAX: usize = 3 << 20;
+/// The most to which the bundles of a response unpack. Many clients unpack a whole response at
+/// once, and a few hundred bytes can unpack to megabytes.
+const UNPACKED_BYTES_MAX: usize = 32 << 20;
 /// An invalid byte in the name of a header becomes U+FFFD, which has this length.
 const REPLACEMENT_BYTES: usize = 3;
 
@@ -98,7 +105,7 @@ impl Source<'_> {
 pub(super) struct Filled {
     /// One for each source.
     pub(super) partitions: Vec<FilledPartition>,
-    /// Their length before compression.
+    /// Their length before this response has compressed any.
     pub(super) bytes: usize,
     pub(super) reservation: Reservation,
 }
@@ -163,7 +170,7 @@ pub(super) async fn fill(
             misses.insert(source.key(), count.saturating_add(1));
         }
     }
-    if response.codec_bytes == 0 {
+    if response.partitions.iter().all(|partition| partition.pending_codec().is_none()) {
         return Ok(response.finish());
     }
     // Compression would stall the other connections of this thread.
@@ -177,6 +184,8 @@ struct Response {
     round: Round,
     bytes: usize,
     bytes_max: usize,
+    /// The length of its bundles without compression.
+    unpacked_bytes: usize,
     /// The memory for a compressor, or 0 if no partition needs one.
     codec_bytes: usize,
     memory: MemoryBudget,
@@ -200,6 +209,8 @@ struct PartitionResponse {
     batches: BatchWriter,
     bytes_max: usize,
     codec: Option<Codec>,
+    /// Whether `batches` has records for the application that are not compressed.
+    has_plain_data: bool,
     has_arrival_times: bool,
     from: u64,
     next: u64,
@@ -221,6 +232,7 @@ impl PartitionResponse {
             batches: BatchWriter::default(),
             bytes_max: source.bytes_max,
             codec: source.codec,
+            has_plain_data: false,
             has_arrival_times: source.info.options.timestamps == TimestampMode::Arrival,
             from: source.from,
             next: source.from,
@@ -243,6 +255,11 @@ impl PartitionResponse {
         }
     }
 
+    /// The codec with which `finish` has to compress records.
+    fn pending_codec(&self) -> Option<Codec> {
+        self.codec.filter(|_| self.has_plain_data)
+    }
+
     fn finish(self) -> Batches {
         // The records before an error are sent first. The next request begins at the error.
         if let Some(code) = self.error
@@ -250,8 +267,9 @@ impl PartitionResponse {
         {
             return Err(code);
         }
+        let codec = self.pending_codec();
         let plain = self.batches.finish();
-        let compressed = self.codec.and_then(|codec| compress_batches(&plain, codec));
+        let compressed = codec.and_then(|codec| compress_batches(&plain, codec));
         Ok(compressed.unwrap_or(plain))
     }
 }
@@ -286,6 +304,7 @@ impl Response {
             round: Round::default(),
             bytes: 0,
             bytes_max,
+            unpacked_bytes: 0,
             codec_bytes,
             memory,
             reservation,
@@ -322,7 +341,7 @@ impl Response {
         Ok(self)
     }
 
-    /// Whether the partition with this index may add a record of this size.
+    /// Whether the partition with this index may add a record or a bundle of this size.
     fn admit(&mut self, index: usize, record_bytes: usize) -> MergeStep {
         let partition = &mut self.partitions[index];
         let others_unreached = self.round.unreached - usize::from(!partition.is_reached);
@@ -345,6 +364,27 @@ impl Response {
             return MergeStep::EndStream;
         }
         MergeStep::Continue
+    }
+
+    /// Grows the reservation for this many further bytes. If that fails, the read must end.
+    fn try_reserve(&mut self, bytes: usize) -> bool {
+        let needed_bytes = COPIES * (self.bytes + bytes) + self.codec_bytes;
+        let is_reserved = self.memory.try_grow(&mut self.reservation, needed_bytes);
+        if !is_reserved {
+            self.lacking_bytes = (self.bytes == 0).then_some(needed_bytes);
+        }
+        is_reserved
+    }
+
+    /// Whether a bundle of this size has to be sent record by record, because it is too long to be
+    /// the first batch of the partition with this index.
+    ///
+    /// As in Kafka, the first batch of a response may exceed the limit of its partition. It keeps
+    /// the limit of the response, which protects the memory of both sides.
+    fn must_split(&self, index: usize, batch_bytes: usize) -> bool {
+        let partition = &self.partitions[index];
+        let bytes_max = if self.bytes == 0 { self.bytes_max } else { partition.bytes_max };
+        partition.batches.is_empty() && batch_bytes > bytes_max
     }
 
     fn finish(mut self) -> Filled {
@@ -372,9 +412,7 @@ impl MergedVisitor for Response {
         let encoded_bytes_max = RECORD_OVERHEAD_BYTES
             + REPLACEMENT_BYTES * envelope.encoded().len()
             + record.bytes.len();
-        let needed_bytes = COPIES * (self.bytes + encoded_bytes_max) + self.codec_bytes;
-        if !self.memory.try_grow(&mut self.reservation, needed_bytes) {
-            self.lacking_bytes = (self.bytes == 0).then_some(needed_bytes);
+        if !self.try_reserve(encoded_bytes_max) {
             return MergeStep::EndAll;
         }
 
@@ -387,6 +425,7 @@ impl MergedVisitor for Response {
             partition.step_past(record.sequence, timestamp);
         } else {
             partition.has_data = true;
+            partition.has_plain_data = true;
             let fetched = FetchedRecord {
                 offset: record.sequence,
                 timestamp,
@@ -400,6 +439,36 @@ impl MergedVisitor for Response {
         }
         self.bytes += partition.batches.len() - bytes_before;
         MergeStep::Continue
+    }
+
+    fn visit_bundle(&mut self, read: usize, stored: &StreamBundle) -> Option<MergeStep> {
+        let index = self.round.indices[read];
+        let bundle = OutgoingBundle::new(stored, self.partitions[index].codec);
+        let batch_bytes = bundle.batch_bytes();
+        if bundle.has_several_records() && self.must_split(index, batch_bytes) {
+            return None;
+        }
+        self.partitions[index].has_record = true;
+        let step = self.admit(index, batch_bytes);
+        if step != MergeStep::Continue {
+            return Some(step);
+        }
+        let unpacked_bytes = self.unpacked_bytes + bundle.unpacked_bytes();
+        if unpacked_bytes > UNPACKED_BYTES_MAX || !self.try_reserve(batch_bytes) {
+            return Some(MergeStep::EndAll);
+        }
+
+        let partition = &mut self.partitions[index];
+        if !bundle.write_to(&mut partition.batches) {
+            // The log reports the corruption when it expands the bundle.
+            return None;
+        }
+        partition.next = stored.sequences.end;
+        partition.has_data = true;
+        partition.has_plain_data |= !bundle.stays_compressed();
+        self.bytes += batch_bytes;
+        self.unpacked_bytes = unpacked_bytes;
+        Some(MergeStep::Continue)
     }
 
     /// Moves the consumer to the end if all records from its offset on were removed. It would

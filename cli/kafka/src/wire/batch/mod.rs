@@ -24,7 +24,7 @@ use bytes::Bytes;
 pub(crate) use self::compression::Codec;
 pub use self::record::{Headers, Record, Records};
 pub use self::writer::{BatchWriter, FetchedRecord};
-pub(crate) use self::writer::{compress_batches, set_leader_epoch};
+pub(crate) use self::writer::{WholeBatch, compress_batches, set_leader_epoch};
 use super::ErrorCode;
 
 /// The most bytes to which one batch may unpack.

@@ -255,3 +255,24 @@ fn records_are_compressed_but_markers_are_not() {
         assert_eq!(both, [&marker[..], &bytes[..]].concat());
     }
 }
+
+#[test]
+fn a_whole_batch_equals_one_that_is_written_record_by_record() {
+    let expected = batch_of(3, b"a plum");
+    let head = WholeBatch {
+        base_offset: 0,
+        count: 3,
+        base_timestamp: 5,
+        greatest_timestamp: 5,
+        codec: None,
+    };
+    let mut writer = BatchWriter::default();
+    for result in [Ok(()), Err("corrupt"), Ok(())] {
+        let pushed = writer.push_whole(head, |bytes| {
+            bytes.extend_from_slice(&expected[HEAD_BYTES..]);
+            result
+        });
+        assert_eq!(pushed, result);
+    }
+    assert_eq!(writer.finish(), expected.repeat(2));
+}

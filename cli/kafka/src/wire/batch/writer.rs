@@ -2,8 +2,8 @@
 
 use super::super::encode::put_varint;
 use super::{
-    ATTRIBUTES_AT, CHECKSUM_AT, CONTROL, Codec, HEAD_BYTES, LENGTH_AT, LENGTH_END, LOG_APPEND_TIME,
-    MAGIC, MAGIC_AT, RECORDS_MAX, TRANSACTIONAL,
+    ATTRIBUTES_AT, CHECKSUM_AT, CODEC_MASK, CONTROL, Codec, HEAD_BYTES, LENGTH_AT, LENGTH_END,
+    LOG_APPEND_TIME, MAGIC, MAGIC_AT, RECORDS_MAX, TRANSACTIONAL,
 };
 
 /// A batch of this length takes no further record.
@@ -30,15 +30,33 @@ pub struct FetchedRecord<'a> {
     pub value: Option<&'a [u8]>,
 }
 
+/// The head of a batch whose records are encoded already, and have consecutive offsets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WholeBatch {
+    pub(crate) base_offset: u64,
+    /// At least 1.
+    pub(crate) count: u32,
+    pub(crate) base_timestamp: u64,
+    pub(crate) greatest_timestamp: u64,
+    /// How the records are compressed.
+    pub(crate) codec: Option<Codec>,
+}
+
+impl WholeBatch {
+    pub(crate) const HEAD_BYTES: usize = HEAD_BYTES;
+}
+
 /// Joins records of ascending offsets into batches.
 #[derive(Debug, Default)]
 pub struct BatchWriter {
     bytes: Vec<u8>,
     open: Option<OpenBatch>,
+    /// The last batch, if it is a [`WholeBatch`]. It is closed, but `skip_through` may reopen it.
+    whole: Option<OpenBatch>,
 }
 
 /// The last batch, whose head is still blank.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct OpenBatch {
     start: usize,
     attributes: i16,
@@ -73,6 +91,33 @@ impl BatchWriter {
         self.push_with(if record.is_arrival_time { LOG_APPEND_TIME } else { 0 }, record, headers);
     }
 
+    /// Appends a batch, whose records `put_records` appends to its argument. Appends nothing if
+    /// that fails.
+    pub(crate) fn push_whole<E>(
+        &mut self,
+        head: WholeBatch,
+        put_records: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.close();
+        let start = self.bytes.len();
+        self.bytes.resize(start + HEAD_BYTES, 0);
+        put_records(&mut self.bytes).inspect_err(|_| self.bytes.truncate(start))?;
+        let batch = OpenBatch {
+            start,
+            attributes: head.codec.map_or(0, |codec| codec as i16),
+            base_offset: head.base_offset,
+            base_timestamp: signed_timestamp(head.base_timestamp),
+            greatest_timestamp: signed_timestamp(head.greatest_timestamp),
+            last_offset_delta: head.count - 1,
+            count: head.count,
+        };
+        // The checksum is computed now, while the records are in the processor's cache.
+        self.open = Some(batch);
+        self.close();
+        self.whole = Some(batch);
+        Ok(())
+    }
+
     /// Fills an offset with a commit marker, which clients hide and step past.
     pub fn push_marker(&mut self, offset: u64, timestamp: u64) {
         self.open_marker(offset, timestamp);
@@ -86,6 +131,7 @@ impl BatchWriter {
     /// batch gets a marker before the offset `from` that the client has asked for, where clients
     /// discard it.
     pub(crate) fn skip_through(&mut self, offset: u64, timestamp: u64, from: u64) {
+        self.open = self.open.or(self.whole.take());
         if self.open.is_none() {
             // Offsets are signed on the wire, so -1 precedes 0.
             self.open_marker(from.wrapping_sub(1), timestamp);
@@ -121,7 +167,7 @@ impl BatchWriter {
         record: FetchedRecord<'_>,
         headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
     ) {
-        let timestamp = i64::try_from(record.timestamp).unwrap_or(i64::MAX);
+        let timestamp = signed_timestamp(record.timestamp);
         let batch = self.batch_for(attributes, record.offset, timestamp);
         let timestamp_delta = zigzag(timestamp - batch.base_timestamp);
         batch.last_offset_delta = batch.delta_of(record.offset).expect("the record fits its batch");
@@ -183,6 +229,7 @@ impl BatchWriter {
 
     /// Fills in the head of the open batch.
     fn close(&mut self) {
+        self.whole = None;
         let Some(batch) = self.open.take() else { return };
         let bytes = &mut self.bytes[batch.start..];
         let length = i32::try_from(bytes.len() - LENGTH_END).unwrap_or(i32::MAX);
@@ -214,7 +261,8 @@ impl BatchWriter {
     }
 }
 
-/// Compresses the records in what [`BatchWriter::finish`] has returned. `None` if the codec fails.
+/// Compresses the records in what [`BatchWriter::finish`] has returned, unless they are compressed
+/// already. `None` if the codec fails.
 pub(crate) fn compress_batches(mut batches: &[u8], codec: Codec) -> Option<Vec<u8>> {
     let mut output = Vec::new();
     while !batches.is_empty() {
@@ -222,7 +270,7 @@ pub(crate) fn compress_batches(mut batches: &[u8], codec: Codec) -> Option<Vec<u
         let plain = batches.split_off(..LENGTH_END + length as usize)?;
         let attributes = i16::from_be_bytes(*plain[ATTRIBUTES_AT..].first_chunk()?);
         let is_short = attributes == LOG_APPEND_TIME && plain.len() < SHORT_BATCH_BYTES;
-        if is_short || attributes & CONTROL != 0 {
+        if is_short || attributes & (CONTROL | CODEC_MASK) != 0 {
             output.extend_from_slice(plain);
             continue;
         }
@@ -253,6 +301,10 @@ pub(crate) fn set_leader_epoch(mut batches: &mut [u8], epoch: i32) {
 fn put_checksum(batch: &mut [u8]) {
     let checksum = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
     batch[CHECKSUM_AT..ATTRIBUTES_AT].copy_from_slice(&checksum.to_be_bytes());
+}
+
+fn signed_timestamp(timestamp: u64) -> i64 {
+    i64::try_from(timestamp).unwrap_or(i64::MAX)
 }
 
 fn zigzag(value: i64) -> u64 {
