@@ -12,6 +12,7 @@ mod cluster;
 mod consumers;
 mod epochs;
 mod fetching;
+mod fetching_bundles;
 mod forgetting;
 mod full_disk;
 mod groups;

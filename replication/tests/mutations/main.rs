@@ -10,6 +10,7 @@ mod admission;
 mod backup_compaction;
 mod backup_pruning;
 mod basins;
+mod bundles_fetch;
 mod catching_up;
 mod checkpoints;
 mod consumer_groups;
@@ -94,6 +95,7 @@ static PROGRAM: Subject = Subject {
     without: &[],
     env: &[],
     mutations: &[
+        bundles_fetch::BUNDLES_FETCH,
         digests::DIGESTS,
         erase::ERASE,
         gaps::GAPS,
