@@ -3,6 +3,8 @@
 //! Short segments spread the records of a test over many files. The search for erased text also
 //! reads compressed files.
 
+#[cfg(feature = "kafka")]
+mod bundles;
 mod by_default;
 mod compact;
 mod directories;

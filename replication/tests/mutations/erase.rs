@@ -47,6 +47,11 @@ pub(super) const ERASE: &[Mutation] = &[
         test: "all::the_next_command_fails_while_a_branch_keeps_records",
     },
     Mutation {
+        what: "erase: the next command resumes an erasure that precedes its trims",
+        edits: &[("commands/erase/report.rs", "!self.needs_trims(**log)", "true")],
+        test: "all::the_printed_trim_completes_an_erasure_that_does_not_fit",
+    },
+    Mutation {
         what: "erase: a replica appends without its cluster",
         edits: &[(
             "../../replication/datadir/src/lineage.rs",
