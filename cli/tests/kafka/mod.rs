@@ -5,6 +5,7 @@
 
 mod access;
 pub(crate) mod batches;
+mod bundling;
 mod changes;
 pub(crate) mod client;
 mod clients;

@@ -11,6 +11,7 @@ mod backup_compaction;
 mod backup_pruning;
 mod basins;
 mod bundles_fetch;
+mod bundling;
 mod catching_up;
 mod checkpoints;
 mod consumer_groups;
@@ -61,6 +62,7 @@ static REPLICATION: Subject = Subject {
         backup_compaction::BACKUP_COMPACTION,
         backup_pruning::BACKUP_PRUNING,
         basins::BASINS,
+        bundling::FORWARDING,
         durability::DURABILITY,
         rollback::ROLLBACK,
         peer_repair::PEER_REPAIR,
@@ -96,6 +98,7 @@ static PROGRAM: Subject = Subject {
     env: &[],
     mutations: &[
         bundles_fetch::BUNDLES_FETCH,
+        bundling::BUNDLING_IN_KAFKA,
         digests::DIGESTS,
         erase::ERASE,
         gaps::GAPS,
