@@ -70,28 +70,29 @@ pub fn bundle_of(records: &[SampleRecord], codec: BundleCodec) -> Result<NewBund
     }
 }
 
-/// Records whose zstd bundle grows by more than 2 bytes for each record if it loses a few. They
+/// Records whose zstd bundle grows by more than 4 bytes for each record if it loses a few. They
 /// have the keys `k00` to `k99` in turn.
 ///
-/// Each value repeats Kafka's encoding of the record's random timestamp. A complete bundle
-/// compresses that away, but a partial one encodes timestamps differently.
+/// The timestamps are random, and the last value repeats Kafka's encoding of all records. A
+/// complete bundle compresses that away, but a partial one encodes timestamps differently.
 #[must_use]
 pub fn records_that_resist_removal(count: u64) -> Vec<SampleRecord> {
     let timestamp_of = |index: u64| {
         let hash = blake3::hash(&index.to_le_bytes());
         u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")) >> 24
     };
-    let record = |index: u64| {
-        let timestamp = timestamp_of(index);
-        let mut value = vec![0];
-        put_varint(to_zigzag(timestamp.wrapping_sub(timestamp_of(0))), &mut value);
-        put_varint(to_zigzag(index), &mut value);
-        let key = format!("k{:02}", index % 100).into_bytes();
-        put_field(Some(&key), &mut value);
-        value.resize(60, b'.');
-        SampleRecord { timestamp, key: Some(key), value: Some(value), headers: Vec::new() }
+    let record = |index: u64| SampleRecord {
+        timestamp: timestamp_of(index),
+        key: Some(format!("k{:02}", index % 100).into_bytes()),
+        value: Some(b"v".to_vec()),
+        headers: Vec::new(),
     };
-    (0..count).map(record).collect()
+    let mut records: Vec<SampleRecord> = (0..count).map(record).collect();
+    let encoded = kafka_records(&records, timestamp_of(0));
+    if let Some(last) = records.last_mut() {
+        last.value = Some(encoded);
+    }
+    records
 }
 
 fn put_field(field: Option<&[u8]>, out: &mut Vec<u8>) {
