@@ -1,16 +1,18 @@
-//! Which bundles a merged read passes on as they are stored.
+//! Which bundles a merged read passes on as they are stored, and readers that stop inside one.
 
 use std::ops::Range;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::streams::server::{
     MergeStep, MergeVisitor, StreamBundle, read_merged_batches,
 };
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamRecord, StreamSettings};
 
-use super::{Sent, config, new_log};
+use super::{Seen, Sent, config, new_log};
 use crate::common::Random;
-use crate::streams::transactions::fixture::Writer;
+use crate::concurrency::block_on;
+use crate::streams::transactions::fixture::{Leader, Writer};
 
 /// Joins consecutive records, and keeps bundles apart.
 #[derive(Debug, PartialEq, Eq)]
@@ -83,4 +85,42 @@ fn a_bundle_with_a_removed_record_is_not_offered() {
     log.run([sent.to("a")]);
     log.erase_key("a", b"erased").unwrap();
     assert_eq!(visits(&log, "a", 0..40), [Records(0..9), Records(10..40)]);
+}
+
+#[test]
+fn the_pages_of_a_prefix_end_inside_bundles() {
+    let leader = Leader::new();
+    leader.node.replica.raise_to_level_10().unwrap();
+    assert!(leader.streams.stores_bundles("s"));
+    let sent = Sent::new(&mut Random(1), leader.node.disk.now_ms());
+    leader.run([sent.to("s"), sent.to("t"), sent.to("s")]);
+
+    let mut paged = Vec::new();
+    let mut next_lsn = Lsn::NONE;
+    while next_lsn < leader.node.log().end_lsn() {
+        let (page, lsn) = leader.streams.read_folder("s", next_lsn, (7, 1 << 20)).unwrap();
+        paged.extend(page.iter().map(|(_, record)| Seen::numbered(record)));
+        next_lsn = lsn;
+    }
+    let records = leader.streams.read("s", 0).unwrap();
+    assert_eq!(paged.len(), 80);
+    assert!(records.map(|record| Seen::numbered(&record.unwrap())).eq(paged));
+}
+
+#[test]
+fn async_tails_begin_inside_a_bundle() {
+    let (disk, log) = new_log(&config());
+    let sent = Sent::new(&mut Random(1), disk.now_ms());
+    log.run([sent.add_bundle(sent.to("a")), sent.to("a")]);
+
+    let first = log.read("a", 5).unwrap().next().unwrap().unwrap();
+    let mut of_stream = log.tail("a", 5).unwrap();
+    let mut of_log = log.log().tail(first.record.lsn).unwrap();
+    for expected in log.read("a", 5).unwrap() {
+        let expected = Seen::numbered(&expected.unwrap());
+        let found = block_on(of_stream.next_record_async()).unwrap().unwrap();
+        assert_eq!(Seen::numbered(&found), expected);
+        assert_eq!(Seen::of(&block_on(of_log.next_record_async()).unwrap().unwrap()), expected.1);
+    }
+    assert_eq!(of_stream.next_sequence(), 120);
 }

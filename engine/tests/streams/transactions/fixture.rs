@@ -158,13 +158,13 @@ impl Writer for StreamLog {
 }
 
 /// Begins with the empty streams `s` and `t`. Its clocks stand still.
-pub(super) struct Leader {
-    pub(super) node: Node,
-    pub(super) streams: ReplicaStreams,
+pub(crate) struct Leader {
+    pub(crate) node: Node,
+    pub(crate) streams: ReplicaStreams,
 }
 
 impl Leader {
-    pub(super) fn new() -> Leader {
+    pub(crate) fn new() -> Leader {
         Leader::with(replica_config())
     }
 
