@@ -29,8 +29,8 @@ pub(super) const BUNDLING: &[Mutation] = &[
         what: "bundles: the second one of a part ignores the time of the first",
         edits: &[(
             "streams/append/stamping.rs",
-            "let head = one.bundle.stamp(self.now_ms, previous);",
-            "let head = one.bundle.stamp(self.now_ms, stamped.first_time);",
+            "let head = next.bundle.stamp(self.now_ms, before);",
+            "let head = next.bundle.stamp(self.now_ms, stamped.first_time);",
         )],
         test: TWINS,
     },

@@ -30,7 +30,7 @@ const CORRECTION_BYTES_MAX: usize = 11;
 pub(super) struct PartBundle<'a> {
     pub(super) bundle: &'a NewBundle,
     /// The number of ordinary records of the part that precede it.
-    records_before: usize,
+    pub(super) records_before: usize,
 }
 
 impl PartialEq for PartBundle<'_> {
@@ -52,7 +52,7 @@ impl Serialize for PartBundle<'_> {
 #[doc(hidden)]
 impl<'a> StreamAppend<'a> {
     /// Adds the records of a bundle. They are stored compressed if the log and the stream allow
-    /// that, and the part has no ordinary records.
+    /// that.
     pub fn push_bundle(&mut self, bundle: &'a NewBundle) {
         self.bundles.push(PartBundle { bundle, records_before: self.records.len() });
         self.has_envelopes = true;
@@ -183,8 +183,7 @@ fn is_storable(part: &StreamAppend<'_>, table: &StreamTable, shared: &LogShared)
     let is_within_limit = |one: &PartBundle<'_>| {
         one.bundle.record_bytes_max() + CORRECTION_BYTES_MAX <= shared.config.record_bytes_max
     };
-    part.records.is_empty()
-        && !part.may_change_settings()
+    !part.may_change_settings()
         && part.bundles.iter().all(is_within_limit)
         && part.stream_name().is_some_and(|name| stream_stores_bundles(name, table, shared))
 }

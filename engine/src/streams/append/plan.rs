@@ -8,13 +8,14 @@
 //! without records. A marker is the record that ends a transaction in one stream.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use super::stamping::{Stamped, StampedBundle};
 use super::{StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::format::batch::{ProducerRun, RECORD_PREFIX_BYTES};
 use crate::format::bundle::Bundle;
-use crate::format::bytes::to_u32;
+use crate::format::bytes::{to_u32, to_u64, to_usize};
 use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
 use crate::streams::operation::Operation;
@@ -220,8 +221,7 @@ impl<'a> Plan<'a> {
         let previous_lsn = position.last_lsn;
         self.positions
             .push(StreamPlace { times: [stamped.first_time, stamped.last_time], ..position });
-        let bundled_count: u32 = stamped.bundles.iter().map(|one| one.head.record_count).sum();
-        let count = to_u32(records.len()) + bundled_count;
+        let count = to_u32(records.len()) + stamped.bundled_count;
         if count == 0 {
             return;
         }
@@ -309,18 +309,25 @@ impl<'a> Plan<'a> {
 
     fn push_records(&mut self, bodies: &[&'a [u8]], stamped: Stamped<'a>) {
         let Stamped { envelopes, bundles, batch_ms_min, .. } = stamped;
-        for StampedBundle { head, stored } in bundles {
-            self.bundled_surplus += head.record_count - 1;
-            self.records.push(WholeRecord { batch_ms_min, ..WholeRecord::bundle(&head, stored) });
-        }
-        if envelopes.is_empty() {
+        if envelopes.is_empty() && bundles.is_empty() {
             self.records.extend(bodies.iter().copied().map(WholeRecord::plain));
             return;
         }
 
-        self.records.extend(envelopes.into_iter().zip(bodies).map(|(envelope, body)| {
-            WholeRecord { envelope, body: Cow::Borrowed(body), batch_ms_min, bundle_size: None }
-        }));
+        let mut ordinary = envelopes.into_iter().zip(bodies).map(|(envelope, body)| WholeRecord {
+            envelope,
+            body: Cow::Borrowed(body),
+            batch_ms_min,
+            bundle_size: None,
+        });
+        let mut pushed_count = 0;
+        for StampedBundle { head, stored, records_before } in bundles {
+            self.records.extend(ordinary.by_ref().take(records_before - pushed_count));
+            pushed_count = records_before;
+            self.bundled_surplus += head.record_count - 1;
+            self.records.push(WholeRecord { batch_ms_min, ..WholeRecord::bundle(&head, stored) });
+        }
+        self.records.extend(ordinary);
     }
 
     /// Adds a part whose records belong to no stream.
@@ -366,12 +373,8 @@ impl<'a> Plan<'a> {
                     };
                     assert_eq!(table.at(slot).next_sequence + skipped, *first_sequence, "TABLE-5");
                     let records = &self.records[(step.first_record - surplus) as usize..];
-                    if records[0].bundle_size.is_some() {
-                        surplus += *count - apply_bundles(table, slot, lsn, *count, records);
-                    } else {
-                        let lengths = records[..*count as usize].iter().map(Payload::length);
-                        table.apply_records(slot, lsn, *first_sequence, lengths);
-                    }
+                    let sequences = *first_sequence..*first_sequence + u64::from(*count);
+                    surplus += *count - apply_entries(table, slot, lsn, sequences, records);
                 }
                 Effect::LogRecords { part, count } => {
                     self.positions[*part].sequences = lsn.get()..lsn.get() + count;
@@ -395,27 +398,35 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Appends the first of these bundles, which have `record_count` records together, to the stream in
-/// `slot`. Returns the number of those bundles.
-fn apply_bundles(
+/// Appends the first of these records and bundles, which get the `sequences` together, to the
+/// stream in `slot`. Returns how many of `entries` those are.
+fn apply_entries(
     table: &mut StreamTable,
     slot: u32,
     first_lsn: Lsn,
-    record_count: u32,
-    bundles: &[WholeRecord<'_>],
+    sequences: Range<u64>,
+    entries: &[WholeRecord<'_>],
 ) -> u32 {
-    let mut applied_records = 0;
-    let mut applied_bundles = 0;
-    while applied_records < record_count {
-        let bundle = Bundle::decode(&bundles[applied_bundles].body).expect("the head was stamped");
-        let lsn = first_lsn.plus(applied_records.into());
-        let sequence = table.at(slot).next_sequence;
-        let applied = table.apply_bundle(slot, lsn, sequence, &bundle, 0..bundle.head.record_count);
-        applied.expect("a new bundle was decoded when it was made");
-        applied_records += bundle.head.record_count;
-        applied_bundles += 1;
+    let mut rest = entries;
+    let mut sequence = sequences.start;
+    while sequence < sequences.end {
+        let lsn = first_lsn.plus(sequence - sequences.start);
+        if rest[0].bundle_size.is_some() {
+            let bundle = Bundle::decode(&rest[0].body).expect("the head was stamped");
+            let count = bundle.head.record_count;
+            let applied = table.apply_bundle(slot, lsn, sequence, &bundle, 0..count);
+            applied.expect("a new bundle was decoded when it was made");
+            sequence += u64::from(count);
+            rest = &rest[1..];
+        } else {
+            let of_part = rest.iter().take(to_usize(sequences.end - sequence));
+            let count = of_part.take_while(|entry| entry.bundle_size.is_none()).count();
+            table.apply_records(slot, lsn, sequence, rest[..count].iter().map(Payload::length));
+            sequence += to_u64(count);
+            rest = &rest[count..];
+        }
     }
-    to_u32(applied_bundles)
+    to_u32(entries.len() - rest.len())
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use std::borrow::Cow;
 
 use super::StreamAppend;
 use crate::format::bundle::BundleHead;
+use crate::format::bytes::to_u64;
 use crate::format::envelope::{Command, Envelope, StreamTime};
 use crate::streams::error::StreamError;
 use crate::streams::operation::options::{StreamOptions, TimestampMode};
@@ -43,8 +44,10 @@ pub(super) struct Stamped<'a> {
     /// The final envelope of each record. The vector is empty if the records are stored as they
     /// are.
     pub(super) envelopes: Vec<Cow<'a, [u8]>>,
-    /// The bundles of the part, which then has no other records.
+    /// If the part has bundles, each of its ordinary records has an entry in `envelopes`.
     pub(super) bundles: Vec<StampedBundle>,
+    /// The number of records in `bundles`.
+    pub(super) bundled_count: u32,
     pub(super) first_time: StreamTime,
     pub(super) last_time: StreamTime,
     /// The batch of the records must not be dated earlier (STAMPING-2).
@@ -64,6 +67,8 @@ pub(super) struct StampedBundle {
     pub(super) head: BundleHead,
     /// The encoded head, and all that follows it.
     pub(super) stored: Vec<u8>,
+    /// The number of ordinary records of the part that precede it.
+    pub(super) records_before: usize,
 }
 
 impl Stamping<'_> {
@@ -72,9 +77,6 @@ impl Stamping<'_> {
     /// # Errors
     /// An envelope is invalid, a required timestamp is missing, or `last_time` fails.
     pub(super) fn stamp<'a>(&self, part: &'a StreamAppend<'a>) -> Result<Stamped<'a>, StreamError> {
-        if part.has_bundles() {
-            return self.stamp_bundles(part);
-        }
         let mut stamped = Stamped::default();
         let requires_timestamps = self.options.timestamps == TimestampMode::ClientRequire;
         if !part.has_envelopes && !requires_timestamps && !self.was_uncapped {
@@ -83,15 +85,19 @@ impl Stamping<'_> {
 
         stamped.envelopes.reserve_exact(part.records.len());
         let mut previous = None;
-        for (index, sequence) in (0..part.records.len()).zip(self.first_sequence..) {
-            let envelope = valid_envelope(part, index)?;
+        for index in 0..part.records.len() {
+            previous = self.stamp_bundles(part, index, previous, &mut stamped)?;
+            // The place of the record among all records of the part.
+            let position = index + stamped.bundled_count as usize;
+            let envelope = valid_envelope(part, index)
+                .map_err(|reason| invalid_record(part, position, reason))?;
             let timestamp = match self.options.timestamps {
                 TimestampMode::Arrival => None,
                 TimestampMode::ClientPrefer | TimestampMode::ClientRequire => envelope.timestamp(),
             };
             if requires_timestamps && timestamp.is_none() {
                 let reason = "it has no timestamp, which the stream requires".to_owned();
-                return Err(invalid_record(part, index, reason));
+                return Err(invalid_record(part, position, reason));
             }
 
             let mut time = self.time_of(timestamp, previous)?;
@@ -101,7 +107,7 @@ impl Stamping<'_> {
                 time = StreamTime::ARRIVAL;
             }
             previous = Some(time);
-            if index == 0 {
+            if position == 0 {
                 stamped.first_time = time;
             }
             stamped.last_time = time;
@@ -112,27 +118,40 @@ impl Stamping<'_> {
             } else {
                 Cow::Owned(envelope.with_time(timestamp, time))
             });
-            stamped.add_command(envelope.command(), sequence);
+            stamped.add_command(envelope.command(), self.first_sequence + to_u64(position));
         }
+        self.stamp_bundles(part, part.records.len(), previous, &mut stamped)?;
         stamped.must_remember = self.was_uncapped || stamped.last_time != StreamTime::ARRIVAL;
         Ok(stamped)
     }
 
-    /// Stamps a part that has only bundles, for a stream that stores bundles as they are.
-    fn stamp_bundles(&self, part: &StreamAppend<'_>) -> Result<Stamped<'static>, StreamError> {
-        let mut stamped = Stamped::default();
-        let mut previous = (self.last_time)()?;
-        stamped.first_time = part.bundles[0].bundle.first_time(self.now_ms, previous);
-        for one in &part.bundles {
-            let head = one.bundle.stamp(self.now_ms, previous);
-            previous = head.last_time();
-            let stored = [&head.encode()[..], one.bundle.body()].concat();
-            stamped.bundles.push(StampedBundle { head, stored });
+    /// Stamps the bundles that follow exactly `records_before` ordinary records of the part, and
+    /// are not stamped yet. `previous` is the stream time of the record before them in the same
+    /// part. Returns that of their last record.
+    fn stamp_bundles(
+        &self,
+        part: &StreamAppend<'_>,
+        records_before: usize,
+        mut previous: Option<StreamTime>,
+        stamped: &mut Stamped<'_>,
+    ) -> Result<Option<StreamTime>, StreamError> {
+        while let Some(next) = part.bundles.get(stamped.bundles.len())
+            && next.records_before == records_before
+        {
+            let before = previous.map_or_else(self.last_time, Ok)?;
+            if previous.is_none() {
+                stamped.first_time = next.bundle.first_time(self.now_ms, before);
+            }
+            let head = next.bundle.stamp(self.now_ms, before);
+            let time = head.last_time();
+            previous = Some(time);
+            stamped.last_time = time;
+            stamped.batch_ms_min = stamped.batch_ms_min.max(time.explicit_ms.min(self.now_ms));
+            stamped.bundled_count += head.record_count;
+            let stored = [&head.encode()[..], next.bundle.body()].concat();
+            stamped.bundles.push(StampedBundle { head, stored, records_before });
         }
-        stamped.last_time = previous;
-        stamped.batch_ms_min = previous.explicit_ms.min(self.now_ms);
-        stamped.must_remember = previous != StreamTime::ARRIVAL;
-        Ok(stamped)
+        Ok(previous)
     }
 
     /// Stamps the marker that ends a transaction: a command without any effect.
@@ -195,17 +214,14 @@ impl<'a> Stamped<'a> {
     }
 }
 
-/// The envelope of a record, as a client may send it.
+/// The envelope of a record, as a client may send it. The error is the reason why it may not.
 #[inline]
-fn valid_envelope<'a>(
-    part: &'a StreamAppend<'a>,
-    index: usize,
-) -> Result<Envelope<'a>, StreamError> {
+fn valid_envelope<'a>(part: &'a StreamAppend<'a>, index: usize) -> Result<Envelope<'a>, String> {
     let envelope = Envelope::decode_with_body(part.envelope_bytes(index), part.records[index])
-        .map_err(|error| invalid_record(part, index, error.to_string()))?;
+        .map_err(|error| error.to_string())?;
     if envelope.has_correction() {
         let reason = "it has a correction of its timestamp, which only the server may add";
-        return Err(invalid_record(part, index, reason.to_owned()));
+        return Err(reason.to_owned());
     }
     Ok(envelope)
 }

@@ -142,6 +142,11 @@ fn send_round(twins: &Twins, random: &mut Random, producer: &Producer, round: u3
     assert_eq!(twins.append(idempotent).unwrap(), twins.append(idempotent).unwrap());
     twins.append(|add| vec![add(&second, add(&first, to("b"))), add(&second, to("a"))]).unwrap();
     twins.append(|add| vec![add(&second, to("b").record("before")).record("after")]).unwrap();
+    let mixed = |add: Add| {
+        let short = add(&first, to("b")).whole(NewRecord::new("between").timestamp(2));
+        vec![add(&second, short), add(&second, to("a").whole(NewRecord::new("x").timestamp(3)))]
+    };
+    twins.append(mixed).unwrap();
 
     // The stream time of this record is that of its batch, which stays open.
     let tickets: Vec<_> = twins.logs.iter().map(|log| log.submit("a", &["plain"])).collect();
@@ -176,7 +181,7 @@ fn twins_store_the_same_records() {
     }
     twins.assert_same_log();
     twins.assert_same_salvage();
-    assert_eq!(twins.logs.iter().map(bundled_batches).collect::<Vec<_>>(), [0, 0, 12]);
+    assert_eq!(twins.logs.iter().map(bundled_batches).collect::<Vec<_>>(), [0, 0, 18]);
 }
 
 #[test]
