@@ -35,9 +35,11 @@ use crate::record::bundles::{BundleKey, Expander};
 /// Open files for all logs of a process. Each has up to two descriptors. Windows may refuse to
 /// replace a file that is open.
 const FILES_MAX: usize = if cfg!(windows) { 0 } else { 16 };
-/// Unpacked frames for all logs of a process: 12 MiB. An expanded bundle counts as so many frames
-/// as it would fill.
+/// Unpacked frames for all logs of a process: 12 MiB.
 const SHARED_FRAMES_MAX: usize = 192;
+/// Expanded bundles for all logs of a process: 8 MiB. Each counts as the frames that it would fill.
+/// They have a budget of their own, because a list cannot evict the values of another one.
+const SHARED_BUNDLE_FRAMES_MAX: usize = 128;
 /// Frame tables for all logs of a process.
 const SHARED_TABLE_BYTES_MAX: usize = 4 << 20;
 /// Frames that a log keeps even if other logs hold all shared ones: 1 MiB.
@@ -54,6 +56,7 @@ const IDENTITY_BYTES: usize = 32;
 
 static FILES: Budget = Budget::new(FILES_MAX);
 static FRAMES: Budget = Budget::new(SHARED_FRAMES_MAX);
+static BUNDLE_FRAMES: Budget = Budget::new(SHARED_BUNDLE_FRAMES_MAX);
 static TABLE_BYTES: Budget = Budget::new(SHARED_TABLE_BYTES_MAX);
 
 /// The cache of one log. The default is for a reader outside the writer's process.
@@ -101,7 +104,7 @@ impl ReadCache {
             return ReadCache {
                 files: Lru::new(FILES_MAX, None),
                 frames: Arc::new(Lru::new(SHARED_FRAMES_MAX, None)),
-                bundles: Lru::new(SHARED_FRAMES_MAX, None),
+                bundles: Lru::new(SHARED_BUNDLE_FRAMES_MAX, None),
                 ..ReadCache::default()
             };
         }
@@ -109,7 +112,7 @@ impl ReadCache {
             files: Lru::new(0, Some(&FILES)),
             tables: Lru::new(OWN_TABLE_BYTES_MAX, Some(&TABLE_BYTES)),
             frames: Arc::new(Lru::new(OWN_FRAMES_MAX, Some(&FRAMES))),
-            bundles: Lru::new(0, Some(&FRAMES)),
+            bundles: Lru::new(0, Some(&BUNDLE_FRAMES)),
             next_release_ms: AtomicU64::new(0),
         }
     }

@@ -13,15 +13,9 @@ use crate::segment::Index;
 use crate::segment::rewriter::is_mostly_bundles;
 
 const SAMPLES: u64 = 8;
-
-/// The totals of some batches.
-#[derive(Debug, Default)]
-struct Sampled {
-    /// With headers and padding.
-    batch_bytes: usize,
-    payload_bytes: usize,
-    bundle_bytes: usize,
-}
+/// Each sample stands for an equal part of the segment. So it counts as if its batch, with header
+/// and padding, had this length.
+const SAMPLE_BYTES: u64 = 1024;
 
 /// Estimates the length that the batches of a segment, which end at `end_offset`, have when they
 /// are packed. `None` unless they consist of bundles.
@@ -30,28 +24,27 @@ pub(super) fn packed_bytes_of_bundles(
     index: &Index,
     end_offset: u64,
 ) -> io::Result<Option<u64>> {
-    let mut sampled = Sampled::default();
-    let mut last_offset = None;
+    let mut payload_share = 0;
+    let mut bundle_share = 0;
     for sample in 1..=SAMPLES {
-        let Some(entry) = index.find_before_offset(end_offset / SAMPLES * sample) else { continue };
-        if last_offset.replace(entry.offset) == Some(entry.offset) {
-            continue;
-        }
+        let Some(entry) = index.find_before_offset(end_offset / SAMPLES * sample) else {
+            return Ok(None);
+        };
         // Packing reports a damaged batch.
         let Ok(header) = BatchHeader::decode(&read_range(file, entry.offset, ALIGNMENT)?) else {
             return Ok(None);
         };
-        sampled.batch_bytes += header.length as usize;
-        sampled.payload_bytes += header.payload_bytes as usize;
+        let share_of = |bytes: u64| bytes * SAMPLE_BYTES / u64::from(header.length);
+        payload_share += share_of(header.payload_bytes.into());
         if header.has_bundles {
             let batch = read_range(file, entry.offset, header.length as usize)?;
-            sampled.bundle_bytes += bundle_bytes(&header, &batch);
+            bundle_share += share_of(to_u64(bundle_bytes(&header, &batch)));
         }
     }
-    if !is_mostly_bundles(sampled.bundle_bytes, sampled.payload_bytes) {
+    if !is_mostly_bundles(to_usize(bundle_share), to_usize(payload_share)) {
         return Ok(None);
     }
-    Ok(Some(end_offset * to_u64(sampled.payload_bytes) / to_u64(sampled.batch_bytes)))
+    Ok(Some(end_offset * payload_share / (SAMPLES * SAMPLE_BYTES)))
 }
 
 /// Reads at least `bytes` from `offset` on, unless the file ends before.

@@ -7,10 +7,11 @@
 use super::{Change, StreamAppend, StreamPlace};
 use crate::error::ReadError;
 use crate::format::batch::{ProducerRun, RecordPlace};
-use crate::format::entries::{ExpandedBatch, expand};
+use crate::format::entries::expand;
 use crate::format::envelope::{Envelope, StreamTime};
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::Records;
+use crate::record::BatchBytes;
 use crate::streams::batch::{malformed_records, places_in};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
@@ -88,11 +89,15 @@ impl ReplicaStreams {
         record_counts: &[u32],
     ) -> Result<(LsnRange, Vec<StreamPlace>), StreamError> {
         let mut records = Records::new(self.streams.view(), lsn..Lsn::MAX)?;
-        let Some((header, batch)) = records.next_batch()? else {
+        let Some((mut header, mut batch)) = records.next_batch()? else {
             return Err(ReadError::OutOfRange { lsn, range: self.streams.view().range() }.into());
         };
-        let ExpandedBatch { header, bytes: batch } =
-            expand(&header, &batch).map_err(|fault| malformed_records(&header, fault))?;
+        if header.has_bundles {
+            let expanded =
+                expand(&header, &batch).map_err(|fault| malformed_records(&header, fault))?;
+            header = expanded.header;
+            batch = BatchBytes::Read(expanded.bytes.into());
+        }
         let (append_runs, content_runs): (Vec<_>, Vec<_>) = stream_runs(&header, &batch)
             .into_iter()
             .partition(|run| StreamRun::of(run) == Some(StreamRun::Append));

@@ -90,3 +90,25 @@ fn a_segment_of_bundles_is_packed_only_to_remove_much_padding() {
     assert_eq!(packed_segments(16), 0);
     assert_eq!(packed_segments(1), 2);
 }
+
+#[test]
+fn one_long_batch_of_bundles_does_not_keep_a_segment_plain() {
+    let mut config = config_of(1 << 20);
+    config.batch_bytes_max = 900 << 10;
+    config.inflight_bytes_max = 2 << 20;
+    let (disk, log) = new_log(&config);
+    let sent = Sent::new(&mut Random(1), disk.now_ms());
+    let long = (1..70).fold(sent.to("a"), |part, _| sent.add_bundle(part));
+    // Only the first batch in each 64 KiB can be sampled, which the second of these is.
+    for _ in 0..2 {
+        log.append_all(std::slice::from_ref(&long)).unwrap();
+    }
+    while log.log().stats().segments < 2 {
+        log.append("b", &[[b'x'; 800]]).unwrap();
+    }
+    log.close().unwrap();
+
+    let (replica, _) = Replica::open_on(sim(&disk), config).unwrap();
+    replica.pack_sealed_segments().unwrap();
+    assert_eq!(replica.log().archive().packed, 1);
+}
