@@ -83,7 +83,28 @@ fn check_records(head: &BundleHead, expanded: &ExpandedRecords) {
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_format::batch::record_places;
+    use cairnlog_format::entries::expand;
+    use cairnlog_format::{BatchHeader, DigestWriter};
+
     use super::check_stored;
+
+    /// Another program has written this batch and its digest from FORMAT.md.
+    #[test]
+    fn the_seed_of_a_batch_has_a_valid_bundle() {
+        let batch = include_bytes!("../corpus/batch_decode/bundle");
+        let header = BatchHeader::decode(batch).unwrap();
+        assert!(header.has_bundles && header.body_is_whole(batch));
+        let expanded = expand(&header, batch).unwrap();
+        let places = record_places(&expanded.header, &expanded.bytes).unwrap();
+        assert_eq!(expanded.bytes[places[9].body()], *"order 9 ".repeat(130).as_bytes());
+        assert_eq!(expanded.bytes[places[10].body()], *b"hi");
+
+        let mut digest = DigestWriter::new();
+        digest.add(&header, batch).unwrap();
+        let digest = digest.finish().map(|byte| format!("{byte:02x}")).concat();
+        assert_eq!(digest, "201e34830c48b25986ef501d13c6b83a6fc64e306717bc1e84772152dc863027");
+    }
 
     /// Another program has written these from FORMAT.md, so they also pin the format.
     #[test]
