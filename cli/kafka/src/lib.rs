@@ -23,7 +23,6 @@
 //! | `epochs` | leader epochs, by which consumers notice lost records |
 //! | `partitions`, `topics` | how topics are stored in streams |
 //! | `removal` | counts the records that a change deletes |
-//! | `topic_compression` | the codec in which consumers get the records of a topic |
 //! | `keys`, `guards`, `skew`, `configs`, `config_names` | the settings and notes of partitions |
 //! | `restoring`, `remnants` | topics that a restore has not finished, or that lack partition 0 |
 //! | `producers` | the ids and epochs of producers |
@@ -67,7 +66,6 @@ mod requests;
 mod restoring;
 mod search;
 mod skew;
-mod topic_compression;
 mod topic_ids;
 mod topic_names;
 mod topics;

@@ -28,7 +28,6 @@ use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_o
 use super::refusal::{Refusal, is_missing};
 use super::remnants::with_mark;
 use super::restoring::is_restoring;
-use super::topic_compression::DefaultCompression;
 use super::topic_ids::{NO_ID, TopicId, id_of};
 use super::wire::ErrorCode;
 use super::{keys, skew};
@@ -43,7 +42,6 @@ pub struct Topic {
     pub(super) log: u32,
     pub(super) id: TopicId,
     pub(super) is_restoring: bool,
-    pub(super) default_compression: DefaultCompression,
 }
 
 impl Topic {
@@ -57,7 +55,6 @@ impl Topic {
             log: info.log,
             id: id_of(info),
             is_restoring: is_restoring(info),
-            default_compression: DefaultCompression::of(info),
         }
     }
 
@@ -184,15 +181,7 @@ pub(super) async fn create(
     let log = broker.streams.log_for_new(&stream);
     check_policy(broker, configs, log)?;
     check_copies(client, configs, log)?;
-    let default_compression = DefaultCompression::of_new_topic(&broker.streams).await?;
-    let mut created = Topic {
-        stream,
-        partitions: count,
-        log,
-        id: NO_ID,
-        is_restoring: false,
-        default_compression,
-    };
+    let mut created = Topic { stream, partitions: count, log, id: NO_ID, is_restoring: false };
     if is_dry_run {
         return Ok(created);
     }
@@ -236,10 +225,7 @@ fn new_parts<'a>(
     let mut parts = Vec::new();
     for (partition, name) in (0..count).zip(names) {
         let options = match partition {
-            0 => {
-                let options = topic.default_compression.with_note(options.clone());
-                with_count(configs.with_note(options), count)
-            }
+            0 => with_count(configs.with_note(options.clone()), count),
             _ => with_mark(options.clone(), partition, count),
         };
         parts.push(StreamAppend::to(name).creating_new(settings.clone()).configuring(options));

@@ -7,15 +7,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use cairnlog_server::frontend::now_ms;
 use kafka_protocol::error::ResponseError as Error;
-use kafka_protocol::messages::DescribeConfigsRequest;
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::records::{Compression, Record};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 
 use super::batches::{BATCH_RECORDS, batches_with_bundles, content, encoded, fetched, orders};
-use super::client::{Connection, fetch_request, produce_request, record, text};
+use super::client::{Connection, fetch_request, produce_request, record};
 use super::{KAFKA, create_topic, run, start};
-use crate::common::releases::HELD;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::{NO_PACKING, Scratch, contents};
 use crate::server::memory::{SERVER_BYTES_MAX, peak_bytes};
@@ -70,38 +67,18 @@ fn is_stored_as_sent(scratch: &Scratch, batch: &[u8]) -> bool {
     contents(&scratch.log()).iter().any(|(_, file)| has_end(file))
 }
 
-fn reported_compression(kafka: &mut Connection, name: &str) -> String {
-    let topic = DescribeConfigsResource::default()
-        .with_resource_type(2)
-        .with_resource_name(text(name))
-        .with_configuration_keys(Some(vec![text("compression.type")]));
-    let response = kafka.call(4, DescribeConfigsRequest::default().with_resources(vec![topic]));
-    response.results[0].configs[0].value.as_ref().unwrap().to_string()
-}
-
-/// TOPICCODEC-1.
 #[test]
-fn lz4_is_stored_as_sent_only_if_the_topic_allows_it() {
+fn lz4_is_stored_as_sent_unless_the_topic_has_another_codec() {
     let scratch = Scratch::new();
-    let setting = |value| [("compression.type", value)];
-    let node = start(&scratch, &HELD);
-    let mut kafka = Connection::to(&node);
-    assert_eq!(kafka.create("old", 2, &[]), 0);
-    assert_eq!(kafka.create("old-producer", 2, &setting("producer")), 0);
-    assert_eq!(kafka.create("old-lz4", 2, &setting("lz4")), 0);
-    node.stop();
-
     let node = start(&scratch, &[]);
     let mut kafka = Connection::to(&node);
-    assert_eq!(kafka.create("new", 2, &[]), 0);
-    assert_eq!(kafka.create("new-zstd", 2, &setting("zstd")), 0);
-    assert_eq!(kafka.create("new-plain", 2, &setting("uncompressed")), 0);
-    run(&node, "topic set new --keep-for 9d", &[]);
-    let reported = ["old", "new"].map(|name| reported_compression(&mut kafka, name));
-    assert_eq!(reported, ["uncompressed", "producer"]);
+    let names = ["default", "zstd", "lz4", "gzip", "producer", "uncompressed"];
+    assert_eq!(kafka.create(names[0], 2, &[]), 0);
+    for name in names.into_iter().skip(1) {
+        assert_eq!(kafka.create(name, 2, &[("compression.type", name)]), 0);
+    }
 
     // One request has all topics, and only partition 0 has the setting.
-    let names = ["old", "old-lz4", "old-producer", "new", "new-zstd", "new-plain"];
     let batches = [0, 1, 2, 3, 4, 5].map(|number| encoded(&records_of(number), Compression::Lz4));
     let mut request = produce_request(names[0], 1, batches[0].clone());
     for (name, batch) in names.iter().zip(&batches).skip(1) {
@@ -110,7 +87,7 @@ fn lz4_is_stored_as_sent_only_if_the_topic_allows_it() {
     let responses = kafka.call(9, request).responses;
     assert!(responses.iter().all(|topic| topic.partition_responses[0].error_code == 0));
     let as_sent = batches.map(|batch| is_stored_as_sent(&scratch, &batch));
-    assert_eq!(as_sent, [false, true, false, true, false, false]);
+    assert_eq!(as_sent, [true, false, true, false, true, true]);
 }
 
 #[test]

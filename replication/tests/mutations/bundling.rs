@@ -23,21 +23,8 @@ pub(super) const BUNDLING_IN_KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "bundling: lz4 is stored as sent in every topic",
-        edits: &[(
-            PRODUCE,
-            "self.compression_of(&stream).keeps_lz4()",
-            "(self.compression_of(&stream).keeps_lz4() || true)",
-        )],
-        test: "all::lz4_is_stored_as_sent_only_if_the_topic_allows_it",
-    },
-    Mutation {
-        what: "bundling: an upgrade makes an older topic keep lz4",
-        edits: &[(
-            "../kafka/src/topic_compression.rs",
-            "first.options.notes.contains_key(NOTE)",
-            "(first.options.notes.contains_key(NOTE) || true)",
-        )],
-        test: "all::lz4_is_stored_as_sent_only_if_the_topic_allows_it",
+        edits: &[(PRODUCE, "self.keeps_lz4(&stream)", "(self.keeps_lz4(&stream) || true)")],
+        test: "all::lz4_is_stored_as_sent_unless_the_topic_has_another_codec",
     },
     Mutation {
         what: "bundling: the timestamps of a bundle are not checked",

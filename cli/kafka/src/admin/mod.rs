@@ -111,8 +111,7 @@ async fn create_topic(
 
     let given = configs.clone();
     Guards::wanted_by(&configs, client.broker.config.timestamp_after_ms_max).report(&mut configs);
-    let entries = settings::entries_of(&configs, created.default_compression);
-    let described = entries.map(|entry| CreatableTopicConfigs {
+    let described = settings::entries_of(&configs).map(|entry| CreatableTopicConfigs {
         config_source: if given.0.contains_key(&entry.name) {
             entry.source
         } else {

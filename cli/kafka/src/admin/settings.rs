@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use super::{Contradictions, given_value, outcome};
 use crate::broker::Client;
 use crate::cluster::Address;
-use crate::config_names::{COMPRESSION_TYPE, DEFAULTS, ValueType, default_of, type_of};
+use crate::config_names::{DEFAULTS, ValueType, default_of, type_of};
 use crate::configs::{Configs, Edit};
 use crate::names::signed;
 use crate::partitions::Partitions;
 use crate::refusal::Refusal;
-use crate::topic_compression::DefaultCompression;
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -41,7 +40,8 @@ const CHANGES_MAX: usize = 1000;
 const LIST_BYTES_MAX: usize = 4096;
 
 /// The names under which a broker reports the defaults of topics.
-const BROKER_NAMES: [(&str, &str); 7] = [
+const BROKER_NAMES: [(&str, &str); 8] = [
+    ("compression.type", "compression.type"),
     ("log.cleanup.policy", "cleanup.policy"),
     ("log.message.timestamp.type", "message.timestamp.type"),
     ("log.retention.bytes", "retention.bytes"),
@@ -60,10 +60,7 @@ pub(super) struct Entry {
 }
 
 /// The settings of a topic, with the defaults of those that were not given.
-pub(super) fn entries_of(
-    configs: &Configs,
-    compression: DefaultCompression,
-) -> impl Iterator<Item = Entry> {
+pub(super) fn entries_of(configs: &Configs) -> impl Iterator<Item = Entry> {
     let entry = |name: &str, value: &str, source| Entry {
         name: name.to_owned(),
         value: value.to_owned(),
@@ -72,14 +69,11 @@ pub(super) fn entries_of(
     };
     let given = configs.0.iter().map(move |(name, value)| entry(name, value, SOURCE_TOPIC));
     let defaults = DEFAULTS.into_iter().filter(|(name, ..)| !configs.0.contains_key(*name));
-    given.chain(defaults.map(move |(name, value, _)| {
-        let value = if name == COMPRESSION_TYPE { compression.name() } else { value };
-        entry(name, value, SOURCE_DEFAULT)
-    }))
+    given.chain(defaults.map(move |(name, value, _)| entry(name, value, SOURCE_DEFAULT)))
 }
 
 /// The settings of this node, with the address of the broker with the id `name`.
-fn broker_entries(client: &Client, name: &str, compression: DefaultCompression) -> Vec<Entry> {
+fn broker_entries(client: &Client, name: &str) -> Vec<Entry> {
     let entry = |name: &str, value: String, value_type| Entry {
         name: name.to_owned(),
         value,
@@ -94,7 +88,6 @@ fn broker_entries(client: &Client, name: &str, compression: DefaultCompression) 
     let mut entries = vec![
         entry("auto.create.topics.enable", config.creates_by_use.to_string(), ValueType::Boolean),
         entry("broker.id", id.to_string(), ValueType::Int),
-        entry(COMPRESSION_TYPE, compression.name().to_owned(), ValueType::String),
         entry("default.replication.factor", view.replicas_of(1).len().to_string(), ValueType::Int),
         entry("delete.topic.enable", true.to_string(), ValueType::Boolean),
         entry("log.retention.ms", retention_ms.to_string(), ValueType::Long),
@@ -156,9 +149,7 @@ async fn describe(
     match resource.resource_type {
         RESOURCE_TOPIC => {
             let partitions = Partitions::describe(client, &resource.resource_name).await?;
-            let configs = partitions.configs(&client.broker);
-            let compression = DefaultCompression::of(&partitions.first);
-            let mut entries: Vec<Entry> = entries_of(&configs, compression).collect();
+            let mut entries: Vec<Entry> = entries_of(&partitions.configs(&client.broker)).collect();
             for entry in &mut entries {
                 // Tools copy a topic's own settings to other clusters, where they delete records.
                 if partitions.inherits(&client.broker, &entry.name) {
@@ -169,8 +160,7 @@ async fn describe(
         }
         RESOURCE_BROKER => {
             client.check_cluster()?;
-            let compression = DefaultCompression::of_new_topic(client.streams()).await?;
-            Ok(broker_entries(client, &resource.resource_name, compression))
+            Ok(broker_entries(client, &resource.resource_name))
         }
         RESOURCE_GROUP => Err(no_group_settings()),
         _ => Err(Refusal::new(ErrorCode::INVALID_REQUEST, "only topics and brokers have settings")),

@@ -7,7 +7,7 @@
 //! A request takes several deliveries if it has to wait, as for memory.
 //!
 //! On the leader, a large batch becomes a bundle: one compressed entry of the log. An lz4 batch
-//! stays as it was sent if its topic allows that. `bundling` compresses all others.
+//! stays as it was sent, unless its topic specifies another codec. `bundling` compresses the rest.
 //!
 //! Invariants
 //!  PRODUCE-1. After an error that the client retries, the connection stores no later batch of that
@@ -48,13 +48,14 @@ use self::description::Stored;
 use self::retries::behind_failure;
 use self::writer::Writer;
 use super::broker::Client;
+use super::config_names::COMPRESSION_TYPE;
+use super::configs::Configs;
 use super::names::{
     check_partition, partition_of_stream, signed, stream_of_partition, stream_of_topic,
 };
 use super::refusal::Refusal;
-use super::topic_compression::TopicCompression;
 use super::wire::ErrorCode;
-use super::wire::batch::UNPACKED_BYTES_MAX;
+use super::wire::batch::{Codec, UNPACKED_BYTES_MAX};
 use super::wire::messages::{
     PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
@@ -122,7 +123,7 @@ struct Submission<'a> {
 struct KnownTopic {
     /// The stream of partition 0.
     first: String,
-    compression: TopicCompression,
+    keeps_lz4: bool,
 }
 
 /// A valid batch that is not in a delivery yet.
@@ -244,7 +245,7 @@ impl<'a> Submission<'a> {
     async fn check(&mut self, stream: String, parsed: Parsed<'_>) -> Result<Checked<'a>, Refusal> {
         let streams = self.client.streams();
         if let Some(frame) = parsed.lz4_frame()
-            && self.compression_of(&stream).keeps_lz4()
+            && self.keeps_lz4(&stream)
             && streams.bundling_of(&stream) != Bundling::Off
         {
             let permit = self.acquire(BUNDLING_PERMITS).await;
@@ -293,16 +294,19 @@ impl<'a> Submission<'a> {
         Ok(self.producer.bundler.compress(records.clone(), parsed.head(), memory).await)
     }
 
-    /// The setting of the topic that has this stream. Only the leader looks it up.
-    fn compression_of(&mut self, stream: &str) -> TopicCompression {
+    /// Whether the topic of this stream specifies no codec but lz4. False unless this node leads.
+    fn keeps_lz4(&mut self, stream: &str) -> bool {
         let (first, _) = partition_of_stream(stream);
         if let Some(known) = self.last_topic.as_ref().filter(|known| known.first == first) {
-            return known.compression;
+            return known.keeps_lz4;
         }
-        let info = self.client.streams().peek_as_leader(first);
-        let compression = info.as_ref().map(TopicCompression::of).unwrap_or_default();
-        self.last_topic = Some(KnownTopic { first: first.to_owned(), compression });
-        compression
+        let keeps_lz4 = self.client.streams().peek_as_leader(first).is_some_and(|info| {
+            let configs = Configs::of(&info);
+            let codec = configs.0.get(COMPRESSION_TYPE).and_then(|name| Codec::from_name(name));
+            codec.is_none_or(|codec| codec == Codec::Lz4)
+        });
+        self.last_topic = Some(KnownTopic { first: first.to_owned(), keeps_lz4 });
+        keeps_lz4
     }
 
     fn budget(&self) -> &'a MemoryBudget {

@@ -1,7 +1,6 @@
 //! Tells a front end whether a stream would store its records as a bundle: one compressed entry of
 //! the log. These are only hints. An append expands the bundles that it cannot store.
 
-use cairnlog_client::client::error::ClientError;
 use cairnlog_engine::streams::StreamInfo;
 
 use super::NodeStreams;
@@ -43,19 +42,6 @@ impl NodeStreams {
     #[must_use]
     pub fn peek_as_leader(&self, stream: &str) -> Option<StreamInfo> {
         self.with_led_log_of(stream, |log| log.peek_at_stream(stream))?
-    }
-
-    /// Whether log 1 has format level 10, which bundles need. A replica may learn that late.
-    ///
-    /// # Errors
-    /// This node has no replica, and found no leader before the deadline.
-    pub async fn has_level_10(&self) -> Result<bool, ClientError> {
-        let log = self.first_log();
-        let node = log.node()?;
-        match local_log(&node, Need::Replica) {
-            Some(local) => Ok(local.replica().has_level_10()),
-            None => Ok(Box::pin(log.history_of_leader()).await?.has_level_10()),
-        }
     }
 
     /// `None` unless this node leads the log of the stream.

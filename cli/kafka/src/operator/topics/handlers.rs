@@ -12,8 +12,7 @@ use super::{
 };
 use crate::broker::Client;
 use crate::config_names::{
-    COMPRESSION_TYPE, EFFECTIVE, KEY_LAG_MS, RETENTION_BYTES, RETENTION_MS, default_of, remark_on,
-    seconds_in,
+    EFFECTIVE, KEY_LAG_MS, RETENTION_BYTES, RETENTION_MS, default_of, remark_on, seconds_in,
 };
 use crate::configs::{Configs, Edit, Retention};
 use crate::guards::Guards;
@@ -22,7 +21,6 @@ use crate::operator::{OperatorError, transactions};
 use crate::partitions::{Partitions, if_present};
 use crate::refusal::Refusal;
 use crate::remnants::{self, Candidate};
-use crate::topic_compression::DefaultCompression;
 use crate::topics::{Topic, log_retention, part_for};
 use crate::wire::ErrorCode;
 use crate::{search, topics};
@@ -180,8 +178,6 @@ pub(super) async fn description_of(
         summary = TopicSummary { records: 0, may_count_markers: false, bytes: 0, ..summary };
     }
     let Configs(mut settings) = topic.configs(&client.broker);
-    let compression = DefaultCompression::of(first).name();
-    settings.entry(COMPRESSION_TYPE.to_owned()).or_insert_with(|| compression.to_owned());
     for name in EFFECTIVE {
         let default = default_of(name).unwrap_or_default();
         settings.entry(name.to_owned()).or_insert_with(|| default.to_owned());
