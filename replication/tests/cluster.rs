@@ -31,8 +31,13 @@ fn nodes_of(seed: u64) -> u64 {
     [3, 3, 5, 2][usize::try_from(seed % 4).expect("below 4")]
 }
 
+/// Half of the clusters of each size have level 10 and bundles.
+fn with_bundles_by_seed(world: World, seed: u64) -> World {
+    if seed % 8 >= 4 { world.with_bundles() } else { world }
+}
+
 fn world(seed: u64) -> World {
-    let mut world = World::new(seed, nodes_of(seed));
+    let mut world = with_bundles_by_seed(World::new(seed, nodes_of(seed)), seed);
     // These clusters have two nodes. By chance alone, a short run may never reach this mode.
     if matches!(seed, 3 | 11) {
         world = world.with_degraded_mode();
@@ -81,6 +86,7 @@ fn no_promise_is_broken() {
     println!("{seeds} seeds: {cluster:?} {appends:?}");
     assert!(cluster.acknowledged > seeds * 20 && cluster.epochs > seeds, "too little progress");
     assert!(cluster.given > seeds, "nodes campaign by themselves in half of the clusters");
+    assert!(cluster.bundled_batches >= seeds, "too few bundles were stored");
 
     let cases = [
         ("buffered", appends.at_buffered),
@@ -109,7 +115,7 @@ const LAST_MILD_SEED: u64 = 8;
 /// Runs a cluster that compacts its log. Every third one restores directories from older copies.
 /// Three of five have a backup and a disaster, and one of five has a standby.
 fn run_compacting(seed: u64) -> Result<CompactionReport, Broken> {
-    let world = World::compacting(seed, nodes_of(seed));
+    let world = with_bundles_by_seed(World::compacting(seed, nodes_of(seed)), seed);
     let mut world = match seed % 5 {
         0 => world,
         1 => world.with_backup().with_disaster(Recovery::ForcedPromotion),
@@ -138,6 +144,7 @@ fn compaction_loses_no_live_record() {
     let report = run_all(seeds, run_compacting, CompactionReport::add);
     println!("{seeds} seeds: {report:?}");
     let cases = [
+        ("batches with bundles", report.cluster.bundled_batches),
         ("routine compactions", report.compacted_routinely),
         ("compactions for an erasure", report.compacted_to_erase),
         ("power cuts in a compaction", report.power_cuts),
@@ -365,6 +372,13 @@ fn a_few_clusters_of_each_kind_keep_their_promises() {
     run_compacting(1).unwrap();
     run_with_retention(1).unwrap();
     run_with_keys(1).unwrap();
+}
+
+/// This cluster has a backup and a disaster.
+#[test]
+fn a_compacting_cluster_stores_bundles() {
+    let report = run_compacting(7).unwrap();
+    assert!(report.cluster.bundled_batches > 0, "{report:?}");
 }
 
 /// WORLD-1.

@@ -4,6 +4,8 @@
 use std::io::BufRead;
 
 use cairnlog_engine::Lsn;
+use cairnlog_format::BatchHeader;
+use cairnlog_format::entries::expand;
 
 /// The header has this many numbers of 8 bytes each.
 const HEADER_FIELDS: usize = 5;
@@ -15,6 +17,8 @@ pub(super) const SCRATCH_STREAMS: [&str; 5] = ["s0", "s1", "s2", "s3", "s4"];
 const IN_STREAM: u64 = u64::from_le_bytes(*b"\xffscratch");
 /// The offset of that field.
 const KIND_OFFSET: usize = 24;
+/// Every batch begins at a multiple of this.
+const BATCH_ALIGNMENT_BYTES: usize = 512;
 
 /// The streams that have limits of age, size or idleness.
 pub(super) const LIMITED_STREAMS: [&str; 12] =
@@ -98,8 +102,24 @@ impl RecordHeader {
     }
 }
 
-/// The numbers of all records of [`SCRATCH_STREAMS`] whose headers occur anywhere in `content`.
+/// The numbers of all records of [`SCRATCH_STREAMS`] whose headers occur anywhere in `content`, or
+/// in a bundle of an intact batch.
 pub(super) fn numbers_in_streams(content: &[u8]) -> Vec<u64> {
+    let mut numbers = numbers_of_headers(content);
+    for start in (0..content.len()).step_by(BATCH_ALIGNMENT_BYTES) {
+        if let Ok(header) = BatchHeader::decode(&content[start..])
+            && header.has_bundles
+            && let Some(batch) = content[start..].get(..header.length as usize)
+            && header.body_is_whole(batch)
+        {
+            let expanded = expand(&header, batch).expect("an intact batch has valid bundles");
+            numbers.extend(numbers_of_headers(&expanded.bytes));
+        }
+    }
+    numbers
+}
+
+fn numbers_of_headers(content: &[u8]) -> Vec<u64> {
     let mut numbers = Vec::new();
     let mut rest = content;
     // This search for the first byte of the field is fast in an unoptimized build too.

@@ -39,6 +39,8 @@ pub struct Report {
     pub rotted_at_end: u64,
     /// Nodes that lost records and got all of them back.
     pub refilled: u64,
+    /// Batches with bundles that the nodes had in the end.
+    pub bundled_batches: u64,
     /// A hash of the run, to compare runs.
     pub trace: u64,
 }
@@ -63,6 +65,7 @@ impl Report {
         self.rotted_behind_trims += other.rotted_behind_trims;
         self.rotted_at_end += other.rotted_at_end;
         self.refilled += other.refilled;
+        self.bundled_batches += other.bundled_batches;
         self.trace = self.trace.wrapping_add(other.trace);
     }
 }

@@ -6,7 +6,7 @@
 //! | `event_loop`, `disk_thread` | the threads of a node |
 //! | `connections`, `register` | the network between the nodes, and the epoch register |
 //! | `appends`, `tables` | append admission, and the stream and producer tables |
-//! | `clients`, `request` | the clients |
+//! | `clients`, `request`, `bundles` | the clients |
 //! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
 //! | `compaction`, `backup` | compaction and erasure, on the nodes and in a backup |
 //! | `retention` | the limits of streams, and the clients of such streams |
@@ -24,6 +24,7 @@
 
 mod appends;
 mod backup;
+mod bundles;
 mod clients;
 mod compaction;
 mod connections;

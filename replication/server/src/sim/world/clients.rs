@@ -17,6 +17,7 @@ pub(super) use self::producer::{Producer, Response, UncommittedAppend};
 use cairnlog_client::wire::request::Ack;
 use cairnlog_protocol::node_id::NodeId;
 
+use super::bundles::{BUNDLE_PER_MILLE, BUNDLED_PADDING_BYTES, STREAMS_WITH_BUNDLES, bundle_with};
 use super::request::{Acknowledged, Attempt, Change, Request};
 use super::{APPENDS_END_MS, Event, LULL_WITHOUT_APPENDS_MS, Process, Work, World};
 use crate::sim::Broken;
@@ -68,6 +69,8 @@ const READ_INTERVAL_MS_MAX: u64 = 60;
 pub(super) struct Clients {
     records: RecordFactory,
     has_streams: bool,
+    /// See [`World::with_bundles`].
+    pub(super) sends_bundles: bool,
     /// The share of anonymous requests that erase; `None` if the log is not compacted.
     erase_per_mille: Option<u64>,
     producers: Vec<Producer>,
@@ -117,6 +120,7 @@ impl Clients {
         let mut clients = Clients {
             records: RecordFactory::default(),
             has_streams: false,
+            sends_bundles: false,
             erase_per_mille: None,
             producers: Vec::new(),
             last_conditional: None,
@@ -199,10 +203,25 @@ impl Clients {
         }
     }
 
+    /// An anonymous request with a bundle of two records.
+    fn request_with_bundle(&mut self, random: &mut Random) -> Request {
+        let change = Change::Stream(random.pick(&STREAMS_WITH_BUNDLES));
+        let records = vec![
+            self.records.record(change, None, BUNDLED_PADDING_BYTES),
+            self.records.record(change, None, BUNDLED_PADDING_BYTES),
+        ];
+        let bundle = Some(bundle_with(&records, random));
+        let ack = random.pick(&ANONYMOUS_LEVELS);
+        Request { records, bundle, ..Request::without_records(ack, change) }
+    }
+
     /// The next anonymous request for a leader whose log ends at `end_lsn`.
     fn anonymous_request(&mut self, end_lsn: Lsn, random: &mut Random) -> Request {
         if let Some(change) = self.change_for_compaction(end_lsn, random) {
             return Request::without_records(random.pick(&ANONYMOUS_LEVELS), change);
+        }
+        if self.sends_bundles && self.has_streams && random.per_mille(BUNDLE_PER_MILLE) {
+            return self.request_with_bundle(random);
         }
         let is_conditional = random.per_mille(EXPECTED_LSN_PER_MILLE);
         if is_conditional
@@ -233,6 +252,7 @@ impl Clients {
             change,
             sequence: None,
             records,
+            bundle: None,
             reply_to: None,
             known: self.acknowledged,
             follows_committed: false,

@@ -120,6 +120,7 @@ impl World {
         let Some(replica) = self.open(id)? else { return Ok(()) };
         self.trace(id, || format!("starts with {:?}", replica.durable_place()));
         self.checker.handle_restart(id);
+        self.raise_level_for_bundles(&replica);
 
         let process = self.new_process(id, Arc::new(Storage::new(replica)))?;
         let machine = self.machine_mut(id);

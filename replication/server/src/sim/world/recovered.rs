@@ -74,6 +74,7 @@ impl World {
                 return Err(Broken(format!("node {id} has trimmed its log without retention")));
             }
             self.checker.check_final_log(id, replica)?;
+            self.count_bundled_batches(replica)?;
         }
         self.check_final_backup()
     }

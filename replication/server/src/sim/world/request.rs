@@ -3,6 +3,7 @@
 use cairnlog_client::wire::request::{Ack, Sequence};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{NewRecord, ProducerBatch, StreamAppend, StreamSettings};
+use cairnlog_format::bundle::NewBundle;
 
 use crate::admission::{Append, Content};
 use crate::sim::keyed::{DESCRIPTIONS, KeyedChange};
@@ -29,8 +30,10 @@ pub(super) struct Request {
     pub(super) change: Change,
     /// `None` if the append is not idempotent.
     pub(super) sequence: Option<Sequence>,
-    /// Exactly one, except for [`Change::Log`] and the changes that add no record.
+    /// Exactly one, except for [`Change::Log`], a bundle, and the changes that add no record.
     pub(super) records: Vec<Vec<u8>>,
+    /// The same records as a bundle. Only a [`Change::Stream`] can have one.
+    pub(super) bundle: Option<NewBundle>,
     /// Where the response goes. `None` for a client that does not wait for it.
     pub(super) reply_to: Option<Attempt>,
     /// What had been acknowledged when the request was sent. No response may contradict that.
@@ -135,6 +138,7 @@ impl Request {
             change,
             sequence: None,
             records: Vec::new(),
+            bundle: None,
             reply_to: None,
             known: Acknowledged::default(),
             follows_committed: false,
@@ -144,6 +148,12 @@ impl Request {
     /// The parts of an append to streams; none for an append to the log. The part with the record
     /// comes first.
     pub(super) fn parts(&self) -> Vec<StreamAppend<'_>> {
+        if let (Change::Stream(stream), Some(bundle)) = (self.change, &self.bundle) {
+            // A part that may create its stream would be stored as ordinary records.
+            let mut part = StreamAppend::to(stream);
+            part.push_bundle(bundle);
+            return vec![part];
+        }
         let with_records = |stream| {
             StreamAppend::to(stream).creating(StreamSettings::default()).records(&self.records)
         };

@@ -328,7 +328,7 @@ fn first_record_lsn(request: &Request, acknowledgement: &Acknowledgement) -> Res
         (Change::Stream(_) | Change::LimitedStream(..) | Change::Keyed(_), Some(part))
             if lsns.contains(&part.last_lsn) =>
         {
-            Ok(part.last_lsn)
+            Ok(Lsn::new(part.last_lsn.get() + 1 - request.records.len() as u64))
         }
         (Change::Job(job) | Change::Result(job), Some(part))
             if part.sequences == (job..job + 1) && lsns.contains(&part.last_lsn) =>

@@ -164,6 +164,7 @@ impl Producer {
                     first: append.first_sequence,
                 }),
                 records: append.records.clone(),
+                bundle: None,
                 reply_to: Some(attempt),
                 known,
                 follows_committed: self.is_committed && requests.is_empty(),
