@@ -1,5 +1,6 @@
 //! The durability of compaction and erasure in one directory.
 
+mod bundle_crashes;
 mod bundles;
 mod checkpoints;
 mod crashes;

@@ -32,23 +32,27 @@ fn open(disk: &SimDisk) -> StreamLog {
 
 /// A log at level 10 with the empty stream `s`.
 fn new_log(disk: &SimDisk) -> StreamLog {
-    open(disk).close().unwrap();
-    let (replica, _) = Replica::open_on(sim(disk), config()).unwrap();
+    new_log_with(disk, &config())
+}
+
+pub(super) fn new_log_with(disk: &SimDisk, config: &Config) -> StreamLog {
+    StreamLog::open_on(sim(disk), config.clone()).unwrap().close().unwrap();
+    let (replica, _) = Replica::open_on(sim(disk), config.clone()).unwrap();
     replica.raise_to_level_10().unwrap();
     drop(replica);
-    let log = open(disk);
+    let log = StreamLog::open_on(sim(disk), config.clone()).unwrap();
     log.append_all(&[creation("s")]).unwrap();
     log
 }
 
 /// What a reader gets of a record.
 #[derive(PartialEq, Eq)]
-struct Seen {
+pub(super) struct Seen {
     sequence: u64,
     lsn: Lsn,
     stream_time_ms: u64,
     timestamp: Option<u64>,
-    key: Option<Vec<u8>>,
+    pub(super) key: Option<Vec<u8>>,
     body: Vec<u8>,
 }
 
@@ -64,13 +68,13 @@ fn seen(found: &StreamRecord) -> Seen {
     }
 }
 
-fn records_of(log: &StreamLog, stream: &str) -> Vec<Seen> {
+pub(super) fn records_of(log: &StreamLog, stream: &str) -> Vec<Seen> {
     let first = log.info(stream).unwrap().sequences.start;
     log.read(stream, first).unwrap().map(|found| seen(&found.unwrap())).collect()
 }
 
 /// The number of records with a key that the files have, live or dead.
-fn stored_records(log: &StreamLog) -> usize {
+pub(super) fn stored_records(log: &StreamLog) -> usize {
     let records = log.log().iter(..).unwrap().skipping_removed().map(Result::unwrap);
     records.filter(|record| record.envelope().key().is_some()).count()
 }

@@ -2,15 +2,17 @@
 
 use std::ops::Range;
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::Disk as _;
+use cairnlog_engine::offline::{SalvagedFromStream, salvage_stream_on};
 use cairnlog_engine::streams::server::{
     MergeStep, MergeVisitor, StreamBundle, read_merged_batches,
 };
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamRecord, StreamSettings};
+use cairnlog_engine::{LogReader, Lsn};
+use cairnlog_format::segment::file_name;
 
-use super::{Seen, Sent, config, new_log};
-use crate::common::Random;
+use super::{Seen, Sent, bundled_batches, config, new_log};
+use crate::common::{Random, sim};
 use crate::concurrency::block_on;
 use crate::streams::transactions::fixture::{Leader, Writer};
 
@@ -123,4 +125,58 @@ fn async_tails_begin_inside_a_bundle() {
         assert_eq!(Seen::of(&block_on(of_log.next_record_async()).unwrap().unwrap()), expected.1);
     }
     assert_eq!(of_stream.next_sequence(), 120);
+}
+
+#[test]
+fn a_consumer_resumes_inside_a_bundle() {
+    let (disk, log) = new_log(&config());
+    let sent = Sent::new(&mut Random(1), disk.now_ms());
+    log.run([sent.to("a")]);
+    assert_eq!(bundled_batches(&log), 1);
+    let records = log.read("a", 0).unwrap();
+    let all: Vec<Seen> = records.map(|found| Seen::of(&found.unwrap().record)).collect();
+    log.log().consumer("mailer").unwrap().commit(all[5].lsn).unwrap();
+    log.close().unwrap();
+    disk.restart_losing_all();
+
+    let reader = LogReader::open_on(sim(&disk)).unwrap();
+    for index in [5, 6] {
+        let mut mailer = reader.consumer("mailer").unwrap();
+        assert_eq!(Seen::all(reader.iter(mailer.next_lsn()..).unwrap()), all[index..]);
+        mailer.commit(all[index + 1].lsn).unwrap();
+    }
+}
+
+#[test]
+fn a_salvage_loses_only_the_damaged_bundle() {
+    let mut config = config();
+    config.parity = false;
+    let (disk, log) = new_log(&config);
+    let sent = [1, 2, 3].map(|seed| Sent::new(&mut Random(seed), disk.now_ms()));
+    for one in &sent {
+        log.run([one.to("a")]);
+    }
+    assert_eq!(bundled_batches(&log), 3);
+    let records = log.read("a", 0).unwrap();
+    let mut expected: Vec<_> = records.map(|found| Seen::numbered(&found.unwrap())).collect();
+    expected.retain(|(sequence, _)| !(40..80).contains(sequence));
+    log.close().unwrap();
+    disk.restart_losing_all();
+
+    let body = sent[1].bundle.body();
+    let segment = disk.read_file(&file_name(1));
+    let offset = segment.windows(body.len()).position(|part| part == body).unwrap();
+    disk.flip_bit(&file_name(1), offset as u64 * 8);
+
+    let mut salvaged = Vec::new();
+    let mut losses = Vec::new();
+    for found in salvage_stream_on(&disk, "a").unwrap().unwrap() {
+        match found.unwrap() {
+            SalvagedFromStream::Record(record) => salvaged.push(Seen::numbered(&record)),
+            SalvagedFromStream::Lost(sequences) => losses.push((sequences.start, sequences.end)),
+            SalvagedFromStream::Unknown(lsns) => panic!("{lsns:?} are unknown"),
+        }
+    }
+    assert_eq!(losses, [(40, 80)]);
+    assert_eq!(salvaged, expected);
 }
