@@ -215,7 +215,7 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
-fn read_fixture(name: &str) -> Vec<(String, Vec<u8>)> {
+pub(super) fn read_fixture(name: &str) -> Vec<(String, Vec<u8>)> {
     let files = std::fs::read_dir(fixture(name)).expect("there is a fixture");
     let read = |file: std::io::Result<std::fs::DirEntry>| {
         let file = file.expect("the folder can be listed");
@@ -406,19 +406,23 @@ fn write_the_fixture_with_streams() {
     for (fixture_name, contents) in
         FIXTURES.into_iter().chain([COMPACTED_FIXTURE, KEYS_FIXTURE, TRANSACTIONS_FIXTURE])
     {
-        if fixture(fixture_name).exists() {
-            continue;
-        }
-        let disk = written_now(contents);
-        std::fs::create_dir_all(fixture(fixture_name)).expect("the source can be written");
-        // Without prepared files.
-        let is_used = |name: &&String| {
-            let is_started = || disk.read_file(name).iter().any(|byte| *byte != 0);
-            *name != "fork.reserve" && (!name.ends_with(".seg") || is_started())
-        };
-        for name in disk.files().iter().filter(is_used) {
-            let path = fixture(fixture_name).join(name);
-            std::fs::write(path, disk.read_file(name)).expect("there is space");
-        }
+        write_missing_fixture(fixture_name, &written_now(contents));
+    }
+}
+
+/// Does nothing if the fixture exists.
+pub(super) fn write_missing_fixture(fixture_name: &str, disk: &SimDisk) {
+    if fixture(fixture_name).exists() {
+        return;
+    }
+    std::fs::create_dir_all(fixture(fixture_name)).expect("the source can be written");
+    // Without prepared files.
+    let is_used = |name: &&String| {
+        let is_started = || disk.read_file(name).iter().any(|byte| *byte != 0);
+        *name != "fork.reserve" && (!name.ends_with(".seg") || is_started())
+    };
+    for name in disk.files().iter().filter(is_used) {
+        let path = fixture(fixture_name).join(name);
+        std::fs::write(path, disk.read_file(name)).expect("there is space");
     }
 }
