@@ -122,12 +122,6 @@ impl NewBundle {
         to_u32(self.summary.records.len())
     }
 
-    /// How the records are compressed.
-    #[must_use]
-    pub fn codec(&self) -> BundleCodec {
-        self.codec
-    }
-
     /// The length of Kafka's uncompressed records.
     #[must_use]
     pub fn unpacked_bytes(&self) -> usize {

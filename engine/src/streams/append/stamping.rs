@@ -126,9 +126,8 @@ impl Stamping<'_> {
     }
 
     /// Stamps the bundles that follow exactly `records_before` ordinary records of the part, and
-    /// are
-    /// not stamped yet. `previous` is the stream time of the record before them in the same part.
-    /// Returns that of their last record.
+    /// are not stamped yet. `previous` is the stream time of the record before them in the same
+    /// part. Returns that of their last record.
     fn stamp_bundles(
         &self,
         part: &StreamAppend<'_>,

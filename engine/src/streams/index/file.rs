@@ -64,6 +64,7 @@ layout! {
         level: u32,
         entries: u64,
         bytes: u64,
+        has_bundles: bool,
     }
 }
 
@@ -74,6 +75,7 @@ pub(super) struct Coverage {
     pub(super) end: LogPosition,
     pub(super) level: u32,
     pub(super) bytes: u64,
+    pub(super) has_bundles: bool,
 }
 
 /// Where the entries of an index file are.
@@ -104,20 +106,33 @@ pub(in crate::streams) struct IndexFile {
     pub(super) level: u32,
     /// The estimated size of the stream records in the covered range.
     pub(super) bytes: u64,
+    /// Whether the index had seen a bundle, in the covered range or before it.
+    pub(super) has_bundles: bool,
     /// The number of entries.
     pub(super) entries: u64,
 }
 
 impl IndexFile {
     fn new(coverage: Coverage, format: Format, entries: u64, content: Content) -> IndexFile {
-        let Coverage { start_lsn, end, level, bytes } = coverage;
+        let Coverage { start_lsn, end, level, bytes, has_bundles } = coverage;
         let name = stream_index_name(start_lsn, end.lsn);
         let sample_count = match content {
             Content::OnDisk(_) => 2 * entries.div_ceil(to_u64(format.block_entries)),
             Content::Closed { .. } | Content::InMemory(_) => 0,
         };
         let samples = vec![OnceLock::new(); to_usize(sample_count.min(SAMPLES_MAX))];
-        IndexFile { name, content, format, samples, start_lsn, end, level, bytes, entries }
+        IndexFile {
+            name,
+            content,
+            format,
+            samples,
+            start_lsn,
+            end,
+            level,
+            bytes,
+            has_bundles,
+            entries,
+        }
     }
 
     /// Opens a file. `None` if it is damaged or belongs to another log.
@@ -141,7 +156,7 @@ impl IndexFile {
         if !is_valid {
             return Ok(None);
         }
-        let coverage = Coverage { start_lsn, end, level, bytes };
+        let coverage = Coverage { start_lsn, end, level, bytes, has_bundles: header.has_bundles };
         let file = IndexFile::new(coverage, format, entries, Content::OnDisk(file));
         Ok(Some(IndexFile { name: name.to_owned(), ..file }))
     }
@@ -187,8 +202,8 @@ impl IndexFile {
     }
 
     pub(super) fn coverage(&self) -> Coverage {
-        let IndexFile { start_lsn, end, level, bytes, .. } = *self;
-        Coverage { start_lsn, end, level, bytes }
+        let IndexFile { start_lsn, end, level, bytes, has_bundles, .. } = *self;
+        Coverage { start_lsn, end, level, bytes, has_bundles }
     }
 
     /// Writes a file that is in memory, and returns the written one.
@@ -210,13 +225,14 @@ impl IndexFile {
         coverage: Coverage,
         entries: impl Iterator<Item = io::Result<RunEntry>>,
     ) -> io::Result<IndexFile> {
-        let Coverage { start_lsn, end, level, bytes } = coverage;
+        let Coverage { start_lsn, end, level, bytes, has_bundles } = coverage;
         let name = stream_index_name(start_lsn, end.lsn);
         let file = NewFile::create(disk, &name, to_u64(HEADER_BYTES))?;
         let entries = write_blocks(&**file, entries.peekable())?;
 
         let mut block = Aligned::zeroed(HEADER_BYTES);
-        let header = FileHeader { unused: 0, log_id, start_lsn, end, level, entries, bytes };
+        let header =
+            FileHeader { unused: 0, log_id, start_lsn, end, level, entries, bytes, has_bundles };
         put_block(CURRENT.magic, VERSION, &header, &mut block, HEADER_BYTES - CHECKSUM_BYTES);
         file.write_at(&block, 0)?;
         let file = if level > 0 { file.publish()? } else { file.rename()? };
@@ -475,6 +491,7 @@ pub(super) fn merge_to_level(
         end: last.end,
         level,
         bytes: files.iter().map(|file| file.bytes).sum(),
+        has_bundles: files.iter().any(|file| file.has_bundles),
     };
 
     let mut sources: Vec<_> = files.iter().map(|file| file.iter().peekable()).collect();

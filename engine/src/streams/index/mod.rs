@@ -290,6 +290,7 @@ impl Index {
             end: self.end,
             level: 0,
             bytes: self.recent_bytes,
+            has_bundles: self.tallies.has_bundles(),
         };
         self.files.push(Arc::new(IndexFile::in_memory(coverage, entries)));
         self.recent_lsn = self.end.lsn;

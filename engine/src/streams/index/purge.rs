@@ -73,6 +73,7 @@ impl Purge {
             level: file.level,
             // `Tally::of_file` subtracts this much for each entry, and will no longer see these.
             bytes: file.bytes.saturating_sub(dead_count * RUN_BYTES_PER_ENTRY),
+            has_bundles: file.has_bundles,
         };
         IndexFile::write(disk, log_id, coverage, self.live_entries(&file)).map(Some)
     }
@@ -124,7 +125,8 @@ mod tests {
     #[test]
     fn a_file_is_rewritten_once_half_of_its_entries_are_dead() {
         let end = LogPosition { lsn: Lsn::new(6), ..LogPosition::START };
-        let coverage = Coverage { start_lsn: Lsn::FIRST, end, level: 0, bytes: 0 };
+        let coverage =
+            Coverage { start_lsn: Lsn::FIRST, end, level: 0, bytes: 0, has_bundles: false };
         let entries = (2..6).map(|lsn| Entry { stream_id: 1, sequence: lsn, lsn, offset: 0 });
         let file = Arc::new(IndexFile::in_memory(coverage, entries.map(RunEntry::from).collect()));
         let disk = SimDisk::new(1);

@@ -49,16 +49,24 @@ impl Tally {
 pub(in crate::streams) struct Tallies {
     /// Oldest first. The log drops whole segments, so each segment has its own tally.
     tallies: VecDeque<Tally>,
+    has_bundles: bool,
 }
 
 impl Tallies {
+    /// Whether a bundle was ever counted. The counts may then exceed the length of the segments.
+    pub(in crate::streams) fn has_bundles(&self) -> bool {
+        self.has_bundles
+    }
+
     /// Adds the range of the next file, when the index is opened.
     pub(super) fn add_file(&mut self, file: &IndexFile) {
+        self.has_bundles |= file.has_bundles;
         self.tallies.push_back(Tally::of_file(file));
     }
 
     /// Adds the next batch. `bytes` is the total size of its stream records.
     pub(super) fn add_batch(&mut self, header: &BatchHeader, bytes: u64) {
+        self.has_bundles |= header.has_bundles;
         let segment = Some(header.segment);
         match self.tallies.back_mut() {
             Some(tally) if tally.segment == segment && tally.lsns.end >= header.base_lsn => {
@@ -74,6 +82,7 @@ impl Tallies {
 
     /// Adds the counts of a range that was indexed again, except where counts already exist.
     pub(super) fn fill_from(&mut self, rebuilt: Tallies) {
+        self.has_bundles |= rebuilt.has_bundles;
         for tally in rebuilt.tallies {
             // If the range had a damaged file, the tallies of that file are still here.
             let position = self.tallies.partition_point(|other| other.lsns.end <= tally.lsns.start);

@@ -191,7 +191,7 @@ fn large_files_and_files_around_a_blank_are_not_merged() {
         let file = |number: u64| {
             let start_lsn = Lsn::new(10 * number);
             let end = LogPosition { lsn: start_lsn.plus(lsn_count), ..LogPosition::START };
-            let coverage = Coverage { start_lsn, end, level, bytes: 0 };
+            let coverage = Coverage { start_lsn, end, level, bytes: 0, has_bundles: false };
             Arc::new(IndexFile::in_memory(coverage, vec![RunEntry::from(entry); entry_count]))
         };
         (1..=8).map(file).collect()

@@ -6,18 +6,12 @@
 
 use super::Streams;
 use crate::LsnRange;
-use crate::format::version::LEVEL_10;
-use crate::read::View;
 use crate::segment::Segment;
 
 impl Streams {
-    /// Whether the level of the log allows bundles.
+    /// Whether the index has counted a bundle. Its segment may be gone.
     pub(in crate::streams) fn may_have_bundles(&self) -> bool {
-        let level = match self.view() {
-            View::Live(shared) => shared.superblock.level(),
-            View::Snapshot(snapshot) => snapshot.level,
-        };
-        level.number() >= LEVEL_10
+        self.index.lock().tallies.has_bundles()
     }
 
     /// The expanded length of the batches of `lsns`, which take `stored_bytes`.

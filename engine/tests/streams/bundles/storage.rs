@@ -60,6 +60,33 @@ fn dead_bytes_count_expanded_bundles() {
     log.delete("a").unwrap();
     let usage = StreamReader::open_on(sim(&disk)).unwrap().usage().unwrap();
     assert_eq!((usage.living_bytes, usage.dead_bytes), (bytes, bytes));
+
+    log.checkpoint().unwrap();
+    log.close().unwrap();
+    assert!(disk.files().iter().any(|name| name.ends_with(".streams")));
+    let usage = StreamReader::open_on(sim(&disk)).unwrap().usage().unwrap();
+    assert!(usage.dead_bytes > bytes / 2, "{} of {bytes}", usage.dead_bytes);
+}
+
+/// An index file spreads its bytes evenly over its LSNs, and here most of these bytes are dropped.
+#[test]
+fn dead_bytes_without_bundles_are_capped_by_the_segments() {
+    let (disk, log) = new_log(&config_of(64 << 10));
+    for _ in 0..40 {
+        log.append("a", &[[b'x'; 15_000]]).unwrap();
+    }
+    log.append("b", &["x"; 400]).unwrap();
+    log.checkpoint().unwrap();
+    log.delete("a").unwrap();
+    log.drop_unused().unwrap();
+    let segments = log.log().stats().segments;
+    log.close().unwrap();
+    let usage = StreamReader::open_on(sim(&disk)).unwrap().usage().unwrap();
+    assert!(
+        usage.dead_bytes <= segments * (64 << 10),
+        "{} in {segments} segments",
+        usage.dead_bytes
+    );
 }
 
 /// Fills two segments with appends of so many bundles each, packs them if that is worthwhile, and
