@@ -22,8 +22,8 @@ use crate::kafka::client::{Connection, produce_request, record};
 /// most the first one verbatim.
 const CUSTOMERS: [&str; 4] = ["customer-dora", "customer-ann", "customer-bob", "customer-carl"];
 
-/// The key `k07`, with the next byte of its record. The key alone would also match random bytes.
-const RESISTING_KEY: &str = "k07x";
+/// The key `k07`, with the value after it. The key alone would also match random bytes.
+const RESISTING_KEY: &str = "k07\x02v";
 
 fn orders() -> Vec<Record> {
     let order = |(number, customer): (i32, &&'static str)| Record {
@@ -98,7 +98,8 @@ fn write_resisting_bundle(directory: &Path) {
     Replica::open(directory, config.clone()).unwrap().0.raise_to_level_10().unwrap();
     let log = StreamLog::open(directory, config).unwrap();
     let bundle = bundle_of(&records_that_resist_removal(4000), BundleCodec::Zstd).unwrap();
-    let mut append = StreamAppend::to("shop").creating(StreamSettings::default());
+    log.create("shop", StreamSettings::default()).unwrap();
+    let mut append = StreamAppend::to("shop");
     append.push_bundle(&bundle);
     log.append_all(&[append]).unwrap();
     log.append("shop", &["later"]).unwrap();

@@ -233,7 +233,7 @@ fn bundles_and_short_batches_keep_their_order_and_are_stored_once() {
     let node = start(&scratch, &[]);
     send_all(&mut Connection::to(&node));
 
-    // The log would have expanded a bundle that shared its part with the short batch.
+    // The bundles beside the short batch are not expanded.
     assert!(!is_stored_as_sent(&scratch, &encoded(&all[85..125], Compression::None)));
     assert!(is_stored_as_sent(&scratch, &encoded(&all[40..80], Compression::Lz4)));
 }
