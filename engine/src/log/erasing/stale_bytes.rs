@@ -19,7 +19,7 @@ use std::ops::Range;
 
 use crate::directory::file_names::{Name, classify};
 use crate::directory::files::{is_all_zeros, read_blocks, remove_if_exists};
-use crate::disk::{Access, Aligned, DiskFile};
+use crate::disk::{ALIGNMENT, Access, Aligned, DiskFile};
 use crate::error::if_readable;
 use crate::format::{Cut, chunks, file_name, parity, to_u64, to_usize};
 use crate::log::health::POLL_PAUSE;
@@ -81,7 +81,8 @@ impl LogShared {
         file.sync()?;
         drop(held);
 
-        let file_bytes = file.len()?;
+        // After a power cut, the reserve can have the length of any file that a job made of it.
+        let file_bytes = file.len()?.next_multiple_of(to_u64(ALIGNMENT));
         let start = unwritten_offset(end).min(file_bytes);
         for (offset, length) in chunks(start..file_bytes, CHUNK_BYTES) {
             self.health.reset_maintenance_stall_timer();
