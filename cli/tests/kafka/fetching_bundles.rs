@@ -181,6 +181,23 @@ fn a_response_ends_before_a_bundle_that_does_not_fit() {
     }
 }
 
+/// librdkafka refuses a zstd batch that unpacks to more than it accepts as a response.
+#[test]
+fn no_zstd_batch_unpacks_beyond_the_limit_of_the_response() {
+    let scratch = Scratch::new();
+    let node = start_with_bundles(&scratch, Compression::None);
+    let mut kafka = Connection::to(&node);
+    replace_settings(&mut kafka, "a", &[("compression.type", "zstd")]);
+    let whole = kafka.fetch(request_from(80)).remove(0);
+    assert_eq!(batches_in(&whole), [(80..120, ZSTD)]);
+
+    let stored_bytes = i32::try_from(whole.records.unwrap().len()).unwrap();
+    let split = kafka.fetch(request_from(80).with_max_bytes(stored_bytes)).remove(0);
+    let end = batches_in(&split)[0].0.end;
+    assert!(end < 120);
+    assert_orders(&split, 80..end);
+}
+
 #[test]
 fn bundles_above_the_limit_of_their_partitions_share_a_response() {
     let scratch = Scratch::new();

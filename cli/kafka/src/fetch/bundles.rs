@@ -45,6 +45,12 @@ impl<'a> OutgoingBundle<'a> {
         self.batch.codec.is_some()
     }
 
+    /// Whether the batch may be too long for a consumer that asks for responses of this length.
+    /// librdkafka applies its limit to what zstd unpacks, and would fail at the batch for ever.
+    pub(super) fn unpacks_beyond(&self, response_bytes_max: usize) -> bool {
+        self.batch.codec == Some(Codec::Zstd) && self.unpacked_bytes() > response_bytes_max
+    }
+
     /// The length of the records without compression.
     pub(super) fn unpacked_bytes(&self) -> usize {
         self.bundle.head.unpacked_bytes as usize

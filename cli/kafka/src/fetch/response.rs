@@ -184,6 +184,8 @@ struct Response {
     round: Round,
     bytes: usize,
     bytes_max: usize,
+    /// The limit in the request. [`Pace`] can make `bytes_max` lower.
+    requested_bytes_max: usize,
     /// The length of its bundles without compression.
     unpacked_bytes: usize,
     /// The memory for a compressor, or 0 if no partition needs one.
@@ -280,7 +282,7 @@ impl Response {
         client: &Client,
         consumer: Consumer,
         sources: &[Source<'_>],
-        bytes_max: usize,
+        requested_bytes_max: usize,
     ) -> Result<Response, Refusal> {
         let wanted_bytes = sources.iter().map(Source::wanted_bytes).fold(0, usize::saturating_add);
         let has_backlog =
@@ -293,7 +295,7 @@ impl Response {
         } else {
             Scarcity::Plenty
         };
-        let bytes_max = bytes_max.min(consumer.pace.response_bytes_max(scarcity));
+        let bytes_max = requested_bytes_max.min(consumer.pace.response_bytes_max(scarcity));
         let is_compressed = sources.iter().any(|source| source.codec.is_some());
         let codec_bytes = if is_compressed { CODEC_BYTES_MAX } else { 0 };
         // The reservation grows if the records are longer than expected.
@@ -304,6 +306,7 @@ impl Response {
             round: Round::default(),
             bytes: 0,
             bytes_max,
+            requested_bytes_max,
             unpacked_bytes: 0,
             codec_bytes,
             memory,
@@ -445,7 +448,9 @@ impl MergedVisitor for Response {
         let index = self.round.indices[read];
         let bundle = OutgoingBundle::new(stored, self.partitions[index].codec);
         let batch_bytes = bundle.batch_bytes();
-        if bundle.has_several_records() && self.must_split(index, batch_bytes) {
+        let is_too_long =
+            self.must_split(index, batch_bytes) || bundle.unpacks_beyond(self.requested_bytes_max);
+        if bundle.has_several_records() && is_too_long {
             return None;
         }
         self.partitions[index].has_record = true;
