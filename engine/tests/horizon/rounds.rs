@@ -501,12 +501,18 @@ fn a_resumed_erasure_removes_a_bundle_that_has_died_meanwhile() {
     holds.disputed_segments = vec![2];
     leader.node.replica.hold_compaction(holds);
     let end_lsn = leader.request_erasure();
-    leader.fill("kept", 1);
+    leader.fill("s", 2);
     leader.checkpoint();
     assert_eq!(leader.compact().waits_for, Some(CompactionWait::Disputed(2)));
 
+    // The daily round moves the horizon past the deletion.
     leader.append(StreamAppend::to("s").deleting());
+    let deleted_lsn = leader.node.log().durable_lsn();
+    leader.fill("kept", 1);
     leader.checkpoint();
+    leader.node.disk.pass_ms(24 * 3600 * 1000);
+    leader.pass_undo_window();
+    assert!(leader.compact().horizon_lsn >= deleted_lsn);
     leader.node.replica.hold_compaction(CompactionHolds::default());
     assert_eq!(leader.compact().erased_lsn, end_lsn);
 }

@@ -89,17 +89,17 @@ fn dead_bytes_without_bundles_are_capped_by_the_segments() {
     );
 }
 
-/// Fills two segments with appends of so many bundles each, packs them if that is worthwhile, and
+/// Fills three segments with appends of so many bundles each, packs them if that is worthwhile, and
 /// returns how many are packed.
-fn packed_segments(bundles: usize) -> u64 {
+fn packed_segments(bundles: usize, block_bytes: u32) -> u64 {
     let mut config = config_of(256 << 10);
-    config.block_bytes = 4096;
+    config.block_bytes = block_bytes;
     config.batch_bytes_max = 200 << 10;
     let (disk, log) = new_log(&config);
     // Equal bundles would shrink to almost nothing if they were compressed again.
     let sent = Sent::new(&mut Random(1), disk.now_ms());
     let part = (1..bundles).fold(sent.to("a"), |part, _| sent.add_bundle(part));
-    while log.log().stats().segments < 3 {
+    while log.log().stats().segments < 4 {
         log.append_all(std::slice::from_ref(&part)).unwrap();
     }
     let end_lsn = log.log().end_lsn();
@@ -114,8 +114,9 @@ fn packed_segments(bundles: usize) -> u64 {
 
 #[test]
 fn a_segment_of_bundles_is_packed_only_to_remove_much_padding() {
-    assert_eq!(packed_segments(16), 0);
-    assert_eq!(packed_segments(1), 2);
+    // In the first of these short segments, a quarter of the samples find the first operation.
+    assert_eq!(packed_segments(16, 512), 1);
+    assert_eq!(packed_segments(1, 4096), 3);
 }
 
 #[test]
