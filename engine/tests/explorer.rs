@@ -602,7 +602,7 @@ impl Scenario for Packing {
 
 /// C3.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn packing_with_a_cut_at_each_operation() {
     let explorer = explorer("packing_with_a_cut_at_each_operation").seeds(1..10_000).outcomes(8);
     let explorer = explorer.second_cuts(1).states_wanted(states_wanted());

@@ -374,7 +374,7 @@ fn a_power_cut_while_a_segment_is_repaired() {
 
 /// C9: a manual scrub beside the log's own one must not rename a file that the other still writes.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_while_two_scrub_at_once() {
     let (whole, end) = sealed_log();
     let name = file_name(2);

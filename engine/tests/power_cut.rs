@@ -170,7 +170,7 @@ fn left_torn_in_the_cache(seed: u64) -> (SimDisk, Model) {
 /// unfinished cut, loses power at each operation. The cut must not count as evidence that bytes in
 /// the cache are durable.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn an_unfinished_cut_is_not_evidence() {
     let open = |disk: &SimDisk| Log::open_on(Arc::new(disk.clone()), config());
     let is_torn = |seed: &u64| {
@@ -200,7 +200,7 @@ fn an_unfinished_cut_is_not_evidence() {
 
 /// A power cut during each operation of an open that rewrites the end of the log.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_power_cut_while_the_tail_is_rewritten() {
     let config = config();
     let operations = operations_of_workload(&config, 4);

@@ -352,7 +352,7 @@ fn kept_records_are_restored_beyond_the_limits() {
 /// A torn tail is zeroed only after the cut was recorded. When the log is open, the superblock
 /// contains no cut.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn the_cut_of_a_torn_tail_is_recorded_first() {
     let config = config();
     let torn = |seed: u64| {

@@ -35,7 +35,7 @@ clocked_tests!(
     members_change_in_all_logs,
     #[ignore = "slow"]
     two_nodes_and_a_witness_have_several_logs,
-    #[ignore = "slow"]
+    #[ignore = "long"]
     a_lost_log_is_replaced,
     #[ignore = "slow"]
     one_node_goes_on_with_the_newest_list,

@@ -364,7 +364,7 @@ fn with_keys_in<'a>(command: &'a mut Command, moto: &Moto, keys: &Path) -> &'a m
 }
 
 #[test]
-#[ignore = "needs moto"]
+#[ignore = "long: needs moto"]
 fn a_server_uses_new_keys_at_once() {
     let moto = Moto::start();
     let scratch = Scratch::new();

@@ -54,7 +54,7 @@ fn stream_list_covers_all_logs() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_restore_that_lacks_the_end_of_a_log_is_no_success() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
@@ -357,7 +357,7 @@ fn a_lost_log_is_restored_alone() {
 
 /// The steps of cli/docs/advanced/shards.md.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);

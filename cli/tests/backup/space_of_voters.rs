@@ -62,7 +62,7 @@ fn streams_of(mut command: Command) -> String {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_copy_needs_space_on_every_voter() {
     let scratch = Scratch::new();
     let url = backup_of_orders(&scratch);

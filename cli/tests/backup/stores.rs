@@ -36,7 +36,7 @@ fn prune_needs_no_bulk_deletion() {
 }
 
 #[test]
-#[ignore = "needs moto"]
+#[ignore = "long: needs moto"]
 fn verify_notices_a_move_to_cold_storage() {
     let moto = Moto::start();
     let scratch = Scratch::new();

@@ -7,7 +7,7 @@ use crate::common::needs;
 use crate::take_processors;
 
 #[test]
-#[ignore = "needs root and outside clients"]
+#[ignore = "long: needs root and outside clients"]
 fn the_recovery_procedures_of_the_manual_work_on_the_same_disks() {
     needs::root();
     let _processors = take_processors();

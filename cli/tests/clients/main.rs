@@ -139,7 +139,7 @@ const JSON: &str = "Content-Type: application/json";
 const TEXT: &str = "Content-Type: text/plain; charset=utf-8";
 
 #[test]
-#[ignore = "needs outside clients"]
+#[ignore = "long: needs outside clients"]
 fn every_client_reads_20_mb() {
     let programs = needs::clients();
     let _lock = take_processors();
@@ -185,7 +185,7 @@ fn every_client_reads_20_mb() {
 
 /// Also if a proxy speaks HTTP/2 with the client.
 #[test]
-#[ignore = "needs curl, nginx and haproxy"]
+#[ignore = "long: needs curl, nginx and haproxy"]
 fn a_cut_response_never_counts_as_whole() {
     let _lock = take_processors();
     let mut deployment = Deployment::new();

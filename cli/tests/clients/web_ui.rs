@@ -55,7 +55,7 @@ fn a_browser_previews_changes() {
 
 /// Prepares the cluster that `page-failures.test.mjs` describes, and runs that script.
 #[test]
-#[ignore = "needs outside clients"]
+#[ignore = "long: needs outside clients"]
 fn a_browser_shows_no_old_state_as_healthy() {
     let programs = needs::clients();
     needs::browser();

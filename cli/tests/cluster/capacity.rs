@@ -166,7 +166,7 @@ fn a_full_leader_ahead_of_full_followers_names_both_causes() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
     let scratches = [Scratch::new(), Scratch::new()];
     let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), 8 << 20));

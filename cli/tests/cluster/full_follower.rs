@@ -52,7 +52,7 @@ fn comes_back(compact: &str, early: &str) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_full_follower_comes_back_without_compaction() {
     comes_back("off", "");
 }

@@ -616,7 +616,7 @@ fn removed_records_wait_for_a_member() {
 /// Each of three nodes leads a log, and is killed once. One loses its disk for another log. All
 /// streams stay where they are.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn streams_of_three_logs_survive_each_node() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);

@@ -158,7 +158,7 @@ impl Single {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_lost_cluster_is_recovered_twice() {
     let single = Single::new();
     assert_fails(&single.recover(&["--confirm"]), 1, "no log, and there is no backup");

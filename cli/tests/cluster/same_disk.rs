@@ -45,7 +45,7 @@ fn start_and_catch_up(cluster: &mut Cluster<Loopback>) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_node_that_was_down_or_replaced_catches_up() {
     let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
     let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), DISK_BYTES));

@@ -210,7 +210,7 @@ fn assert_only_reported_lines_are_lost(output: &Output, all: &str, stored: &str)
 
 /// LINEBUFFER-4, in the newest segment: the log does not open as it is.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn damage_costs_only_the_damaged_lines() {
     for place in PLACES {
         let target = Target::start(place);
@@ -278,7 +278,7 @@ fn a_damaged_log_that_is_no_buffer_stays() {
 
 /// BUFFERDIR-2.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn a_small_disk_is_enough() {
     for (place, disk_bytes) in [(PLACES[0], 3 << 20), (PLACES[1], 20 << 20)] {
         let target = Target::start(place);

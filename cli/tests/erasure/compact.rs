@@ -83,7 +83,7 @@ fn compact_refuses_a_server_and_a_log_without_streams() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");

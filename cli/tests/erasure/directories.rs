@@ -107,7 +107,7 @@ fn dead_for_erases_only_after_that_time() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_stopped_server_is_erased_in_all_logs() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

@@ -297,7 +297,7 @@ fn a_node_that_is_down_erases_later() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_witness_is_not_asked() {
     let cluster = compacting_cluster(&["--witness", "3"]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);

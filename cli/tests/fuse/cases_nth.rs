@@ -120,7 +120,7 @@ fn d2_each_write_fails() {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d5_writes_find_no_space() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Write, ENOSPC, backend);
@@ -134,7 +134,7 @@ fn d5_writes_find_no_space() {
 /// `FOPEN_DIRECT_IO`), or leaves out a piece if the rest is short too (through the page cache), and
 /// reports success. No program could detect that.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d1_short_writes_are_completed() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Write, Effect::Short, backend);
@@ -203,7 +203,7 @@ fn d5_each_create_finds_no_space() {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn d5_each_rename_finds_no_space() {
     fail_each(Operation::Rename, ENOSPC);
 }
@@ -233,7 +233,7 @@ fn c2_c4_the_power_goes_in_each_write() {
 
 /// Row C6.
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "long: needs root and FUSE"]
 fn c2_c3_the_power_goes_in_syncs() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Sync, Effect::PowerOff, backend);

@@ -89,7 +89,7 @@ impl Drop for Follower {
 
 /// Any two of the three nodes are a quorum, so no step depends on a change of the membership.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_read_continues_at_a_node_with_other_gaps() {
     // With short segments, a read takes many batches, and gaps cover whole segments.
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);

@@ -35,7 +35,7 @@ fn wait_until_erased(cluster: &Cluster<Loopback>, number: usize) {
 /// Node 2 loses all checkpoints of its compacted log. Node 3 has not compacted, and loses its
 /// checkpoints and a segment that the others have compacted, so it cannot replay its own log.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn nodes_without_a_usable_checkpoint_fetch_one() {
     // The test overwrites fixed offsets of a sealed segment. Node 1 must lead while it is alone.
     let mut cluster = Cluster::manual(Loopback, &[SEGMENT, NO_PACKING].concat());

@@ -100,7 +100,7 @@ pub(super) fn link_metric(cluster: &Cluster<Network>, node: usize, peer: usize, 
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n1_only_cubic_closes_its_window_at_light_loss() {
     for control in CONTROLS {
         let nodes = DistantNodes::start(link(10, 15_000), control);

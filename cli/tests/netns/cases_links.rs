@@ -24,7 +24,7 @@ const LOSSY_MOST: Duration = Duration::from_secs(30);
 const LOSSY_LEAST: Duration = Duration::from_secs(6);
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n1_a_fifth_of_all_packets_is_lost() {
     let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
@@ -45,7 +45,7 @@ fn n1_a_fifth_of_all_packets_is_lost() {
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n3_n8_damaged_and_doubled_packets_change_nothing() {
     let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);

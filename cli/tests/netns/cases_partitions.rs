@@ -202,7 +202,7 @@ fn one_way_partition(from: &[Host], to: &[Host]) {
 }
 
 #[test]
-#[ignore = "needs root and network namespaces"]
+#[ignore = "long: needs root and network namespaces"]
 fn n6_n9_a_leader_that_cannot_send() {
     one_way_partition(&[LEADER], &FOLLOWERS);
 }

@@ -231,7 +231,7 @@ fn a_repair_counts_a_snapshot() {
 
 /// With several devices, btrfs needs free space for each write, also inside a prepared segment.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: needs root"]
 fn d5_a_mirrored_btrfs_is_full() {
     let scratch = Scratch::new();
     let mut mirrored = Mirrored::new(scratch.path());

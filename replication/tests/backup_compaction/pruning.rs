@@ -85,7 +85,7 @@ fn a_prune_keeps_what_a_consumer_of_the_log_has_not_read() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_pruned_backup_levels_off() {
     let fixture = Fixture::paused();
     fixture.turn_compaction_on();

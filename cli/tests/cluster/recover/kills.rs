@@ -171,7 +171,7 @@ fn a_restore_into_an_empty_directory_survives_a_kill_at_each_step() {
 
 /// The swap has reached log 1, and the next operator does not want to go back in time.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn half_a_swap_is_planned_from_the_previous_owner() {
     let disaster = Disaster::wrong_records();
     let single = &disaster.single;

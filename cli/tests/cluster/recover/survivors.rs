@@ -83,7 +83,7 @@ fn receive_while(replica: &Replica, sender: &Replica, is_wanted: impl Fn() -> bo
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn the_plan_has_the_end_that_an_unfinished_catch_up_leaves() {
     let single = Single::new();
     single.with_short_segments(|node| append_rounds(node, 0..ROUNDS));

@@ -46,7 +46,7 @@ fn append(node: &Node, stream: &str, bodies: &[&str]) -> (u16, Value) {
 
 /// S2ONCE-1.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_read_describes_one_state() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

@@ -49,7 +49,7 @@ fn row_of(table: &str, node: usize, log: usize) -> String {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_log_that_is_closed_on_one_node_shows_everywhere() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.add_log(2, "audit/");
