@@ -153,7 +153,8 @@ pub(crate) fn stored_lengths(header: &BatchHeader, batch: &[u8]) -> Result<Vec<u
     let mut lengths = Vec::new();
     for entry in entries(header, batch) {
         let entry = entry?;
-        let (bytes, count) = (entry.stored().len(), entry.record_count() as usize);
+        let bytes = entry.stored().len();
+        let count = entry.record_count() as usize;
         match entry.content {
             Content::Record(_) => lengths.push(bytes),
             Content::Bundle(_) => {

@@ -123,7 +123,8 @@ fn compact(old: &OwnedBatch, ranges: &[LiveRange]) -> Compacted {
 
 #[test]
 fn entries_count_the_records_of_bundles() {
-    let (one, many) = (orders(1), orders(50));
+    let one = orders(1);
+    let many = orders(50);
     let batch = batch_of(&[plain(&one), bundled(&many), plain(&one)]);
     let OwnedBatch { header, bytes } = &batch;
     let indices: Vec<_> = entries(header, bytes).map(|entry| entry.unwrap().records()).collect();
@@ -206,11 +207,13 @@ fn compaction_treats_bundles_like_their_records() {
         &[],
     ];
     for live in rounds {
-        let (new, new_twin) = (compact(&batch, live), compact(&twin, live));
+        let new = compact(&batch, live);
+        let new_twin = compact(&twin, live);
         assert_eq!(records_of(&new.batch), records_of(&new_twin.batch));
         assert_eq!(new.removed_records, new_twin.removed_records);
         assert_eq!(new.unremoved, []);
-        (batch, twin) = (new.batch, new_twin.batch);
+        batch = new.batch;
+        twin = new_twin.batch;
     }
 }
 
