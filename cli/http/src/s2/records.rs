@@ -82,7 +82,11 @@ impl Format {
         let serializer = &mut serde_json::Serializer::new(json);
         // Writing to a vector cannot fail.
         let _ = match self {
-            Format::Text | Format::LossyText => serializer.collect_str(&LossyText(bytes)),
+            // `LossyText` takes several times as long as this check.
+            Format::Text | Format::LossyText => match str::from_utf8(bytes) {
+                Ok(text) => serializer.serialize_str(text),
+                Err(_) => serializer.collect_str(&LossyText(bytes)),
+            },
             Format::Base64 => serializer.collect_str(&Base64Display::new(bytes, &BASE64_STANDARD)),
         };
     }
