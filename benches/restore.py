@@ -92,7 +92,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=options.dir) as name:
         folder = Path(name)
         make_log(program, folder / "log", options.mib * MIB)
-        for kind, flags in (("plain", []), ("packed", ["--pack"])):
+        for kind, flags in (("plain", ["--pack", "off"]), ("packed", [])):
             run(program, "backup", "--dir", folder / "log", "--to", folder / kind, *flags)
             measure(program, folder, folder / kind, options.rounds)
 

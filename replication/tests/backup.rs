@@ -35,7 +35,7 @@ fn store_in(folder: &Path) -> Arc<dyn Store> {
 }
 
 fn copy(store: &Arc<dyn Store>, directory: &Path) -> Result<Copied, BackupError> {
-    copy_with(store, directory, Objects::Plain)
+    Copier::new(Arc::clone(store)).copy(&mut DirectorySource::open(directory)?, true, &mut |_| ())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -70,6 +70,8 @@ fn config() -> Config {
 struct Fixture {
     log: StreamLog,
     store: Arc<dyn Store>,
+    /// Whether [`Fixture::copy_to`] compresses.
+    packs: bool,
     /// The number of directories that [`Fixture::new_path`] has named.
     paths: AtomicUsize,
     folder: TempDir,
@@ -82,25 +84,33 @@ impl Fixture {
         Fixture::with(config)
     }
 
+    /// For tests that damage a certain batch of an object, or need objects of a segment's length.
+    fn uncompressed() -> Fixture {
+        Fixture { packs: false, ..Fixture::paused() }
+    }
+
     fn with(config: Config) -> Fixture {
         let folder = tempfile::tempdir().unwrap();
         let log = StreamLog::open(folder.path().join("log"), config).unwrap();
         let store = store_at(&folder.path().join("backup"));
-        Fixture { log, store, paths: AtomicUsize::new(0), folder }
+        Fixture { log, store, packs: true, paths: AtomicUsize::new(0), folder }
     }
 
     /// A backup with two checkpoints. The stream [`MARKER`] lives in the first one, and is deleted
     /// in the second one, in which compaction is on.
     fn with_deleted_stream() -> Fixture {
-        let fixture = Fixture::paused();
-        fixture.fill(MARKER, 8);
-        fixture.back_up();
-        fixture.fill(MARKER, 4);
-        fixture.log.delete(MARKER).unwrap();
-        fixture.turn_compaction_on();
-        fixture.fill("later", 6);
-        fixture.back_up();
-        fixture
+        Fixture::paused().and_deleted_stream()
+    }
+
+    fn and_deleted_stream(self) -> Fixture {
+        self.fill(MARKER, 8);
+        self.back_up();
+        self.fill(MARKER, 4);
+        self.log.delete(MARKER).unwrap();
+        self.turn_compaction_on();
+        self.fill("later", 6);
+        self.back_up();
+        self
     }
 
     fn directory(&self) -> PathBuf {
@@ -146,7 +156,8 @@ impl Fixture {
     }
 
     fn copy_to(&self, store: Arc<dyn Store>, with_checkpoint: bool) -> Result<Copied, BackupError> {
-        Copier::new(store).copy(&mut self.source(), with_checkpoint, &mut |_| ())
+        let mut copier = Copier::new(store).with_packing(self.packs);
+        copier.copy(&mut self.source(), with_checkpoint, &mut |_| ())
     }
 
     /// Takes a checkpoint, copies the log, and waits until the checkpoint lies in the past.

@@ -167,6 +167,8 @@ async fn all_logs_are_restored() {
 
     config.directory = folder.path().join("restored");
     let store = open_store(&url_of(folder.path()), Duration::ZERO).unwrap();
+    let name = read_manifest(&*store).unwrap().spans[0].objects[0].name();
+    assert!(store.get_content(&name).unwrap().unwrap().starts_with(b"CLpk"), "it is compressed");
     let restored = restore(&*store, &config.directory, RestoreOptions::default(), &mut |_| ());
     assert_eq!(restored.unwrap().logs[0].0, 2);
     // The old backup is of another lineage of log 1, so log 2 does not begin there either.

@@ -17,7 +17,7 @@ use super::location::{Cluster, Location};
 use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
 use super::units::retention_period;
-use super::values::{Format, parse_lsn};
+use super::values::{Format, Switch, parse_lsn};
 
 /// Back up a log to a directory or an S3 bucket, while it is in use.
 ///
@@ -44,8 +44,9 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "URL", required = true, value_parser = UrlParser)]
     pub(crate) to: Option<BackupUrl>,
     /// Compress the copied data.
-    #[arg(long, alias = "compress")]
-    pub(crate) pack: bool,
+    #[arg(long, alias = "compress", value_enum, ignore_case = true, num_args = 0..=1,
+          default_missing_value = "on", default_value_t = Switch::On)]
+    pub(crate) pack: Switch,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,

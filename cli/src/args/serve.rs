@@ -237,8 +237,8 @@ pub(crate) struct ServeArgs {
     /// stays as it is. Set the same value on all nodes.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::On)]
     pub(crate) compact_new: Switch,
-    /// Compress old segments, large Kafka batches, and new objects of --backup-to. [default: all
-    /// but the backup]
+    /// Compress old segments, large Kafka batches, and new objects of --backup-to. An explicit `on`
+    /// also reserves the space of a whole segment. [default: on]
     #[arg(long, alias = "compress", value_enum, ignore_case = true)]
     pub(crate) pack: Option<Switch>,
     /// Recycle the files of deleted segments. Deleted records stay readable in such a file until

@@ -130,7 +130,8 @@ fn copy_log(
 ) -> Result<Copied, Failure> {
     let backup = points::read(url)?.store();
     let store = Arc::new(LogStore::new(Arc::clone(&backup), log.number));
-    let mut copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
+    let mut copier =
+        Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack.is_on());
     // If log 1 cannot be read, its own copy reports that, and the other logs go on.
     if log.number > 1
         && let Ok(first_lineage_id) = lineage_of(first_log)

@@ -1,13 +1,22 @@
 //! Backups of a compacted log: from a server, in a bucket, and for single streams.
 
+use std::process::Command;
+
 use super::{back_up, backup, object, refusal, restore};
 use crate::common::moto::{BUCKET, Moto};
 use crate::common::serving::{eventually, serve, serve_directory, text};
-use crate::common::{Scratch, cairnlog, feed};
+use crate::common::{NO_PACKING, Scratch, cairnlog, feed};
 use crate::gaps::{KEPT_RECORDS, compact, write_log, write_streams};
 
 fn kept_records() -> String {
     (0..KEPT_RECORDS).map(|number| format!("kept {number}\n")).collect()
+}
+
+/// The dead records of [`write_streams`] compress to almost nothing, so a prune would leave them.
+fn uncompressed_backup(scratch: &Scratch) -> Command {
+    let mut command = cairnlog("backup", &scratch.log());
+    command.args(NO_PACKING);
+    command
 }
 
 #[test]
@@ -84,7 +93,7 @@ fn a_server_prunes_its_backup() {
     let mut flags = vec!["--backup-to", url.to_str().unwrap(), "--backup-interval-seconds", "1"];
     flags.extend(["--backup-keep-for", "1s", "--compact", "on", "--undo-seconds", "1"]);
     // The backup has the dead records before the server can remove them.
-    back_up(&mut cairnlog("backup", &scratch.log()), &url);
+    back_up(&mut uncompressed_backup(&scratch), &url);
     let node = serve(&scratch, &flags);
     eventually("the server has compacted the backup", || {
         std::fs::metadata(url.join("compacted.json")).map_err(|error| error.to_string())
@@ -98,7 +107,7 @@ fn a_dry_run_shows_the_restore_points_that_compaction_leaves() {
     let scratch = Scratch::new();
     let url = &*scratch.path().join("backup");
     write_streams(&scratch.log());
-    back_up(&mut cairnlog("backup", &scratch.log()), url);
+    back_up(&mut uncompressed_backup(&scratch), url);
     compact(&scratch.log());
     back_up(&mut cairnlog("backup", &scratch.log()), url);
 
@@ -118,7 +127,7 @@ fn a_prune_compacts_a_bucket() {
     let scratch = Scratch::new();
     let url = format!("s3://{BUCKET}/compacted");
     write_streams(&scratch.log());
-    back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
+    back_up(moto.reached_by(&mut uncompressed_backup(&scratch)), &url);
     compact(&scratch.log());
     back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
 

@@ -121,7 +121,8 @@ fn damage_is_named_and_everything_else_restored() {
     objects.sort_by_key(|object| object.as_ref().unwrap().file_name());
     let damaged = objects[1].as_ref().unwrap();
     let mut bytes = std::fs::read(damaged.path()).unwrap();
-    bytes[5000] ^= 1;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
     std::fs::write(damaged.path(), bytes).unwrap();
 
     let name = format!("segments/{}", damaged.file_name().display());

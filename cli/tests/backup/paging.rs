@@ -5,7 +5,8 @@ use std::path::Path;
 
 use super::{back_up, backup, object, refusal, restore};
 use crate::common::serving::text;
-use crate::common::{SEGMENT, Scratch, bare, cairnlog, contents, feed, stdout_of};
+use crate::common::{SEGMENT, Scratch, bare, cairnlog, feed, stdout_of};
+use crate::erasure::search::search;
 
 /// Enough segments for one page.
 fn lines_for_a_page() -> String {
@@ -32,15 +33,14 @@ fn a_paged_backup_is_verified_pruned_erased_and_restored() {
     append_to(log, "kept", &lines_for_a_page());
     back_up(&mut cairnlog("backup", log), url);
     assert!(url.join("pages").exists());
+    assert_ne!(search(url, "private"), []);
     assert_eq!(object(&mut backup("verify", url), 0)["whole"], true);
 
     append_to(log, "kept", &lines_for_a_page());
     back_up(&mut cairnlog("backup", log), url);
     object(backup("prune", url).args(["--keep-for", "1s", "--confirm"]), 0);
     stdout_of(bare("stream erase gone --confirm").arg("--dir").arg(log).arg("--backup").arg(url));
-    for (path, bytes) in contents(&url.join("segments")) {
-        assert!(!bytes.windows(7).any(|window| window == b"private"), "{}", path.display());
-    }
+    assert_eq!(search(url, "private"), []);
     assert!(fs::read_dir(url.join("pages")).unwrap().count() >= 2);
     assert_eq!(object(&mut backup("verify", url), 0)["whole"], true);
 
@@ -58,7 +58,7 @@ fn lost_pages_are_salvaged() {
     let url = &*scratch.path().join("backup");
     let add_page = || {
         append_to(log, "kept", &lines_for_a_page());
-        back_up(cairnlog("backup", log).arg("--pack"), url);
+        back_up(&mut cairnlog("backup", log), url);
     };
     add_page();
     fs::remove_dir_all(url.join("pages")).unwrap();

@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 
 use super::{back_up, backup, object, restore};
 use crate::common::serving::{Node, serve_directory, text};
-use crate::common::{Random, Scratch, assert_code, cairnlog, feed, lines_of, stdout_of};
+use crate::common::{
+    NO_PACKING, Random, Scratch, assert_code, cairnlog, feed, lines_of, stdout_of,
+};
 
 /// A log of an embedder with its backup, and a server that gets the copies.
 struct Place {
@@ -104,7 +106,8 @@ fn objects(url: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Flips a bit in the record at this offset, in the only stream that has such a record.
+/// Flips a bit in the record at this offset, in the only stream that has such a record. The backup
+/// must be uncompressed.
 fn damage_record(url: &Path, offset: u64) {
     let start = &body(offset)[..32];
     for path in objects(url) {
@@ -279,7 +282,7 @@ fn a_prefix_does_not_hide_its_deleted_streams() {
 #[test]
 fn a_copy_without_offsets_describes_its_source_in_json() {
     let place = Place::new();
-    let end_lsn = place.change(&[], |log| fill(log, "s", 0..3));
+    let end_lsn = place.change(&NO_PACKING, |log| fill(log, "s", 0..3));
     damage_record(&place.path("backup"), 1);
     let reports = |name: &str| -> Vec<Value> {
         let mut command = restore(&place.path("scratch"), place.path("backup"));
@@ -304,7 +307,7 @@ fn a_copy_without_offsets_describes_its_source_in_json() {
 #[test]
 fn salvage_leaves_holes_at_the_lost_offsets() {
     let place = Place::new();
-    place.change(&[], |log| {
+    place.change(&NO_PACKING, |log| {
         fill(log, "s", 0..40);
         log.checkpoint().unwrap();
         log.delete("s").unwrap();
@@ -328,7 +331,7 @@ fn salvage_leaves_holes_at_the_lost_offsets() {
 #[test]
 fn salvage_reads_the_intact_frames_of_a_compressed_object() {
     let place = Place::new();
-    place.change(&["--pack"], |log| fill(log, "s", 0..40));
+    place.change(&[], |log| fill(log, "s", 0..40));
     let path = &objects(&place.path("backup"))[1];
     let mut bytes = fs::read(path).unwrap();
     assert!(bytes.starts_with(b"CLpk"));
@@ -346,7 +349,7 @@ fn salvage_reads_the_intact_frames_of_a_compressed_object() {
 #[test]
 fn damage_counts_only_if_it_may_hide_records() {
     let place = Place::new();
-    place.change(&[], |log| {
+    place.change(&NO_PACKING, |log| {
         fill(log, "other", 100..130);
         fill(log, "early", 0..2);
         log.delete("early").unwrap();

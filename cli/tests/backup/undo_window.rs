@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::{back_up, backup, object};
 use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve_short_segments, text};
-use crate::common::{Scratch, append, bare, cairnlog, stdout_of};
+use crate::common::{NO_PACKING, Scratch, append, bare, cairnlog, stdout_of};
 
 const MINUTE_MS: u64 = 60_000;
 const ORDERS: usize = 40;
@@ -222,7 +222,8 @@ fn a_new_backup_leaves_the_window() {
 fn a_pruned_backup_leaves_the_window() {
     let site = Site::new();
     site.write_orders(None);
-    back_up(&mut cairnlog("backup", &site.scratch.log()), site.url());
+    // The orders compress to almost nothing, so the prune would leave them.
+    back_up(cairnlog("backup", &site.scratch.log()).args(NO_PACKING), site.url());
     site.delete_orders(None);
     // This removes nothing yet, but lets a prune compact the backup.
     assert!(site.open(0, None).compact().unwrap().is_on);

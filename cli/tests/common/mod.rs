@@ -22,7 +22,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Segments so short that tests fill several of them.
 pub(crate) const SEGMENT: [&str; 2] = ["--segment-bytes", "64KiB"];
-/// Leaves old segments uncompressed.
+/// Leaves old segments, and the objects of a backup, uncompressed.
 pub(crate) const NO_PACKING: [&str; 2] = ["--pack", "off"];
 
 /// Waits until no other test has the lock with this name, and has it until the result is dropped.

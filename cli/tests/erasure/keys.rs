@@ -101,8 +101,7 @@ fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
     let url = backup.to_str().unwrap();
-    // With `--pack on`, the backup is compressed too.
-    let flags = ["--backup-to", url, "--backup-interval-seconds", "1", "--pack", "on"];
+    let flags = ["--backup-to", url, "--backup-interval-seconds", "1"];
     let cluster = compacting_cluster(&[&flags[..], &SEGMENT].concat());
     cluster.add_log(2, "eu/");
     wait_for_compaction(&cluster, 2);

@@ -11,7 +11,7 @@ mod directories;
 mod keys;
 mod leftovers;
 mod repeating;
-mod search;
+pub(crate) mod search;
 mod transactions;
 
 use std::io::{BufRead, BufReader};

@@ -9,14 +9,14 @@ const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 
 /// A file that has the text.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Hit {
+pub(crate) struct Hit {
     pub(super) path: PathBuf,
     /// Whether a compressed frame in the file has the text.
     pub(super) is_packed: bool,
 }
 
 /// The files below `folder` that have `text` in their name, their bytes, or any frame.
-pub(super) fn search(folder: &Path, text: &str) -> Vec<Hit> {
+pub(crate) fn search(folder: &Path, text: &str) -> Vec<Hit> {
     let mut hits = Vec::new();
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -71,7 +71,8 @@ fn is_in_frames(bytes: &[u8], text: &str) -> bool {
         return false;
     }
     unpacked.extend_from_slice(&bytes[copied_end..]);
-    is_in_frames(&unpacked, text)
+    let spans_frames = contains(&unpacked, text) && !contains(bytes, text);
+    spans_frames || is_in_frames(&unpacked, text)
 }
 
 fn frames_in(bytes: &[u8]) -> impl Iterator<Item = Frame> {

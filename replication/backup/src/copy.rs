@@ -224,7 +224,7 @@ impl Copier {
             store,
             upload_limit: UploadLimit::new(UploadSlots::new(1)),
             unhurried_nice: None,
-            compression: Compression::Off,
+            compression: Compression::On,
             cached: None,
             page_cache: PageCache::default(),
             head_bytes: 0,
@@ -303,7 +303,7 @@ impl Copier {
         Copier { unhurried_nice: Some(nice), ..self }
     }
 
-    /// Compresses new objects. Default: false.
+    /// Whether to compress new objects. Compacted ones are always compressed. Default: true.
     #[must_use]
     pub fn with_packing(self, packs: bool) -> Copier {
         let compression = if packs { Compression::On } else { Compression::Off };

@@ -11,6 +11,7 @@ use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::errors::Fault;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_format::batch::{BatchHeader, EpochStart, level_of, may_be_compacted};
+use cairnlog_format::entries::bundle_bytes;
 use cairnlog_format::segment::SegmentHeader;
 use cairnlog_format::version::LEVEL_9;
 
@@ -124,6 +125,8 @@ impl<'a> ElementCursor<'a> {
 pub(super) struct CommittedPrefix {
     /// The length of the prefix.
     pub(super) bytes: usize,
+    /// The length of its bundles, whose records are compressed already.
+    pub(super) bundle_bytes: usize,
     /// The log position after the prefix.
     pub(super) end: LogPosition,
     /// The timestamp of the last batch in the prefix.
@@ -158,6 +161,7 @@ pub(super) fn committed_prefix(
         }
         let prefix = prefix.get_or_insert(CommittedPrefix {
             bytes: 0,
+            bundle_bytes: 0,
             end: at,
             last_ms: 0,
             epochs: Vec::new(),
@@ -169,6 +173,7 @@ pub(super) fn committed_prefix(
         prefix.bytes = element.range.end;
         prefix.end = element.end;
         if let Some(batch) = &element.batch {
+            prefix.bundle_bytes += bundle_bytes(batch, &bytes[element.range.clone()]);
             prefix.has_lost |= batch.is_lost_range();
             prefix.may_be_compacted |= may_be_compacted(&bytes[element.range.clone()]);
             prefix.has_level_10 |= level_of(&bytes[element.range.clone()]) > LEVEL_9;

@@ -24,7 +24,7 @@ fn fixture() -> Fixture {
     let log = StreamLog::open(&directory, config).unwrap();
     log.create("s", StreamSettings::default()).unwrap();
     let store = store_at(&folder.path().join("backup"));
-    Fixture { log, store, paths: 0.into(), folder }
+    Fixture { log, store, packs: true, paths: 0.into(), folder }
 }
 
 /// 50 records, with the keys `k0` to `k9` in turn.
@@ -79,6 +79,26 @@ fn restored_records(fixture: &Fixture, options: RestoreOptions) -> usize {
     let reader = LogReader::open(&restored).unwrap();
     let records = reader.iter(..).unwrap().skipping_removed().map(Result::unwrap);
     records.filter(|record| record.envelope().key().is_some()).count()
+}
+
+/// Zstd would halve the hexadecimal digits, which lz4 leaves as they are.
+#[test]
+fn an_object_is_compressed_unless_it_consists_of_bundles() {
+    let record = |number: u64| {
+        let digits = [number, !number].map(|seed| blake3::hash(&seed.to_le_bytes()).to_hex());
+        let value = format!("{}{}{}", digits[0], digits[1], " ".repeat(150));
+        SampleRecord { value: Some(value.into_bytes()), ..SampleRecord::default() }
+    };
+    // Short bundles leave most of their blocks empty.
+    for (count, is_compressed) in [(32, true), (300, false)] {
+        let fixture = fixture();
+        let records: Vec<_> = (0..count).map(record).collect();
+        (0..8).for_each(|_| append_bundle(&fixture, &records, BundleCodec::Lz4));
+        fixture.back_up();
+        let name = fixture.manifest().spans[0].objects[0].name();
+        let (stored, _) = fixture.store.get(&name).unwrap().unwrap();
+        assert_eq!(stored.starts_with(b"CLpk"), is_compressed, "{count}");
+    }
 }
 
 #[test]

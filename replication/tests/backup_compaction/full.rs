@@ -116,7 +116,7 @@ fn first_object(fixture: &Fixture) -> String {
 
 #[test]
 fn a_copier_leaves_the_reserve_to_a_prune() {
-    let fixture = Fixture::with_deleted_stream();
+    let fixture = Fixture::uncompressed().and_deleted_stream();
     let full: Arc<dyn Store> = Arc::new(Limited::with_free_bytes(&fixture.backup(), 0));
     fixture.fill("later", 6);
     assert!(fixture.copy_to(Arc::clone(&full), false).is_err());
@@ -132,7 +132,7 @@ fn a_copier_leaves_the_reserve_to_a_prune() {
 
 #[test]
 fn a_full_backup_is_compacted_and_takes_records_again() {
-    let fixture = Fixture::with_deleted_stream();
+    let fixture = Fixture::uncompressed().and_deleted_stream();
     std::fs::write(fixture.backup().join("segments/00000000000000000001-0-9-0.0.tmp"), "x")
         .unwrap();
     let full: Arc<dyn Store> = Arc::new(Limited::with_free_bytes(&fixture.backup(), 0));
@@ -158,7 +158,7 @@ fn a_prune_without_space_can_stop_at_any_step() {
             let _ = prune_all(&*full);
             prune_all(&*full).unwrap();
             assert!(verify(&*full, true, &mut |_| ()).unwrap().damaged.is_empty(), "{count}");
-            assert!(full.free_bytes() > Some(100_000), "{count}");
+            assert!(full.free_bytes() > Some(50_000), "{count}");
             if is_done {
                 fixture.assert_restores(&*full);
                 break;

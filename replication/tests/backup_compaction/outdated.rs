@@ -139,7 +139,7 @@ fn an_older_checkpoint_replaces_a_damaged_one() {
 
 #[test]
 fn a_flipped_bit_costs_only_its_batch() {
-    let fixture = Fixture::paused();
+    let fixture = Fixture::uncompressed();
     (0..40).for_each(|number| fixture.append("kept", &[number; 100]));
     fixture.back_up();
     let object = fixture.manifest().spans[0].objects[1].clone();

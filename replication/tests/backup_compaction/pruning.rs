@@ -32,7 +32,7 @@ fn a_prune_compacts_only_if_compaction_is_on() {
     prune(&*fixture.store, kept, false, &mut |_| ()).unwrap();
     assert!(files_in(&fixture.backup()) == before, "a dry run changes nothing");
     let pruned = prune_all(&*fixture.store).unwrap();
-    assert!(pruned.compacted_objects >= 2 && pruned.compaction_freed_bytes > 100_000, "{pruned:?}");
+    assert!(pruned.compacted_objects >= 2 && pruned.compaction_freed_bytes > 60_000, "{pruned:?}");
     assert!(verify(&*fixture.store, true, &mut |_| ()).unwrap().damaged.is_empty());
     fixture.assert_restores(&*fixture.store);
 

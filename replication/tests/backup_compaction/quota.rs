@@ -84,7 +84,8 @@ fn assert_whole(store: &dyn Store) {
 /// No object expires as a whole, so each needs space for its new form.
 #[test]
 fn the_reserve_lets_a_full_bucket_be_compacted() {
-    let fixture = Fixture::with_deleted_stream();
+    // Compressed, the objects would be too short to get a reserve.
+    let fixture = Fixture::uncompressed().and_deleted_stream();
     let bucket = Bucket::without_quota(&fixture.clone_backup());
     assert!(!bucket.folder.join("reserve").exists());
     fixture.fill("later", 12);
@@ -104,7 +105,8 @@ fn the_reserve_lets_a_full_bucket_be_compacted() {
 /// The bucket has space for manifests, but for an object only in the place of the reserve.
 #[test]
 fn one_upload_at_a_time_uses_the_reserve() {
-    let fixture = Fixture::with_deleted_stream();
+    // Compressed, the objects would be too short to get a reserve.
+    let fixture = Fixture::uncompressed().and_deleted_stream();
     let bucket = Bucket::without_quota(&fixture.clone_backup());
     fixture.fill("later", 12);
     fixture.copy_to(bucket.clone(), false).unwrap();

@@ -48,7 +48,7 @@ fn a_loss_of_the_source_is_reported() {
 
 #[test]
 fn a_loss_of_an_interrupted_salvage_is_reported() {
-    let fixture = Fixture::paused();
+    let fixture = Fixture::uncompressed();
     (0..120).for_each(|number| fixture.append("kept", &[number; 100]));
     fixture.back_up();
     let objects = fixture.manifest().spans.remove(0).objects;
@@ -66,7 +66,7 @@ fn a_loss_of_an_interrupted_salvage_is_reported() {
 
 #[test]
 fn a_salvage_finds_a_time_in_a_damaged_object() {
-    let fixture = Fixture::paused();
+    let fixture = Fixture::uncompressed();
     (0..5).for_each(|number| fixture.append("kept", &[number; 100]));
     std::thread::sleep(Duration::from_millis(3));
     let (end_lsn, time_ms) = (fixture.end_lsn(), now_ms());

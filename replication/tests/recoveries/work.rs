@@ -91,6 +91,8 @@ impl Leader {
         // A copier that is used again would decide by the real clock when it saves its head.
         let writer = format!("{:?}", self.lineage);
         let mut copier = Copier::new(self.store(link)).with_lease(writer, INTERVAL);
+        // A prune would seldom gain enough from a compressed object to compact it.
+        copier = copier.with_packing(false);
         if self.log > 1 {
             copier = copier.with_owner(Arc::<Link>::clone(link), self.lineage.id_of(1));
         }

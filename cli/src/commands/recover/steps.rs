@@ -150,7 +150,7 @@ impl Steps<'_> {
                 source: Box::new(DirectorySource::open(path).context(path.display())?),
             });
         }
-        let options = SwapOptions { now_ms: now_ms(), packs: self.serve.pack == Some(Switch::On) };
+        let options = SwapOptions { now_ms: now_ms(), packs: self.serve.pack != Some(Switch::Off) };
         let mut progress = Progress::of_job("uploaded");
         let store = Arc::clone(&owned.store);
         let prepared = Swap::prepare(store, &owned.heads, new_logs, options, &mut |uploaded| {

@@ -65,6 +65,7 @@ pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     config.demands_secret = args.token_file.is_some();
     config.backup.clone_from(&args.backup_to);
     config.backup_keep_for = args.backup_keep_for.map(Duration::from_secs);
+    config.backup_pack = args.pack != Some(Switch::Off);
     config.backup_verify_interval = args.backup_verify_interval_seconds.map(Duration::from_secs);
     config.compact_new = args.compact_new.is_on();
     config.engine = engine_config(args);
@@ -180,6 +181,13 @@ mod tests {
         let flags = ["--scrub-bytes-per-second", "1MiB", "--scrub-interval-seconds", "60"];
         assert_eq!(config(&flags), (1 << 20, 60));
         assert_eq!(config(&["--scrub-bytes-per-second", "0"]).0, 0);
+    }
+
+    #[test]
+    fn only_pack_off_leaves_the_backup_uncompressed() {
+        assert!(checked(&[]).unwrap().backup_pack);
+        assert!(checked(&["--pack", "on"]).unwrap().backup_pack);
+        assert!(!checked(&["--pack", "off"]).unwrap().backup_pack);
     }
 
     fn checked(flags: &[&str]) -> Result<ServerConfig, String> {

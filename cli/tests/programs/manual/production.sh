@@ -18,12 +18,15 @@ run start-the-nodes
 run connect-the-command-line
 for node in 1 2 3; do eventually has_status $node '[.members, .compaction.on, .problems]' '[[1,2,3],true,[]]'; done
 
+now_ms=$(date +%s%3N)
 run connect-an-application
 responds 1 shop.token payments 403
 responds 1 <(echo wrong) orders%2Feu 401
 
-eventually grep -rq 'a pear' /srv/backup
-eventually test -e /srv/backup/manifest.json
+backup_is_recent() {
+    cairnlog backup list --from /srv/backup --format json | jq -en "input.complete_until_ms > $now_ms"
+}
+eventually backup_is_recent
 run check-the-backup
 
 scrapes_all_nodes() {

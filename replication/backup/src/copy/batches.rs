@@ -52,6 +52,23 @@ struct ObjectMetadata {
     has_level_10: bool,
     /// The greatest horizon of its batches; 0 if none is compacted.
     horizon_lsn: Lsn,
+    /// The length of its bundles, whose records are compressed already.
+    bundle_bytes: u64,
+}
+
+impl ObjectMetadata {
+    /// How to store the object, in a backup with this setting.
+    fn compression(&self, setting: Compression) -> Compression {
+        if self.horizon_lsn > Lsn::NONE {
+            // Compacted batches are mostly padding.
+            Compression::On
+        } else if self.bundle_bytes > self.object.bytes / 4 * 3 {
+            // As in a segment of bundles, less than a quarter is not worth the time.
+            Compression::Off
+        } else {
+            setting
+        }
+    }
 }
 
 /// Committed batches of one segment that were read from the log.
@@ -83,7 +100,6 @@ impl Copier {
     ) -> Result<u64, BackupError> {
         let store = Arc::clone(&self.store);
         let uploader = Arc::clone(&self.uploader);
-        let compression = self.compression;
         let start = self.manifest().end_place().unwrap_or_default();
         let mut next = self.read_first_object(source, start, state.commit_lsn)?;
 
@@ -110,9 +126,7 @@ impl Copier {
 
                 let object = new.object.clone();
                 let horizon_lsn = new.horizon_lsn;
-                // Compacted batches are mostly padding.
-                let compression =
-                    if horizon_lsn > Lsn::NONE { Compression::On } else { compression };
+                let compression = new.compression(self.compression);
                 let (store, uploader, name_sender) = (&store, &uploader, &name_sender);
                 let thread = thread::Builder::new().spawn_scoped(scope, move || {
                     if let Some(nice) = nice {
@@ -266,6 +280,7 @@ fn read_object(
         may_be_compacted: committed.may_be_compacted,
         has_level_10: committed.has_level_10,
         horizon_lsn: committed.horizon_lsn,
+        bundle_bytes: committed.bundle_bytes as u64,
     };
     Ok(Some(ObjectToUpload { new, content }))
 }

@@ -32,7 +32,7 @@ const PLAIN_SEGMENTS: u64 = 3;
 /// How the restored logs are stored, from the fastest way to the smallest result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Layout {
-    /// As in the backup. Only compacted segments are packed.
+    /// Only compacted segments are packed.
     Plain,
     /// Each segment is packed as soon as it is complete.
     Packed,

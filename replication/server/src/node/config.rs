@@ -114,6 +114,8 @@ pub struct ServerConfig {
     /// to any time within this period. Should be the same on all nodes. Default: `None`, the backup
     /// keeps everything.
     pub backup_keep_for: Option<Duration>,
+    /// Whether the leader compresses new objects of the backup. Default: true.
+    pub backup_pack: bool,
     /// Whether `engine.undo_seconds` is only the default of `cairnlog serve`, so that a backup may
     /// shorten the undo window.
     #[doc(hidden)]
@@ -180,6 +182,7 @@ impl ServerConfig {
             backup: None,
             backup_interval: Duration::from_secs(2),
             backup_keep_for: None,
+            backup_pack: true,
             is_undo_window_default: false,
             backup_verify_interval: None,
             compact_new: true,
@@ -225,6 +228,7 @@ impl ServerConfig {
         with_backup(backup: BackupUrl => Some(backup)),
         with_backup_interval(backup_interval: Duration),
         with_backup_keep_for(backup_keep_for: Duration => Some(backup_keep_for)),
+        with_backup_pack(backup_pack: bool),
         with_backup_verify_interval(
             backup_verify_interval: Duration => Some(backup_verify_interval)
         ),

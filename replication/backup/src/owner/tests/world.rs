@@ -195,6 +195,8 @@ impl Node {
 
     pub(super) fn copier(&self, store: Arc<dyn Store>) -> Copier {
         let copier = Copier::new(Arc::new(LogStore::new(Arc::clone(&store), self.number)));
+        // A prune would seldom gain enough from a compressed object to compact it.
+        let copier = copier.with_packing(false);
         match self.number {
             1 => copier,
             // The inverse of `lineage_of`.

@@ -170,7 +170,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let weak_log = Arc::downgrade(log);
     let interval = config.backup_interval;
     let log_number = log.number();
-    let is_packed = config.engine.pack;
+    let is_packed = config.backup_pack;
     let pruner = config.backup_keep_for.map(Pruner::new);
     let thread = std::thread::Builder::new().name("cairnlog-backup".to_owned());
     thread.spawn(move || {

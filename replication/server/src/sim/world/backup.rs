@@ -170,7 +170,9 @@ impl World {
             reads_before_compaction,
         };
         // A copier that is used again would decide by the real clock when it saves its manifest.
-        let result = Copier::new(self.store()).copy(&mut source, true, &mut |_| ());
+        // A prune would seldom gain enough from a compressed object to compact it.
+        let mut copier = Copier::new(self.store()).with_packing(false);
+        let result = copier.copy(&mut source, true, &mut |_| ());
         self.trace(id, || format!("is backed up from LSN {end_lsn}: {result:?}"));
 
         self.compaction_report.copied_with_gaps += u64::from(self.has_gaps_in(end_lsn..Lsn::MAX));

@@ -183,7 +183,7 @@ impl ServerBackup {
         ScrubSettings {
             interval_ms: config.backup_verify_interval.map(in_ms),
             is_bucket: matches!(config.backup, Some(BackupUrl::Bucket(..))),
-            is_packed: config.engine.pack,
+            is_packed: config.backup_pack,
         }
     }
 }
