@@ -285,6 +285,10 @@ impl Store for S3Store {
         };
         if version.is_none() {
             self.check_conditional_writes()?;
+        } else if self.head(name)?.is_none() {
+            // Some versions of MinIO ignore `If-Match` for a missing object. A copier would put its
+            // manifest into an emptied bucket, and report success.
+            return Ok(None);
         }
         let Some(written) = self.put_if(name, &bytes, mode)? else {
             // The condition also fails if an earlier try succeeded but its response was lost. So if
@@ -392,7 +396,8 @@ mod tests {
             connection.write_all(response.as_bytes()).unwrap();
             connection
         });
-        let written = store.replace("x", vec![1], Some(&Version("old".to_owned())));
+        let old = UpdateVersion { e_tag: Some("old".to_owned()), version: None };
+        let written = store.put_if("x", &[1], PutMode::Update(old));
         assert_eq!(written.unwrap(), Some(Version("new".to_owned())));
         server.join().unwrap();
     }
