@@ -2,7 +2,8 @@
 //! relay that the test can close, because the server keeps its objects in memory only. The relay
 //! can refuse and change requests, as other stores do.
 //!
-//! The program is on `PATH`, or the variable `MOTO_SERVER` has its path.
+//! The program is on `PATH`, or the variable `MOTO_SERVER` has its path. With `TEST_MINIO`,
+//! the relay leads to the MinIO at that address instead: see `.ci/deep buckets`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,12 +16,18 @@ use crate::common::serving::eventually;
 pub(crate) const BUCKET: &str = "logs";
 
 pub(crate) struct Moto {
-    server: Child,
+    /// `None` with MinIO.
+    server: Option<Child>,
     relay: Relay,
 }
 
 impl Moto {
     pub(crate) fn start() -> Moto {
+        if let Ok(minio) = std::env::var("TEST_MINIO") {
+            let address: SocketAddr = minio.parse().unwrap();
+            assert!(address.ip().is_loopback(), "{address}");
+            return Moto { server: None, relay: Relay::start(address) };
+        }
         let program = std::env::var_os("MOTO_SERVER").unwrap_or_else(|| "moto_server".into());
         let address = free_address();
         let port = address.port().to_string();
@@ -28,7 +35,7 @@ impl Moto {
         command.args(["-H", "127.0.0.1", "-p", &port]).envs(variables(address));
         let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let server = spawned.expect("this test needs moto_server: pip install 'moto[server]'");
-        let moto = Moto { server, relay: Relay::start(address) };
+        let moto = Moto { server: Some(server), relay: Relay::start(address) };
         eventually("a bucket", || make_bucket(address).map_err(|error| error.to_string()));
         moto
     }
@@ -65,9 +72,10 @@ impl Moto {
 
 impl Drop for Moto {
     fn drop(&mut self) {
+        let Some(server) = &mut self.server else { return };
         // It has ended already if it did not start.
-        let _ = self.server.kill();
-        let _ = self.server.wait();
+        let _ = server.kill();
+        let _ = server.wait();
     }
 }
 

@@ -1,4 +1,7 @@
-"""A bucket in a MinIO on the loopback interface, and a search of its objects that uses none of Cairnlog's code."""
+"""A bucket in a MinIO on the loopback interface, and a search of its objects that uses none of Cairnlog's code.
+
+`bucket.py COMMAND...` runs a command beside an empty bucket. The variable TEST_MINIO has the address.
+"""
 
 import contextlib
 import hashlib
@@ -6,19 +9,33 @@ import hmac
 import http.client
 import os
 import re
+import socket
 import subprocess
+import sys
+import tempfile
 from datetime import UTC, datetime
+from pathlib import Path
 from urllib.parse import quote, urlencode
 from xml.etree import ElementTree
 
 import zstandard
 from cluster import wait_while
 
-ADDRESS = "127.0.0.1:9000"
+
+def free_port() -> int:
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        port: int = listener.getsockname()[1]
+        return port
+
+
+PORT = free_port()
+ADDRESS = f"127.0.0.1:{PORT}"
 REGION = "us-east-1"
-ACCESS_KEY = "drill"
-SECRET_KEY = "secret-of-the-drill"
-NAME = "backups"
+# The tests in Rust have the same keys and bucket.
+ACCESS_KEY = "a-key"
+SECRET_KEY = "a-secret"
+NAME = "logs"
 URL = f"s3://{NAME}/shop"
 
 
@@ -64,8 +81,14 @@ def plain_forms(stored: bytes) -> list[bytes]:
 
 
 class Bucket:
-    def __init__(self) -> None:
-        """Starts MinIO, creates the bucket, and points all commands and servers at it."""
+    def __init__(self, folder: Path = Path()) -> None:
+        """Starts MinIO with its files in `folder`, creates the bucket, and points all commands and servers at it."""
+        self.folder = folder.absolute()
+        # No variable of the caller may lead to another store, or to a proxy.
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            del os.environ[name]
+        os.environ["NO_PROXY"] = "127.0.0.1"
+        os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         os.environ["AWS_ENDPOINT_URL"] = f"http://{ADDRESS}"
         os.environ["AWS_REGION"] = REGION
         os.environ["AWS_ACCESS_KEY_ID"] = ACCESS_KEY
@@ -76,19 +99,23 @@ class Bucket:
     def start(self) -> None:
         variables = {
             "PATH": os.environ["PATH"],
-            "HOME": os.getcwd(),
+            "HOME": str(self.folder),
             "MINIO_ROOT_USER": ACCESS_KEY,
             "MINIO_ROOT_PASSWORD": SECRET_KEY,
             "MINIO_UPDATE": "off",
             "MINIO_BROWSER": "off",
         }
-        with open("minio.log", "ab") as messages:
+        with open(self.folder / "minio.log", "ab") as messages:
             command = ["minio", "server", "--address", ADDRESS, "minio"]
-            self.process = subprocess.Popen(command, env=variables, stdout=messages, stderr=messages)
-        wait_while(self.why_not_ready)
+            self.process = subprocess.Popen(command, cwd=self.folder, env=variables, stdout=messages, stderr=messages)
+        try:
+            wait_while(self.why_not_ready)
+        except BaseException:
+            self.kill()
+            raise
 
     def why_not_ready(self) -> str:
-        assert self.process.poll() is None, "MinIO has exited: see minio.log"
+        assert self.process.poll() is None, f"MinIO has exited:\n{(self.folder / 'minio.log').read_text()[-2000:]}"
         with contextlib.suppress(OSError), contextlib.closing(http.client.HTTPConnection(ADDRESS, timeout=30)) as connection:
             connection.request("GET", "/", headers=signed_headers("GET", "/", ""))
             if connection.getresponse().status == 200:
@@ -111,3 +138,16 @@ class Bucket:
     def keys_with(self, text: str) -> list[str]:
         """The objects that contain the text, whether a manifest lists them or not."""
         return [key for key in self.keys() if any(text.encode() in form for form in plain_forms(request("GET", key) or b""))]
+
+
+def main() -> int:
+    with tempfile.TemporaryDirectory(prefix="cairnlog-bucket-") as folder:
+        bucket = Bucket(Path(folder))
+        try:
+            return subprocess.run(sys.argv[1:], env=os.environ | {"TEST_MINIO": ADDRESS}, check=False).returncode
+        finally:
+            bucket.kill()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -11,6 +11,8 @@
 
 mod credentials;
 mod link;
+#[cfg(test)]
+mod minio_tests;
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -59,6 +61,19 @@ impl S3Store {
         prefix: &str,
         retry_time: Duration,
     ) -> Result<S3Store, StoreError> {
+        let builder = credentials::configure(AmazonS3Builder::from_env()).map_err(|reason| {
+            StoreError::new("open", &format!("s3://{bucket}/{prefix}"), reason)
+        })?;
+        S3Store::with_builder(builder, bucket, prefix, retry_time)
+    }
+
+    /// `builder` has the endpoint and the credentials.
+    fn with_builder(
+        builder: AmazonS3Builder,
+        bucket: &str,
+        prefix: &str,
+        retry_time: Duration,
+    ) -> Result<S3Store, StoreError> {
         // reqwest uses the process's default crypto provider. Installing fails if the program has
         // already installed a provider, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -70,7 +85,7 @@ impl S3Store {
             max_retries: RETRIES_MAX,
             retry_timeout: retry_time,
         };
-        let mut builder = AmazonS3Builder::from_env()
+        let mut builder = builder
             .with_bucket_name(bucket)
             .with_checksum_algorithm(Checksum::SHA256)
             // Not every store supports `DeleteObjects`.
@@ -86,7 +101,6 @@ impl S3Store {
         if endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")) {
             builder = builder.with_allow_http(true);
         }
-        let builder = credentials::configure(builder).map_err(|reason| open_error(&reason))?;
 
         let store = build(builder).map_err(|error| open_error(&error))?;
         let runtime = Builder::new_current_thread().enable_all().build();
