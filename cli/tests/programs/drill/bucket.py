@@ -37,6 +37,7 @@ ACCESS_KEY = "a-key"
 SECRET_KEY = "a-secret"
 NAME = "logs"
 URL = f"s3://{NAME}/shop"
+PIECE_BYTES = 64 << 10
 
 
 def signed_headers(method: str, path: str, query: str) -> dict[str, str]:
@@ -70,14 +71,30 @@ def request(method: str, key: str = "", parameters: dict[str, str] | None = None
     return body
 
 
-def plain_forms(stored: bytes) -> list[bytes]:
-    """The bytes of an object as they are, and the content of all zstd frames in them."""
-    unpacked = b""
+def frame_at(stored: bytes, start: int) -> tuple[bytes, int] | None:
+    """The content and the end of a zstd frame. None if its first four bytes are there by chance."""
+    decompressor = zstandard.ZstdDecompressor().decompressobj()
+    content = []
+    with contextlib.suppress(zstandard.ZstdError):
+        for offset in range(start, len(stored), PIECE_BYTES):
+            piece = stored[offset : offset + PIECE_BYTES]
+            content.append(decompressor.decompress(piece))
+            if decompressor.eof:
+                return b"".join(content), offset + len(piece) - len(decompressor.unused_data)
+    return None
+
+
+def has_text(stored: bytes, text: bytes) -> bool:
+    """Replaces each zstd frame by its content, and searches again: a compressed Kafka batch can span frames of its object."""
+    if text in stored:
+        return True
+    parts = []
+    end = 0
     for magic in re.finditer(re.escape(zstandard.FRAME_HEADER), stored):
-        # The four bytes can also occur by chance.
-        with contextlib.suppress(zstandard.ZstdError):
-            unpacked += zstandard.ZstdDecompressor().decompressobj().decompress(stored[magic.start() :])
-    return [stored, unpacked]
+        if magic.start() >= end and (frame := frame_at(stored, magic.start())):
+            parts += [stored[end : magic.start()], frame[0]]
+            end = frame[1]
+    return end > 0 and has_text(b"".join([*parts, stored[end:]]), text)
 
 
 class Bucket:
@@ -137,7 +154,7 @@ class Bucket:
 
     def keys_with(self, text: str) -> list[str]:
         """The objects that contain the text, whether a manifest lists them or not."""
-        return [key for key in self.keys() if any(text.encode() in form for form in plain_forms(request("GET", key) or b""))]
+        return [key for key in self.keys() if has_text(request("GET", key) or b"", text.encode())]
 
 
 def main() -> int:
