@@ -9,7 +9,7 @@ use std::path::Path;
 use arbitrary::{Arbitrary, Unstructured};
 
 use crate::{
-    batch, bundle, compressed, durable, envelope, frame, group_snapshot, groups, image,
+    batch, bundle, compressed, durable, envelope, frame, group_snapshot, groups, image, index,
     kafka_batch, kafka_request, manifest, operations, producers, protobuf, protocol, request, root,
     s2, session, states, streams,
 };
@@ -67,6 +67,11 @@ fn request_decode() {
 #[test]
 fn manifest_decode() {
     replay("manifest_decode", manifest::check);
+}
+
+#[test]
+fn index_decode() {
+    replay("index_decode", index::check);
 }
 
 #[test]

@@ -12,6 +12,7 @@ pub mod frame;
 pub mod group_snapshot;
 pub mod groups;
 pub mod image;
+pub mod index;
 pub mod kafka_batch;
 pub mod kafka_request;
 pub mod manifest;

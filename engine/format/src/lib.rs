@@ -6,6 +6,7 @@
 //! **This crate is internal: its API may change in any release.** Programs use `cairnlog-engine`,
 //! which exports the few types that they need.
 
+pub mod backup_index;
 pub mod batch;
 pub mod batch_prefix;
 pub mod bundle;

@@ -446,6 +446,12 @@ impl<'a> KeyFinder<'a> {
         Ok((!stream_ids.is_empty()).then_some(KeyFinder { stream_ids, key }))
     }
 
+    /// Whether it searches the stream with this id.
+    #[must_use]
+    pub fn searches(&self, stream_id: Lsn) -> bool {
+        self.stream_ids.contains(&stream_id)
+    }
+
     /// The number of records with the key in an intact batch.
     ///
     /// # Errors

@@ -122,7 +122,7 @@ pub mod server {
     pub use super::operation::transaction::{ProducerEpoch, TransactionOutcome};
     pub use super::queries::changes::StreamChange;
     pub use super::queries::consumers::ScannedConsumer;
-    pub use super::queries::deletions::list_deletions;
+    pub use super::queries::deletions::{list_deletions, operation_kind};
     pub use super::queries::extraction::{AbsentRecords, Extraction};
     pub use super::queries::history::{Fate, Generation, StreamHistory, Unseen, UnseenCause};
     pub use super::queries::transactions::TransactionQuery;

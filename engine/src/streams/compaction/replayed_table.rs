@@ -86,7 +86,21 @@ impl ReplayedTable {
     /// # Errors
     /// The batch is compacted, or has an operation of a newer version.
     pub fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), StreamError> {
-        let lsns = header.base_lsn.max(self.end_lsn())..header.end_lsn().min(self.checkpoint_lsn);
+        self.add_before(header, batch, self.checkpoint_lsn)
+    }
+
+    /// Like [`ReplayedTable::add`], but stops at `end_lsn`, where it can check an earlier
+    /// checkpoint.
+    ///
+    /// # Errors
+    /// As for [`ReplayedTable::add`].
+    pub fn add_before(
+        &mut self,
+        header: &BatchHeader,
+        batch: &[u8],
+        end_lsn: Lsn,
+    ) -> Result<(), StreamError> {
+        let lsns = header.base_lsn.max(self.end_lsn())..header.end_lsn().min(end_lsn);
         if lsns.is_empty() {
             return Ok(());
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::Lsn;
 use crate::error::ReadError;
+use crate::format::backup_index::OperationKind;
 use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::{LogItem, LogReader, View};
@@ -62,6 +63,16 @@ pub(super) fn creations_and_deletions(
         }
     }
     Ok(found)
+}
+
+/// What the operation in this record does, for the index of a backup.
+#[must_use]
+pub fn operation_kind(record: &[u8]) -> OperationKind {
+    match Operation::decode_creation_or_deletion(record) {
+        Some(Operation::Create { .. }) => OperationKind::Creation,
+        Some(_) => OperationKind::Deletion,
+        None => OperationKind::Other,
+    }
 }
 
 /// The index of the first record of the atomic append that has the record with this index.

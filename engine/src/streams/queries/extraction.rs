@@ -92,6 +92,11 @@ impl<'a> Extraction<'a> {
             .reduce(|one, other| one.start.min(other.start)..one.end.max(other.end))
     }
 
+    /// The ids under which the records were appended. Batches without these streams have none.
+    pub fn stream_ids(&self) -> impl Iterator<Item = Lsn> {
+        self.indices.keys().copied()
+    }
+
     /// Notes that no batches follow up to `end_lsn`.
     pub fn skip(&mut self, end_lsn: Lsn, cause: UnseenCause) {
         self.interruptions.end_lsns.insert(cause, end_lsn);

@@ -319,6 +319,22 @@ impl StreamHistory {
         Ok(())
     }
 
+    /// Takes the table of the checkpoint at `lsn` in place of a replay of the records up to there.
+    /// None of these may create or delete a stream, and the history must be exact. Returns false,
+    /// and changes nothing, unless the table ends at `lsn`.
+    ///
+    /// # Errors
+    /// As for [`StreamHistory::load`].
+    pub fn leap(&mut self, checkpoint: &mut dyn Read, lsn: Lsn) -> io::Result<bool> {
+        let Some(mut table) = StreamTable::read(checkpoint)? else { return Ok(false) };
+        if table.end_lsn() != lsn || lsn < self.end_lsn() {
+            return Ok(false);
+        }
+        table.copy_deleted_names(&self.table);
+        self.table = table;
+        Ok(true)
+    }
+
     /// The stream that has this name at the end of the replay.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<Generation> {

@@ -270,6 +270,11 @@ impl StreamTable {
         self.metadata.deleted.iter().any(|deleted| deleted.name == name)
     }
 
+    /// Remembers the deletions that `other` does. A checkpoint has only those of its segment.
+    pub(super) fn copy_deleted_names(&mut self, other: &StreamTable) {
+        self.metadata.deleted.clone_from(&other.metadata.deleted);
+    }
+
     pub(super) fn timeline(&self) -> &str {
         &self.timeline
     }
