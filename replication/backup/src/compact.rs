@@ -6,7 +6,8 @@
 //! the manifest as it is held in memory, without the entries of most old objects.
 //!
 //! `check` verifies the checkpoint, `history` decides which objects a prune reads, `object`
-//! rewrites one of them, and `unlisted` deletes what no manifest lists.
+//! rewrites one of them, `unlisted` deletes what no manifest lists, and `resuming` stores the
+//! progress.
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs
 //!  COMPACT-1. A round verifies its checkpoint before it removes any record or earlier checkpoint:
@@ -30,13 +31,14 @@
 //!      Tests: owner/tests/overtaken.rs.
 //!
 //! Bounds: the live records of one checkpoint, a second table of streams while that is checked,
-//! the outline of the manifest, a stretch of the listing, and a few objects.
-//! Crash: leaves a backup that has each object in its old or its new form. The next round repeats
+//! the outline of the manifest, a stretch of the listing, the index, and a few objects.
+//! Crash: leaves a backup that has each object in its old or its new form. The next round does
 //! the rest, and deletes what is not listed.
 
 mod check;
 mod history;
 mod object;
+mod resuming;
 mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,11 +49,13 @@ use cairnlog_engine::streams::server::LivingStreams;
 use cairnlog_engine::{Config, Lsn};
 use cairnlog_format::living::{LiveRange, LivingRecords};
 use cairnlog_format::segment::SegmentHeader;
+use parking_lot::Mutex;
 
 use super::edit::{Change, edit_manifest};
 use super::elements::disk_order;
 use super::fetch::{if_usable, read_checkpoint, read_intact, read_outline, retry_if_busy};
 use super::free_space::SpaceMaker;
+use super::index::Index;
 use super::manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 use super::outline::Outline;
 use super::pages::PageCache;
@@ -62,6 +66,7 @@ use super::{BackupError, Progress};
 use history::LastRound;
 pub(super) use object::{Filter, summarize};
 use object::{Gain, Outcome, Rewritten, Uploaded};
+use resuming::Bookmark;
 pub(super) use unlisted::delete_late_uploads;
 
 /// New objects are added to the manifest this often. Each change of the manifest makes a running
@@ -69,6 +74,8 @@ pub(super) use unlisted::delete_late_uploads;
 const COMMIT_INTERVAL: Duration = Duration::from_secs(30);
 /// The search for a readable segment header tries the oldest one, and this many of the newest.
 const NEWEST_HEADERS_MAX: usize = 8;
+/// This many objects wait for space in a round. Further ones are left to the next round.
+const POSTPONED_MAX: usize = 4096;
 
 /// Receives the progress of a round, and ends the round by returning an error.
 pub(crate) type Observer<'a> = dyn FnMut(Progress) -> Result<(), BackupError> + 'a;
@@ -88,6 +95,10 @@ pub(super) struct Round<'a> {
     last_round: LastRound,
     /// The tag of the new objects.
     owner_tag: u32,
+    index: Index<'a>,
+    bookmark: Mutex<Bookmark>,
+    /// Whether the check writes nothing.
+    is_dry_run: bool,
 }
 
 /// A round whose checkpoint has passed the check.
@@ -143,13 +154,6 @@ impl Work {
             skipped_segments: BTreeSet::new(),
             progress: Progress { done_bytes: 0, total_bytes },
         }
-    }
-
-    /// Leaves an object uncompacted, and records why (COMPACT-6).
-    fn skip(&mut self, object: &Object, error: BackupError) {
-        self.skipped_segments.insert(object.end.segment);
-        self.compacted.skipped_objects += 1;
-        self.compacted.obstacle.get_or_insert(error);
     }
 }
 
@@ -208,8 +212,11 @@ impl<'a> Round<'a> {
             last_segment: span.last_segment_before(end_lsn),
             start: span.start_place(),
             total_bytes: 0,
-            last_round,
             owner_tag: after_cut.sparse.owner_tag(),
+            index: Index::new(store),
+            bookmark: Mutex::new(Bookmark::new(&last_round)),
+            is_dry_run: false,
+            last_round,
         };
         round.measure(after_cut).map(Some)
     }
@@ -234,10 +241,18 @@ impl<'a> Round<'a> {
             last_segment,
             start: span.start_place(),
             total_bytes: 0,
-            last_round,
             owner_tag: after_cut.sparse.owner_tag(),
+            index: Index::new(store),
+            bookmark: Mutex::new(Bookmark::new(&last_round)),
+            is_dry_run: false,
+            last_round,
         };
         round.measure(after_cut)
+    }
+
+    /// The same round, for a caller that only checks it.
+    pub(super) fn into_dry_run(self) -> Round<'a> {
+        Round { is_dry_run: true, ..self }
     }
 
     /// Sets `total_bytes` to the size of the objects that the round will read.
@@ -274,7 +289,7 @@ impl<'a> Round<'a> {
         self.total_bytes > 0
     }
 
-    /// Checks the checkpoint, and changes nothing.
+    /// Checks the checkpoint. Changes only the index and the bookmark.
     pub(super) fn check(
         self,
         before_cut: &Outline,
@@ -285,7 +300,8 @@ impl<'a> Round<'a> {
         if self.live.horizon_lsn() != lsn {
             return Err(BackupError::TableDiffers(lsn));
         }
-        check::check_checkpoint(self.store, before_cut, checkpoint, &self.last_round, observer)?;
+        check::check_checkpoint(&self, before_cut, observer)?;
+        self.bookmark.lock().state.note_checked(checkpoint);
         Ok(CheckedRound(self))
     }
 
@@ -324,8 +340,9 @@ impl<'a> Round<'a> {
             self.commit(&mut work, uploaded)?;
         }
         for Postponed { object, error } in std::mem::take(&mut work.postponed) {
-            work.skip(&object, error);
+            self.skip(&object, error, &mut work);
         }
+        self.index.save();
 
         let outline = &work.compacted.outline;
         let unremoved = unlisted::delete_unlisted(store, outline, filter, self.last_segment)?;
@@ -350,7 +367,7 @@ impl<'a> Round<'a> {
         observer: &mut Observer<'_>,
     ) -> Result<(), BackupError> {
         let rewrite = |store: &dyn Store, old: &Object| {
-            object::rewrite(store, old, filter, self.gain, self.owner_tag, uploaded)
+            object::rewrite(store, old, filter, self.gain, self.owner_tag, &self.index, uploaded)
         };
         let mut done_count = 0;
         let width = readers_of(self.store);
@@ -364,14 +381,14 @@ impl<'a> Round<'a> {
                     }
                     self.handle_rewrite(old, result, work, uploaded)?;
                     done_count += 1;
-                    observer(work.progress)?;
+                    self.report_object(old, work, observer)?;
                 }
                 Ok::<(), BackupError>(())
             })?;
         }
         for old in &objects[done_count..] {
             self.handle_rewrite(old, rewrite(self.store, old), work, uploaded)?;
-            observer(work.progress)?;
+            self.report_object(old, work, observer)?;
         }
         Ok(())
     }
@@ -392,14 +409,18 @@ impl<'a> Round<'a> {
                 work.compacted.unremoved.extend(unremoved);
             }
             Err(BackupError::Store(error)) if error.is_full() => {
-                work.postponed.push(Postponed { object: old.clone(), error: error.into() });
-                done_bytes = 0;
+                if work.postponed.len() < POSTPONED_MAX {
+                    work.postponed.push(Postponed { object: old.clone(), error: error.into() });
+                    done_bytes = 0;
+                } else {
+                    self.skip(old, error.into(), work);
+                }
             }
             Err(error) if unreadable_name(&error).is_some_and(|at| at.ends_with(&old.name())) => {
                 if is_replaced(self.store, &error)? {
                     return Err(BackupError::Busy);
                 }
-                work.skip(old, error);
+                self.skip(old, error, work);
             }
             // The new form is missing. A round with a later checkpoint deletes it (COMPACT-7).
             Err(error @ BackupError::Damaged { .. }) => {
@@ -416,6 +437,14 @@ impl<'a> Round<'a> {
         }
         work.progress.done_bytes += done_bytes;
         Ok(())
+    }
+
+    /// Leaves an object uncompacted, and records why (COMPACT-6).
+    fn skip(&self, object: &Object, error: BackupError, work: &mut Work) {
+        self.bookmark.lock().state.note_skipped(object.end.segment);
+        work.skipped_segments.insert(object.end.segment);
+        work.compacted.skipped_objects += 1;
+        work.compacted.obstacle.get_or_insert(error);
     }
 
     /// Replaces old objects by the pending ones in the manifest, and deletes the old objects.

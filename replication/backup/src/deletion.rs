@@ -1,7 +1,7 @@
 //! Deletes the objects of a backup, after checking that the manifest does not list them.
 //!
-//! Every deletion passes through [`Deleter::delete`], except for two files that are given up to
-//! free space on a full disk: the reserve and the spare copy of the manifest.
+//! Every deletion passes through [`Deleter::delete`], except for the index, and for two files that
+//! are given up to free space on a full disk: the reserve and the spare copy of the manifest.
 //!
 //! The head is `manifest.json`. The manifest's older entries are in pages, which are separate
 //! objects. A page is abridged if only a few of its entries are in memory.
@@ -17,7 +17,7 @@
 //! Bounds: a check sends no request. It is a binary search in the batches of each span, or reads
 //! the LSNs of the checkpoints, or the ids of the pages in the head.
 
-use super::manifest::{CHECKPOINTS, FORKS, Head, MANIFEST_COPY, Manifest, PAGES, SEGMENTS};
+use super::manifest::{CHECKPOINTS, FORKS, Head, INDEX, MANIFEST_COPY, Manifest, PAGES, SEGMENTS};
 use super::parallel::try_each;
 use super::store::{Store, StoreError, list_if_allowed};
 
@@ -43,6 +43,12 @@ pub(super) fn delete_spare_manifest(store: &dyn Store) -> Result<bool, StoreErro
     }
     store.delete(MANIFEST_COPY)?;
     Ok(true)
+}
+
+/// Deletes the files of the index whose names precede `file_name`.
+pub(super) fn delete_index_before(store: &dyn Store, file_name: &str) -> Result<(), StoreError> {
+    let names = store.list_range(INDEX, "", Some(file_name))?;
+    try_each(store, &names, &|name| store.delete(&format!("{INDEX}/{name}")))
 }
 
 /// Deletes what one version of the manifest does not list. The store must have accepted or returned

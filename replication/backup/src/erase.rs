@@ -26,6 +26,7 @@ use super::edit::{Change, Edited, Unlisted};
 use super::fetch::{read_checkpoint, read_outline, retry_if_busy};
 use super::forks::erase_forks;
 use super::free_space::SpaceMaker;
+use super::index::{Index, trim_index};
 use super::lacking::each_batch_of;
 use super::manifest::Manifest;
 use super::outline::Outline;
@@ -134,8 +135,14 @@ fn count_key_in(
     let finder = read_checkpoint(store, checkpoint, |table| KeyFinder::new(table, streams, key))?;
     let Some(finder) = finder else { return Ok(0) };
     let mut count = 0;
+    let index = Index::new(store);
     for run in outline.runs(store, |start, _| start.lsn < end_lsn) {
-        each_batch_of(store, &run?, &mut |header, batch| {
+        let mut objects = run?;
+        objects.retain(|object| {
+            let contents = index.get(object);
+            contents.is_none_or(|contents| contents.stream_ids().any(|id| finder.searches(id)))
+        });
+        each_batch_of(store, &objects, &mut |header, batch| {
             if header.base_lsn < end_lsn {
                 count += finder.count_in(header, batch)?;
             }
@@ -207,6 +214,7 @@ fn erase_once(
             Round::erasure(&space_maker, &planned.outline, &cut, live.records, last_segment)?;
         let compacted =
             round.check(&outline, observer).map_err(explain)?.run(&outline, observer)?;
+        trim_index(store, &compacted.outline.sparse);
         if let Some(error) = compacted.obstacle {
             return Err(error);
         }

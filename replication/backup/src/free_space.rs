@@ -35,7 +35,7 @@ use super::edit::Edited;
 use super::fetch::{if_usable, read_outline};
 use super::listing::visit_stretches;
 use super::manifest::{
-    CHECKPOINTS, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, end_in, number_in,
+    CHECKPOINTS, INDEX, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, end_in, number_in,
 };
 use super::pages::{PageCache, read_head};
 use super::store::{Replaced, Store, StoreError, Version};
@@ -172,6 +172,14 @@ pub(super) fn has_space_for_uploads(store: &dyn Store, count: usize) -> bool {
     // Each may write a reserve too.
     let needed_bytes = AMPLE_BYTES + (2 * count * OBJECT_BYTES) as u64;
     store.free_bytes().is_none_or(|free_bytes| free_bytes >= needed_bytes)
+}
+
+/// Writes an object that only saves work, unless space is short (BACKUPINDEX-2). Ignores errors.
+pub(super) fn put_dispensable(store: &dyn Store, name: &str, bytes: Vec<u8>) {
+    // Without a manifest the backup disk may be unmounted, so write nothing there.
+    if has_space_for_uploads(store, 1) && matches!(store.head(MANIFEST), Ok(Some(_))) {
+        let _ = store.put(name, bytes);
+    }
 }
 
 /// If a copier may find no space, deletes the unlisted objects that no process is writing.
@@ -342,6 +350,11 @@ impl Store for SpaceMaker<'_> {
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+        // The index makes no space, and gets none that was made for others (BACKUPINDEX-2).
+        if name.starts_with(INDEX) {
+            let was_full = self.state.lock().was_full;
+            return if was_full { Ok(()) } else { self.store.put(name, bytes) };
+        }
         self.write(name, || self.put_once(name, &bytes))
     }
 

@@ -11,8 +11,10 @@
 
 mod absent;
 pub(super) mod salvage;
+mod search;
 mod walk;
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use cairnlog_engine::streams::server::{
@@ -25,6 +27,7 @@ use cairnlog_format::batch::BatchHeader;
 use self::walk::{Piece, Visited, Walk};
 use super::elements::ElementCursor;
 use super::fetch::{is_manifest_damaged, read_checkpoint};
+use super::index::Index;
 use super::lacking::is_cut_at_checkpoint;
 use super::logs::{LogStore, logs_in};
 use super::manifest::{Checkpoint, Manifest, Object, Span};
@@ -186,12 +189,27 @@ impl<'a> LogBackup<'a> {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Replayed, RestoreError> {
         let start_lsn = history.end_lsn();
+        let replayed = Replayed { history, damaged: Vec::new(), is_whole: start_lsn == Lsn::FIRST };
+        // The batch before the start has the time of the table.
+        let first_lsn = Lsn::new(start_lsn.get().saturating_sub(1)).max(Lsn::FIRST);
+        self.continue_replay(replayed, first_lsn, target, progress)
+    }
+
+    /// Continues a replay with the batches from `first_lsn` on.
+    fn continue_replay(
+        &self,
+        replayed: Replayed,
+        first_lsn: Lsn,
+        target: Target,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Replayed, RestoreError> {
+        let start_lsn = replayed.history.end_lsn();
         let mut replay = Replay {
             store: &self.store,
             checkpoints: self.checkpoints().rev().filter(|one| one.lsn > start_lsn.get()).collect(),
             end_lsn: self.end_lsn(),
             end_ms: u64::MAX,
-            replayed: Replayed { history, damaged: Vec::new(), is_whole: start_lsn == Lsn::FIRST },
+            replayed,
         };
         let mut walk_end_lsn = self.end_lsn();
         match target {
@@ -206,8 +224,7 @@ impl<'a> LogBackup<'a> {
                 walk_end_lsn = last.map_or(walk_end_lsn, |object| object.end.lsn);
             }
         }
-        // The batch before the start has the time of the table.
-        let lsns = Lsn::new(start_lsn.get().saturating_sub(1)).max(Lsn::FIRST)..walk_end_lsn;
+        let lsns = first_lsn..walk_end_lsn;
         let visit = &mut |piece: Piece<'_>| replay.visit(piece);
         Walk { store: &self.store, lsns, visit, progress }.run(&self.outline)?;
         if replay.end_ms >= self.end_ms() {
@@ -253,6 +270,7 @@ impl<'a> LogBackup<'a> {
 
     /// Passes the records of these generations to `take` in the order of the log, each with the
     /// index of its generation. Returns the records that the backup lacks, for each generation.
+    /// Skips the objects in which the index shows none of their records.
     ///
     /// # Errors
     /// As for [`LogBackup::replay`], or `take` fails.
@@ -269,6 +287,16 @@ impl<'a> LogBackup<'a> {
             extraction.skip(first_lsn, cause);
             lsns.start = lsns.start.max(first_lsn);
         }
+        let stream_ids: BTreeSet<Lsn> = extraction.stream_ids().collect();
+        let backup_index = Index::new(&self.store);
+        // A loss, and compaction by a later checkpoint, explain why records are absent.
+        let is_needless = |object: &Object| {
+            object.horizon_lsn() <= end_lsn
+                && backup_index.get(object).is_some_and(|contents| {
+                    !contents.has_lost_range()
+                        && contents.stream_ids().all(|id| !stream_ids.contains(&id))
+                })
+        };
 
         let visit = &mut |piece: Piece<'_>| {
             match piece {
@@ -282,7 +310,8 @@ impl<'a> LogBackup<'a> {
             }
             Ok(ControlFlow::Continue(()))
         };
-        Walk { store: &self.store, lsns, visit, progress }.run(&self.outline)?;
+        let walk = Walk { store: &self.store, lsns, visit, progress };
+        walk.run_without(&self.outline, &is_needless)?;
         Ok(extraction.finish())
     }
 

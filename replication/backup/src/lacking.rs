@@ -16,6 +16,7 @@ use cairnlog_format::batch::BatchHeader;
 use super::BackupError;
 use super::elements::{ElementCursor, disk_order};
 use super::fetch::{read_checkpoint, read_intact};
+use super::index::Index;
 use super::manifest::Object;
 use super::outline::Outline;
 use super::parallel::{in_order, readers_of};
@@ -124,7 +125,23 @@ pub(super) fn each_batch_of(
     objects: &[Object],
     visit: &mut Visitor<'_>,
 ) -> Result<(), BackupError> {
-    let read = |object: &Object| read_intact(store, object.to_ref());
+    each_batch_indexing(store, objects, None, visit)
+}
+
+/// Like [`each_batch_of`], and adds the objects to `index`.
+pub(super) fn each_batch_indexing(
+    store: &dyn Store,
+    objects: &[Object],
+    index: Option<&Index<'_>>,
+    visit: &mut Visitor<'_>,
+) -> Result<(), BackupError> {
+    let read = |object: &Object| -> Result<Vec<u8>, BackupError> {
+        let content = read_intact(store, object.to_ref())?;
+        if let Some(index) = index {
+            index.add(object, &content);
+        }
+        Ok(content)
+    };
     in_order(readers_of(store), objects, &read, |contents| {
         for (object, content) in objects.iter().zip(contents) {
             let content = content?;

@@ -30,6 +30,7 @@ mod folders;
 mod forks;
 mod free_space;
 mod history;
+mod index;
 mod lacking;
 mod listing;
 mod logs;

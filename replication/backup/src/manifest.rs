@@ -51,6 +51,8 @@ pub(super) const CHECKPOINTS: &str = "checkpoints";
 pub(super) const PAGES: &str = "pages";
 /// The folder of the lists of forks.
 pub(super) const FORKS: &str = "forks";
+/// The folder of the index, which no manifest lists.
+pub(super) const INDEX: &str = "index";
 /// The end of the name of the spare copy of a page, or of the list of a fork.
 const COPY_SUFFIX: &str = "-copy";
 /// The newest format version. This build also reads all earlier ones.
@@ -66,7 +68,7 @@ const DIGEST_DIGITS: usize = 32;
 /// Length of a digest in the name of an object, in hexadecimal digits.
 const SHORT_DIGEST_DIGITS: usize = 8;
 
-/// The index of a backup.
+/// The list of the objects of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The id of the log.

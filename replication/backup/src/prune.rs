@@ -28,6 +28,7 @@ use super::compact::{CheckedRound, Compacted, Observer, Round, busy_if_replaced,
 use super::edit::{Change, Edited, edit_manifest};
 use super::forks::expire_forks;
 use super::free_space::{SpaceMaker, sweep_if_full};
+use super::index::trim_index;
 use super::logs::logs_in;
 use super::manifest::{Fork, MANIFEST, Manifest};
 use super::outline::Outline;
@@ -299,7 +300,7 @@ fn cut_and_compact(
     let mut report = LogPrune::unchanged(planned.outline.clone());
     let mut round = None;
     if is_old_enough {
-        let checked = checked_round(&space_maker, &outline, &planned, &cut, observer);
+        let checked = checked_round(&space_maker, &outline, &planned, &cut, mode, observer);
         match checked.map_err(|error| busy_if_replaced(store, &outline, error)) {
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
@@ -334,6 +335,9 @@ fn cut_and_compact(
         let progress = &mut |current| _ = observer(current);
         let cache = PageCache::knowing(&outline);
         report.outline = edit_manifest(&space_maker, cache, &change, progress)?.outline;
+    }
+    if planned.unlisted.has_batches() {
+        trim_index(store, &report.outline.sparse);
     }
     Ok(report)
 }
@@ -374,10 +378,12 @@ fn checked_round<'a>(
     outline: &Outline,
     planned: &Edited,
     cut: &'a Cut,
+    mode: Mode,
     observer: &mut Observer<'_>,
 ) -> Result<Option<CheckedRound<'a>>, BackupError> {
     let round = Round::routine(space_maker, &planned.outline, cut)?;
     let round = round.filter(|round| round.has_objects() || !planned.unlisted.is_empty());
+    let round = round.map(|round| if mode == Mode::DryRun { round.into_dry_run() } else { round });
     round.map(|round| round.check(outline, observer)).transpose()
 }
 

@@ -5,6 +5,8 @@
 //!   reads back its compacted objects itself.
 //! - A *pass* reads all objects. It may take many rounds.
 //!
+//! Each object that it reads enters the index.
+//!
 //! Between the rounds, `probe` notices that objects have disappeared.
 //!
 //! Invariants, with their tests in scrub/tests.rs
@@ -18,7 +20,8 @@
 //!  BACKUPSCRUB-4. An error that may be transient is not recorded as damage, and causes no repair.
 //!      Test: `a_passing_error_is_no_damage`.
 //!
-//! Bounds: the checkpoints, the entries and names of one stretch of the listing, and a few objects.
+//! Bounds: the checkpoints, the entries and names of one stretch of the listing, the index, and a
+//! few objects.
 //! Crash: the next leader repeats the round.
 
 mod entry;
@@ -31,12 +34,14 @@ mod tests;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::replica::LogPosition;
 
 use super::BackupError;
 use super::fetch::{Fetched, fetch_object};
+use super::index::Index;
 use super::listing::{STRETCH_OBJECTS, is_in_stretch, list_stretch};
 use super::manifest::{Checkpoint, MANIFEST, Object, PAGES};
 use super::pages::{Cursor, PageCache, Tail, read_head};
@@ -76,6 +81,8 @@ pub struct Round<'a> {
     host: &'a dyn ScrubHost,
     settings: ScrubSettings,
     pages: PageCache,
+    /// Shared with the threads that read ahead.
+    index: Arc<Index<'a>>,
     state: ScrubState,
     /// The state in the store, and its version.
     saved: ScrubState,
@@ -106,7 +113,9 @@ impl<'a> Round<'a> {
     ) -> Result<Round<'a>, BackupError> {
         let (saved, version) = ScrubState::load(store)?;
         let state = saved.clone();
-        Ok(Round { store, host, settings, pages: PageCache::default(), state, saved, version })
+        let pages = PageCache::default();
+        let index = Arc::new(Index::new(store));
+        Ok(Round { store, host, settings, pages, index, state, saved, version })
     }
 
     /// What the scrub knows so far.
@@ -121,6 +130,7 @@ impl<'a> Round<'a> {
         if matches!(result, Err(BackupError::Replaced | BackupError::AnotherLineage)) {
             return result;
         }
+        self.index.save();
         let saved = self.save();
         result.and_then(|reading| saved.map(|()| reading))
     }
@@ -257,8 +267,13 @@ impl<'a> Round<'a> {
         deadline: Instant,
     ) -> Result<Reading, BackupError> {
         let store = self.store;
+        let index = Arc::clone(&self.index);
         let is_intact = |entry: &Entry<'_>| {
-            matches!(fetch_object(store, &entry.stored), Ok(Fetched::Intact(_)))
+            let Ok(Fetched::Intact(content)) = fetch_object(store, &entry.stored) else {
+                return false;
+            };
+            entry.add_to(&index, &content);
+            true
         };
         screen(readers_of(store), entries, &is_intact, |results| {
             for (entry, is_intact) in entries.iter().zip(results) {
@@ -311,7 +326,8 @@ impl<'a> Round<'a> {
             self.state.unreadable.take_if(|unreadable| unreadable.name == *name);
         }
         let damage = match fetched {
-            Ok(Fetched::Intact(_)) => {
+            Ok(Fetched::Intact(content)) => {
+                entry.add_to(&self.index, &content);
                 self.record_intact(name);
                 return Ok(Checked::Done);
             }

@@ -142,7 +142,10 @@ fn search<'a>(
 ) -> Result<Search<'a>, Failure> {
     let url = &args.backup.url;
     // A salvage reports all damage before the target.
-    if target != Target::End && !args.salvage {
+    if args.salvage {
+        return Search::run(backups, wanted, target, Scope::EveryObject, url);
+    }
+    if target != Target::End {
         let near = Search::run(backups, wanted, target, Scope::NearTarget, url)?;
         if !generations::needs_deletions(&near, wanted) {
             return Ok(near);

@@ -25,7 +25,10 @@ use crate::progress::Progress;
 pub(super) enum Scope {
     /// At the last checkpoint before the target. Earlier deletions stay unknown.
     NearTarget,
+    /// At the start of the backup. It skips what the index rules out.
     WholeBackup,
+    /// The same without skipping, so that it finds all damage.
+    EveryObject,
 }
 
 /// The result of the replay.
@@ -219,7 +222,7 @@ fn replay_all<'a>(
     for (index, backup) in backups.iter().enumerate() {
         let (mut history, later_bytes) = match scope {
             Scope::NearTarget => (backup.history_near(target, is_watched.clone())?, 0),
-            Scope::WholeBackup => {
+            Scope::WholeBackup | Scope::EveryObject => {
                 let later_bytes: u64 = backups[index + 1..].iter().map(LogBackup::bytes).sum();
                 (StreamHistory::new(is_watched.clone()), later_bytes)
             }
@@ -228,11 +231,15 @@ fn replay_all<'a>(
             history.watch_prefix(&wanted.name);
         }
         let mut done_bytes = 0;
-        let replayed = backup.replay(history, target, &mut |read| {
+        let mut show = |read: cairnlog_backup::Progress| {
             done_bytes = read.done_bytes;
             let total_bytes = earlier_bytes + read.total_bytes + later_bytes;
             progress.show(earlier_bytes + done_bytes, total_bytes);
-        })?;
+        };
+        let replayed = match scope {
+            Scope::WholeBackup => backup.search(history, target, &mut show)?,
+            Scope::NearTarget | Scope::EveryObject => backup.replay(history, target, &mut show)?,
+        };
         earlier_bytes += done_bytes;
         logs.push(SearchedLog { backup, replayed });
     }

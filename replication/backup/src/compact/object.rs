@@ -19,8 +19,9 @@ use crate::BackupError;
 use crate::copy::Compression;
 use crate::elements::ElementCursor;
 use crate::fetch::read_intact;
+use crate::index::Index;
 use crate::manifest::Object;
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 /// How much an object has to shrink, to be rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,18 +76,23 @@ pub(super) fn rewrite(
     filter: Filter<'_>,
     gain: Gain,
     owner_tag: u32,
+    index: &Index<'_>,
     uploaded: &Uploaded,
 ) -> Result<Outcome, BackupError> {
+    if is_known_to_stay(store, old, filter.live, gain, index)? {
+        return Ok(Outcome { new: None, unremoved: Vec::new() });
+    }
     let old_content = read_intact(store, old.to_ref())?;
+    index.add(old, &old_content);
     let filtered = filter.apply(&old_content, old.start)?;
     if filtered.removed_records == 0 {
         return Ok(Outcome { new: None, unremoved: filtered.unremoved });
     }
-    let old_bytes = store.head(&old.name())?.map_or(old.bytes, |(bytes, _)| bytes);
+    let old_bytes = stored_bytes(store, old)?;
     // Nearly every object has dead operations. As in a log, the rest is expected to compress about
     // as well as all records did, which saves the attempt.
     let is_compressed = old_bytes < old.bytes;
-    let is_mostly_kept = filtered.new_payload_bytes > filtered.old_payload_bytes / 4 * 3;
+    let is_mostly_kept = is_most_of(filtered.new_payload_bytes, filtered.old_payload_bytes);
     if gain == Gain::Third && is_compressed && is_mostly_kept {
         return Ok(Outcome { new: None, unremoved: filtered.unremoved });
     }
@@ -116,8 +122,36 @@ pub(super) fn rewrite(
         let name = old.name();
         return Err(BackupError::Compaction(format!("the new form of {name} has other records")));
     }
+    index.add(&object, &new_content);
     let new = Rewritten { object, freed_bytes: old_bytes.saturating_sub(new_bytes) };
     Ok(Outcome { new: Some(new), unremoved })
+}
+
+/// Whether the index proves that [`rewrite`] would leave an object as it is.
+fn is_known_to_stay(
+    store: &dyn Store,
+    object: &Object,
+    live: &LivingRecords,
+    gain: Gain,
+    index: &Index<'_>,
+) -> Result<bool, StoreError> {
+    let Some(contents) = index.get(object) else { return Ok(false) };
+    if contents.is_all_alive(live) {
+        return Ok(true);
+    }
+    Ok(gain == Gain::Third
+        && is_most_of(contents.live_bytes_min(live), contents.payload_bytes())
+        && stored_bytes(store, object)? < object.bytes)
+}
+
+/// Whether a prune expects too little gain from a compressed object that keeps so much.
+fn is_most_of(kept_bytes: u64, payload_bytes: u64) -> bool {
+    kept_bytes > payload_bytes / 4 * 3
+}
+
+/// The size of an object in the store, where it may be compressed.
+fn stored_bytes(store: &dyn Store, object: &Object) -> Result<u64, StoreError> {
+    Ok(store.head(&object.name())?.map_or(object.bytes, |(bytes, _)| bytes))
 }
 
 impl Filter<'_> {

@@ -4,7 +4,8 @@
 //! An outline is the manifest as it is held in memory, without the entries of most old objects.
 //! Those are read one page at a time.
 //!
-//! Invariant PIECES-1. The visited pieces cover the requested LSNs without a gap.
+//! Invariant PIECES-1. The visited pieces cover the requested LSNs without a gap, except for the
+//! objects that the caller leaves out.
 //!
 //! Bounds: an outline, the entries of one page, and the objects that [`read_ahead`] holds.
 
@@ -36,6 +37,9 @@ pub(super) enum Piece<'a> {
 /// Whether the walk goes on.
 pub(super) type Visited = Result<ControlFlow<()>, RestoreError>;
 
+/// Whether the walk leaves out an object.
+type IsNeedless<'a> = dyn Fn(&Object) -> bool + 'a;
+
 /// A walk through some LSNs.
 pub(super) struct Walk<'a> {
     pub(super) store: &'a dyn Store,
@@ -46,11 +50,20 @@ pub(super) struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    pub(super) fn run(mut self, outline: &Outline) -> Result<(), RestoreError> {
+    pub(super) fn run(self, outline: &Outline) -> Result<(), RestoreError> {
+        self.run_without(outline, &|_| false)
+    }
+
+    /// Like [`Walk::run`], but neither reads nor visits the needless objects.
+    pub(super) fn run_without(
+        mut self,
+        outline: &Outline,
+        is_needless: &IsNeedless<'_>,
+    ) -> Result<(), RestoreError> {
         let mut progress = Progress::default();
-        let mut newer = self.visit_outline(outline, &mut progress)?;
+        let mut newer = self.visit_outline(outline, is_needless, &mut progress)?;
         while let Some(outline) = newer {
-            newer = self.visit_outline(&outline, &mut progress)?;
+            newer = self.visit_outline(&outline, is_needless, &mut progress)?;
         }
         self.skip_to(self.lsns.end, UnseenCause::Gap)
     }
@@ -60,6 +73,7 @@ impl Walk<'_> {
     fn visit_outline(
         &mut self,
         outline: &Outline,
+        is_needless: &IsNeedless<'_>,
         progress: &mut Progress,
     ) -> Result<Option<Outline>, RestoreError> {
         if progress.done_bytes == 0
@@ -83,7 +97,7 @@ impl Walk<'_> {
                             .ok_or(BackupError::Busy)?,
                     )
                 }
-                run => self.visit_objects(outline, &run?, progress)?,
+                run => self.visit_objects(outline, &run?, is_needless, progress)?,
             };
             if newer.is_some() || self.lsns.is_empty() {
                 return Ok(newer);
@@ -96,15 +110,20 @@ impl Walk<'_> {
         &mut self,
         outline: &Outline,
         objects: &[Object],
+        is_needless: &IsNeedless<'_>,
         progress: &mut Progress,
     ) -> Result<Option<Outline>, RestoreError> {
         let store = self.store;
-        read_ahead(objects, &|object| fetch_object(store, &object.to_ref()), |contents| {
-            for (object, content) in objects.iter().zip(contents) {
+        let needed: Vec<Object> = objects.iter().filter(|one| !is_needless(one)).cloned().collect();
+        read_ahead(&needed, &|object| fetch_object(store, &object.to_ref()), |contents| {
+            let mut unread = needed.iter().peekable();
+            for object in objects {
                 self.skip_to(object.start.lsn, UnseenCause::Gap)?;
-                match content.map_err(BackupError::from)? {
-                    Fetched::Intact(content) => self.visit_intact(object, &content)?,
-                    Fetched::Damaged { fault } => match if_usable(read_outline(store))? {
+                let content = unread.next_if_eq(&object).and_then(|_| contents.next());
+                match content.transpose().map_err(BackupError::from)? {
+                    None => self.lsns.start = self.lsns.start.max(object.end.lsn),
+                    Some(Fetched::Intact(content)) => self.visit_intact(object, &content)?,
+                    Some(Fetched::Damaged { fault }) => match if_usable(read_outline(store))? {
                         Some(newer)
                             if is_same_log(outline, &newer)
                                 && !newer.lists(store, &object.name())? =>

@@ -362,7 +362,7 @@ fn overtake(job: impl Fn(&Node, Lsn, Arc<dyn Store>) -> Result<(), BackupError>)
         let changed = left.iter().filter(|(name, bytes)| now.get(*name) != Some(bytes));
         let mut changed: Vec<_> = changed.map(|(name, _)| name.as_str()).collect();
         // These only save work, and are written again when they are needed.
-        changed.retain(|name| *name != "compacted.json");
+        changed.retain(|name| *name != "compacted.json" && !name.starts_with("index/"));
         assert_eq!(changed, [""; 0], "{request}");
         assert_eq!(objects_with(&store, SECRET), [""; 0], "{request}");
     }

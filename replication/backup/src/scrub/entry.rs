@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 
 use super::ScrubHost;
+use crate::index::Index;
 use crate::manifest::{Checkpoint, Object, ObjectRef, digest};
 use crate::pages::{Cursor, Tail};
 use crate::store::OBJECT_BYTES_MAX;
@@ -48,6 +49,13 @@ impl Entry<'_> {
 
     pub(super) fn is_compacted(&self) -> bool {
         matches!(self.origin, Origin::Batches(object) if object.is_compacted())
+    }
+
+    /// Describes the intact content in the index, unless it is a part of a checkpoint.
+    pub(super) fn add_to(&self, index: &Index<'_>, content: &[u8]) {
+        if let Origin::Batches(object) = self.origin {
+            index.add(object, content);
+        }
     }
 
     /// The latest cursor from which a read of the manifest still returns this entry.
