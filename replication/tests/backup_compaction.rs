@@ -7,6 +7,7 @@ mod bundles;
 mod copying;
 mod erasing;
 mod full;
+mod indexing;
 mod keys;
 mod lacking;
 mod outdated;

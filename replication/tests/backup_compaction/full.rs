@@ -199,6 +199,18 @@ fn a_prune_that_can_free_nothing_names_the_space_that_it_needs() {
     fixture.assert_restores(&*store_at(&backup));
 }
 
+/// BACKUPINDEX-2.
+#[test]
+fn a_full_backup_gets_no_index() {
+    let fixture = Fixture::with_deleted_stream();
+    for (free_bytes, has_index) in [(1 << 20, false), (1 << 30, true)] {
+        let backup = fixture.clone_backup();
+        let pruned = prune_all(&Limited::with_free_bytes(&backup, free_bytes)).unwrap();
+        assert!(pruned.compacted_objects >= 2, "{pruned:?}");
+        assert_eq!(backup.join("index").exists(), has_index);
+    }
+}
+
 #[test]
 fn a_prune_that_cannot_replay_still_cuts() {
     let fixture = with_dropped_front(true);

@@ -8,6 +8,7 @@
 
 mod admission;
 mod backup_compaction;
+mod backup_index;
 mod backup_pruning;
 mod basins;
 mod bundles_fetch;
@@ -60,6 +61,7 @@ static REPLICATION: Subject = Subject {
     mutations: &[
         admission::ADMISSION,
         backup_compaction::BACKUP_COMPACTION,
+        backup_index::BACKUP_INDEX,
         backup_pruning::BACKUP_PRUNING,
         basins::BASINS,
         bundling::FORWARDING,
