@@ -124,6 +124,7 @@ pub mod server {
     pub use super::queries::consumers::ScannedConsumer;
     pub use super::queries::deletions::{list_deletions, operation_kind};
     pub use super::queries::extraction::{AbsentRecords, Extraction};
+    pub use super::queries::history::period::PeriodHistory;
     pub use super::queries::history::{Fate, Generation, StreamHistory, Unseen, UnseenCause};
     pub use super::queries::transactions::TransactionQuery;
     pub use super::reading::{MergeStep, MergeVisitor, read_merged, read_merged_batches};

@@ -11,6 +11,8 @@
 //! Bounds: two tables of streams while a checkpoint is loaded, the watched generations, and
 //! [`PREFIX_DELETIONS_MAX`] others.
 
+pub(in crate::streams) mod period;
+
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read};
 

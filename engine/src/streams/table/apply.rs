@@ -90,6 +90,7 @@ impl StreamTable {
             Operation::Close { stream } => {
                 self.change_stream(lsn, stream, |stream| stream.close(lsn));
             }
+            Operation::Trim { .. } | Operation::Remove(_) if self.is_archive => {}
             Operation::Trim { stream, first_sequence, first_lsn } => {
                 let first_lsn = Lsn::new(*first_lsn);
                 self.change_stream(lsn, stream, |stream| stream.trim(*first_sequence, first_lsn));
@@ -194,9 +195,12 @@ impl StreamTable {
 
         let slot = self.next_slot();
         self.push_stream(stream);
-        self.insert_name(name, slot);
+        self.insert_name(Arc::clone(&name), slot);
         self.update_limited(slot);
         self.push_undo(lsn, Undo::Created);
+        if let Some(branch) = branch.filter(|_| self.is_archive) {
+            self.inherit_holes(lsn, &name, branch.source_id);
+        }
     }
 
     /// Deletes a stream. A stream that has branches is left to them instead, and is removed with

@@ -21,6 +21,7 @@
 //! and notes. Streams with equal notes share them.
 
 mod apply;
+mod archive;
 mod batch_producers;
 mod branches;
 mod checks;
@@ -149,6 +150,8 @@ pub(crate) struct StreamTable {
     /// Whether a transactional id was removed since the table was loaded. That may not be
     /// committed.
     has_removed_transactional_id: bool,
+    /// See `archive`.
+    is_archive: bool,
     pub(super) recent: RecentChanges,
 }
 
@@ -193,6 +196,7 @@ impl StreamTable {
             transactions: TransactionIndex::default(),
             batch_producer_count: 0,
             has_removed_transactional_id: false,
+            is_archive: false,
             recent: RecentChanges::default(),
         }
     }
