@@ -25,6 +25,7 @@ mod logs;
 mod node_streams;
 mod overtaken;
 mod pair;
+mod periods;
 mod producers;
 mod quorum;
 mod reading;

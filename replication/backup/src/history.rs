@@ -10,6 +10,7 @@
 //! Bounds: those of `walk` and of [`StreamHistory`]. Nothing is written.
 
 mod absent;
+pub(super) mod period;
 pub(super) mod salvage;
 mod search;
 mod walk;
@@ -224,9 +225,7 @@ impl<'a> LogBackup<'a> {
                 walk_end_lsn = last.map_or(walk_end_lsn, |object| object.end.lsn);
             }
         }
-        let lsns = first_lsn..walk_end_lsn;
-        let visit = &mut |piece: Piece<'_>| replay.visit(piece);
-        Walk { store: &self.store, lsns, visit, progress }.run(&self.outline)?;
+        self.walk(first_lsn..walk_end_lsn, &mut |piece| replay.visit(piece), progress)?;
         if replay.end_ms >= self.end_ms() {
             replay.load_checkpoints_up_to(replay.end_lsn)?;
         }
@@ -313,6 +312,15 @@ impl<'a> LogBackup<'a> {
         let walk = Walk { store: &self.store, lsns, visit, progress };
         walk.run_without(&self.outline, &is_needless)?;
         Ok(extraction.finish())
+    }
+
+    fn walk(
+        &self,
+        lsns: LsnRange,
+        visit: &mut dyn FnMut(Piece<'_>) -> Visited,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), RestoreError> {
+        Walk { store: &self.store, lsns, visit, progress }.run(&self.outline)
     }
 
     /// Where a log begins that is restored up to `end_lsn`, and why it has no earlier records.

@@ -61,6 +61,7 @@ pub use copy::{Copied, Copier, PeerWriters, Progress, UploadSlots};
 pub use erase::{BackupErasure, count_key, erase, erase_copied};
 pub use fetch::{read_manifest, read_outline};
 pub use forks::{delete_forks, open_history};
+pub use history::period::{Lack, LogPeriod, NamedRecords};
 pub use history::{LogBackup, Replayed};
 pub use lacking::{is_cut_at_checkpoint, lacking_records};
 pub use logs::{LogStore, directories, directory_of, has_log, logs_in};
