@@ -32,7 +32,10 @@ pub(super) const READ: &str = "Examples:
   cairnlog read --topic shop.payments --last 10
 
   # Find the records with a key
-  cairnlog read --topic shop.payments --key 17";
+  cairnlog read --topic shop.payments --key 17
+
+  # Print the last week of a stream from a backup, with the records that have expired
+  cairnlog read --backup my-backup --stream orders/eu --since '7d ago'";
 
 pub(super) const WORK: &str = r"Example:
   # Convert the records of all streams in orders/ to upper case, and exit when none is left

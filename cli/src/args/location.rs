@@ -146,6 +146,13 @@ impl ClapArgs for Location {
 impl FromArgMatches for Location {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Location, Error> {
         let flags = Flags::from_arg_matches(matches)?;
+        // clap's own check would also refuse the variables (LOCATION-2).
+        if is_on_command_line(matches, "backup_url")
+            && ["directory", "servers"].iter().any(|id| is_on_command_line(matches, id))
+        {
+            let text = "cannot use --backup with --dir, --server or --profile: use only one";
+            return Err(Error::raw(ErrorKind::ArgumentConflict, text));
+        }
         let has_servers = !flags.cluster.servers.is_empty();
         let is_guess = matches.value_source("servers") == Some(ValueSource::DefaultValue);
         let directory = match flags.directory {

@@ -126,6 +126,9 @@ fn chosen_profile(command: &Command, matches: &ArgMatches) -> Result<Option<Path
     if is_variable && command.get_name() == "restore" && !copies {
         return Ok(None);
     }
+    if is_variable && source_of("backup_url", command, matches).is_some() {
+        return Ok(None);
+    }
     let others =
         [("servers", "--server", "CAIRNLOG_SERVER"), ("directory", "--dir", "CAIRNLOG_DIR")];
     let has_source = |id: &str, wanted| source_of(id, command, matches) == Some(wanted);

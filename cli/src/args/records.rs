@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairnlog_backup::BackupUrl;
 use cairnlog_engine::Lsn;
 use cairnlog_kafka::topic_stream;
 use cairnlog_replication::{Ack, Visibility};
 use clap::{ArgAction, ArgGroup, Args as ClapArgs, value_parser};
 
+use super::backup::UrlParser;
 use super::examples;
 use super::location::{
     ChosenLog, Cluster, Location, Target, WhichLog, default_to_local_server, require_servers,
@@ -151,6 +153,9 @@ fn parse_log_id(text: &str) -> Result<u128, String> {
 /// The flags of `read` that need one stream, or the log.
 const FLAGS_OF_ONE_SEQUENCE: [&str; 6] = ["consumer", "from", "to", "min_lsn", "log_id", "salvage"];
 
+/// The further flags of `read` that need a log, not its backup. `number` is `--log`.
+const FLAGS_OF_A_LOG: [&str; 6] = ["follow", "last", "number", "prefix", "stable", "visibility"];
+
 /// The choices for `--visibility`.
 const VISIBILITIES: &[Choice<Visibility>] = &[
     Choice {
@@ -180,7 +185,10 @@ const VISIBILITIES: &[Choice<Visibility>] = &[
 /// no process has the log open, it prints what crash recovery would keep. In the directory of a
 /// cluster's node, it stops at the last known commit, and exits with code 1 if records follow.
 ///
-/// At a corrupt record, the command stops with exit code 1.
+/// With --backup, it also prints records that have since expired, or were superseded or deleted, but
+/// none that was aborted or erased. If the period may lack records, it says which, and exits with 1.
+///
+/// At a corrupt record in a log, the command stops with exit code 1.
 ///
 /// With `--format json`, each record has `lsn`, `epoch`, `time_ms`, and `data` or `data_base64`.
 /// With --stream, it also has its offset as `sequence`. Without --stream, a record that describes a
@@ -200,6 +208,11 @@ pub(crate) struct ReadArgs {
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
+    /// Read --topic or --stream from the backup at this URL, instead of from a log. That needs no
+    /// server, and only read access. Select the records with --since, --until, --key and --count.
+    #[arg(long = "backup", value_name = "URL", value_parser = UrlParser, requires = "streams",
+          conflicts_with_all = FLAGS_OF_ONE_SEQUENCE, conflicts_with_all = FLAGS_OF_A_LOG)]
+    pub(crate) backup_url: Option<BackupUrl>,
     /// Stream to read. Not with --min-lsn or --log-id. [default: the whole log]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["min_lsn", "log_id"])]
     pub(crate) stream: Option<String>,

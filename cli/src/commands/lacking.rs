@@ -10,7 +10,7 @@ use cairnlog_backup::{
 };
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::streams::server::LackingStream;
+use cairnlog_engine::streams::server::{LackingStream, UnseenCause};
 use serde_json::{Value, json};
 
 use crate::completeness::Completeness;
@@ -68,6 +68,16 @@ pub(super) fn describe_absent_log(log: u32) -> String {
         "the server has a log {log}, but the backup lacks `{LOGS_DIRECTORY}/{log}`, and so all \
          records of that log"
     )
+}
+
+pub(super) fn reason_for(cause: UnseenCause) -> &'static str {
+    match cause {
+        UnseenCause::Dropped => "`backup prune` or the retention of the log has dropped them",
+        UnseenCause::Compacted => "records there were compacted",
+        UnseenCause::Gap => "the backup has a gap there",
+        UnseenCause::Lost => "a repair has marked records there as lost",
+        UnseenCause::Damaged => "the backup is corrupt there",
+    }
 }
 
 fn end_of(outline: &Outline) -> Lsn {

@@ -2,8 +2,8 @@
 //!
 //! This file reads one stream, or a whole log on servers. `directory` reads a whole log in a
 //! directory. `merged` reads several streams, and `last` finds their newest records, both through
-//! `source`. `printer` selects the records to print, with `period` for the times, and `format`
-//! formats them.
+//! `source`. `backup` reads a backup. `printer` selects the records to print, with `period` for the
+//! times, and `format` formats them.
 //!
 //! Three modules report what a result may lack: `holes` the records that an abort or compaction by
 //! key has removed, `salvage` those that damage hides, and `uncommitted` those that a directory
@@ -11,6 +11,7 @@
 //!
 //! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
+mod backup;
 mod directory;
 pub(super) mod format;
 mod holes;
@@ -53,9 +54,10 @@ pub(crate) fn run(args: &ReadArgs, completeness: &Completeness) -> Result<(), Fa
     check_visibility(args)?;
     let mut printer = Printer::new(args, completeness)?;
     let topic = args.topic.as_deref().map(Selection::Topic);
-    let result = match topic.or(args.prefix.as_deref().map(Selection::Prefix)) {
-        Some(selection) => print_several(args, selection, &mut printer),
-        None => print_stream_or_log(args, &mut printer),
+    let result = match (&args.backup_url, topic.or(args.prefix.as_deref().map(Selection::Prefix))) {
+        (Some(url), _) => backup::print(args, url, &mut printer),
+        (None, Some(selection)) => print_several(args, selection, &mut printer),
+        (None, None) => print_stream_or_log(args, &mut printer),
     };
     // Flush first, so that the records appear before any error message.
     printer.flush()?;
@@ -158,10 +160,8 @@ fn check_order(from: Lsn, to: Lsn) -> Result<(), Failure> {
 }
 
 /// Tells the user if the stream is only one of several partitions of a topic.
-fn report_single_partition(streams: &Streams<'_>, name: &str) {
-    if let Some(Partition { topic, index }) =
-        Partition::among_several(name, |first| streams.glance_at(first))
-    {
+fn report_single_partition(name: &str, look_up: impl FnOnce(&str) -> Option<StreamInfo>) {
+    if let Some(Partition { topic, index }) = Partition::among_several(name, look_up) {
         print_message(format_args!(
             "{name:?} is only partition {index} of the topic {topic}: use --topic {topic} to read \
              all partitions"
@@ -177,7 +177,7 @@ fn print_stream(
     name: &str,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
-    report_single_partition(streams, name);
+    report_single_partition(name, |first| streams.glance_at(first));
     // For a stream, `--from` and `--to` are sequence numbers, although they are parsed as LSNs.
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {

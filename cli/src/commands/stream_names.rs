@@ -22,7 +22,8 @@ type Advice = fn(&str) -> String;
 /// Checks and replaces the names in a command.
 pub(crate) fn resolve_in(command: &mut Command) -> Result<(), Failure> {
     match command {
-        Command::Read(args) => {
+        // A read of a backup resolves the name there.
+        Command::Read(args) if args.backup_url.is_none() => {
             let Some(name) = &mut args.stream else { return Ok(()) };
             resolve_name(name, None, |stream| location_of_stream(&args.location, args.log, stream))
         }

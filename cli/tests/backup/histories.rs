@@ -3,9 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use cairnlog_datadir::wall_clock::{now_ms, utc};
 use serde_json::{Value, json};
 
 use super::{
@@ -15,7 +13,8 @@ use crate::common::releases::released;
 use crate::common::replicas::logs_of;
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
-    SEGMENT, Scratch, append, assert_code, bare, cairnlog, feed, lines_of, of_program, stdout_of,
+    SEGMENT, Scratch, append, assert_code, bare, cairnlog, feed, lines_of, moment, of_program,
+    stdout_of,
 };
 
 /// A single server with a backup.
@@ -99,14 +98,6 @@ impl Site {
 
 fn this_program() -> PathBuf {
     env!("CARGO_BIN_EXE_cairnlog").into()
-}
-
-/// A time that no record has.
-fn moment() -> String {
-    std::thread::sleep(Duration::from_millis(2));
-    let time = utc(now_ms());
-    std::thread::sleep(Duration::from_millis(2));
-    time
 }
 
 fn stop_backed_up(node: Node) {

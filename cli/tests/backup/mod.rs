@@ -5,6 +5,7 @@ mod compacting;
 mod histories;
 mod modes;
 mod paging;
+mod periods;
 mod restoring;
 mod several_logs;
 mod single_streams;

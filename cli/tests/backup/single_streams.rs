@@ -89,7 +89,7 @@ fn body(offset: u64) -> String {
 }
 
 /// Appends each record in a batch of its own.
-fn fill(log: &StreamLog, stream: &str, offsets: Range<u64>) {
+pub(super) fn fill(log: &StreamLog, stream: &str, offsets: Range<u64>) {
     if log.info(stream).is_err() {
         log.create(stream, StreamSettings::default()).unwrap();
     }
@@ -99,7 +99,7 @@ fn fill(log: &StreamLog, stream: &str, offsets: Range<u64>) {
 }
 
 /// The files of the backup's objects, in the order of the log.
-fn objects(url: &Path) -> Vec<PathBuf> {
+pub(super) fn objects(url: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(url.join("segments")).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();

@@ -16,7 +16,9 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use cairnlog_datadir::wall_clock::{now_ms, utc};
 
 // A test's server has the product's defaults. A test that needs one of these flags says why.
 
@@ -169,6 +171,14 @@ pub(crate) fn has_time(line: &str) -> bool {
 /// One number a line.
 pub(crate) fn lines_of(numbers: impl Iterator<Item = u64>) -> String {
     numbers.map(|number| format!("{number}\n")).collect()
+}
+
+/// A time that no record has.
+pub(crate) fn moment() -> String {
+    std::thread::sleep(Duration::from_millis(2));
+    let time = utc(now_ms());
+    std::thread::sleep(Duration::from_millis(2));
+    time
 }
 
 /// Names and contents of all files in a directory.

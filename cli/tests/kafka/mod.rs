@@ -23,6 +23,7 @@ mod limits;
 mod lost;
 mod metadata;
 mod offsets;
+mod periods;
 mod producers;
 mod records;
 mod restoring;

@@ -63,7 +63,10 @@ impl Period {
         let remark = if args.topic.is_some() { BY_ARRIVAL } else { "" };
         print_message(format_args!("reading the records {text}{remark}"));
         period.may_mention_timestamps = remark.is_empty();
-        period.wrong_dates = WrongDates::at(&args.location)?;
+        // A backup checks both times before it is read.
+        if args.backup_url.is_none() {
+            period.wrong_dates = WrongDates::at(&args.location)?;
+        }
         Ok(period)
     }
 

@@ -1,6 +1,6 @@
 //! Prints the records that `--since`, `--until`, `--key` and `--count` select.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use cairnlog_datadir::wall_clock::now_ms;
 
@@ -147,6 +147,11 @@ impl<'a> Printer<'a> {
 
     pub(super) fn since_ms(&self) -> u64 {
         self.period.since_ms
+    }
+
+    /// From `--since`, or 0, to `--until`, or `u64::MAX`.
+    pub(super) fn times_ms(&self) -> Range<u64> {
+        self.period.since_ms..self.period.until_ms
     }
 
     pub(super) fn remaining_records(&self) -> u64 {

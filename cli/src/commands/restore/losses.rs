@@ -18,6 +18,7 @@ use super::generations::{Choice, flag_for, time_of};
 use super::search::{Found, Search, SearchedLog};
 use super::selection::Wanted;
 use crate::args::RestoreArgs;
+use crate::commands::lacking::reason_for;
 use crate::completeness::Completeness;
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -261,15 +262,5 @@ fn may_hide_generation(log: u32, lsns: &LsnRange, chosen: &Found, generations: &
             let is_earlier = (log, lsns.end) <= (chosen.log, chosen.generation.info.id);
             lsns.end.since(lsns.start) >= GENERATION_LSNS_MIN && (chosen.exists() || !is_earlier)
         }
-    }
-}
-
-fn reason_for(cause: UnseenCause) -> &'static str {
-    match cause {
-        UnseenCause::Dropped => "`backup prune` or the retention of the log has dropped them",
-        UnseenCause::Compacted => "records there were compacted",
-        UnseenCause::Gap => "the backup has a gap there",
-        UnseenCause::Lost => "a repair has marked records there as lost",
-        UnseenCause::Damaged => "the backup is corrupt there",
     }
 }

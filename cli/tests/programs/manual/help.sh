@@ -122,6 +122,8 @@ run cairnlog-backup-prune
 prints cairnlog-backup-prune '^deleted +true$'
 run cairnlog-stream-trim
 equal "$(cairnlog read "${server[@]}" --stream orders/eu)" pear
+run cairnlog-read.6
+equal "$(output cairnlog-read.6 | grep -v '^cairnlog: ')" $'apple\npear'
 run cairnlog-restore.1
 equal "$(cairnlog read --dir restored --stream orders/eu)" $'apple\npear'
 run cairnlog-restore.2
