@@ -33,6 +33,8 @@ cairnlog topic delete shop.orders
 eventually backup_is_complete_after "$now_ms"
 eventually backup_has_all_records
 
+run read-a-period
+equal "$(jq --raw-output .data orders.json)" "$(seq 6)"
 run restore-a-topic
 equal "$(cairnlog read --stream shop/orders)" "$(seq 3)"
 equal "$(cairnlog read --stream shop/orders~1 --consumer billing)" 6
