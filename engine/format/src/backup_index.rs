@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use super::batch::{BatchHeader, ProducerRun, runs};
 use super::bytes::{CHECKSUM_BYTES, checksum, put_varint, take_varint, to_u64};
-use super::entries::{Content, entries};
+use super::entries::{Content, bundle_bytes, entries};
 use super::layout::Decoder;
 use super::living::{LiveRange, LivingRecords};
 use super::stream_runs::StreamRun;
@@ -51,6 +51,7 @@ pub enum OperationKind {
 pub struct Contents {
     flags: u8,
     payload_bytes: u64,
+    bundle_bytes: u64,
     /// The ids of the streams that they create.
     creations: Vec<Lsn>,
     streams: BTreeMap<Lsn, StreamRecords>,
@@ -85,6 +86,7 @@ impl Contents {
         kind_of: fn(&[u8]) -> OperationKind,
     ) -> Result<(), Fault> {
         self.payload_bytes += u64::from(header.payload_bytes);
+        self.bundle_bytes += to_u64(bundle_bytes(header, batch));
         if header.is_lost_range() {
             self.flags |= HAS_LOST_RANGE;
         }
@@ -145,6 +147,12 @@ impl Contents {
         self.payload_bytes
     }
 
+    /// The part of the payload that is in bundles.
+    #[must_use]
+    pub fn bundle_bytes(&self) -> u64 {
+        self.bundle_bytes
+    }
+
     /// Whether compaction by `live` would keep every record (CONTENTS-2).
     #[must_use]
     pub fn is_all_alive(&self, live: &LivingRecords) -> bool {
@@ -163,6 +171,7 @@ impl Contents {
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.flags];
         put_varint(self.payload_bytes, &mut out);
+        put_varint(self.bundle_bytes, &mut out);
         put_varint(to_u64(self.creations.len()), &mut out);
         let mut previous_id = 0;
         for stream_id in &self.creations {
@@ -190,6 +199,7 @@ impl Contents {
             return None;
         }
         let payload_bytes = take_varint(input)?;
+        let bundle_bytes = take_varint(input)?;
         let mut creations = Vec::new();
         let mut previous_id = 0;
         for _ in 0..take_varint(input)? {
@@ -204,7 +214,7 @@ impl Contents {
                 return None;
             }
         }
-        Some(Contents { flags, payload_bytes, creations, streams })
+        Some(Contents { flags, payload_bytes, bundle_bytes, creations, streams })
     }
 }
 
@@ -382,6 +392,7 @@ mod tests {
         Contents {
             flags: HAS_OTHER_OPERATION,
             payload_bytes: 400,
+            bundle_bytes: 100,
             creations: vec![Lsn::new(3)],
             streams: BTreeMap::from([(Lsn::new(3), records)]),
         }

@@ -82,22 +82,50 @@ fn restored_records(fixture: &Fixture, options: RestoreOptions) -> usize {
 }
 
 /// Zstd would halve the hexadecimal digits, which lz4 leaves as they are.
-#[test]
-fn an_object_is_compressed_unless_it_consists_of_bundles() {
+fn hexadecimal_records(count: u64) -> Vec<SampleRecord> {
     let record = |number: u64| {
         let digits = [number, !number].map(|seed| blake3::hash(&seed.to_le_bytes()).to_hex());
         let value = format!("{}{}{}", digits[0], digits[1], " ".repeat(150));
         SampleRecord { value: Some(value.into_bytes()), ..SampleRecord::default() }
     };
+    (0..count).map(record).collect()
+}
+
+#[test]
+fn an_object_is_compressed_unless_it_consists_of_bundles() {
     // Short bundles leave most of their blocks empty.
     for (count, is_compressed) in [(32, true), (300, false)] {
         let fixture = fixture();
-        let records: Vec<_> = (0..count).map(record).collect();
+        let records = hexadecimal_records(count);
         (0..8).for_each(|_| append_bundle(&fixture, &records, BundleCodec::Lz4));
         fixture.back_up();
         let name = fixture.manifest().spans[0].objects[0].name();
         let (stored, _) = fixture.store.get(&name).unwrap().unwrap();
         assert_eq!(stored.starts_with(b"CLpk"), is_compressed, "{count}");
+    }
+}
+
+/// Without a trim the index decides, and with one the prune reads the object.
+#[test]
+fn a_prune_rewrites_an_object_of_bundles_only_for_its_dead_records() {
+    let records = hexadecimal_records(300);
+    for (first_sequence, is_rewritten) in [(None, false), (Some(1), false), (Some(3000), true)] {
+        let fixture = fixture();
+        fixture.turn_compaction_on();
+        append_bundle(&fixture, &records, BundleCodec::Lz4);
+        fixture.log.commit("s", "billing", 1).unwrap();
+        let segments = fixture.log.log().stats().segments;
+        while fixture.log.log().stats().segments == segments {
+            append_bundle(&fixture, &records, BundleCodec::Lz4);
+        }
+        if let Some(first_sequence) = first_sequence {
+            fixture.log.trim("s", first_sequence).unwrap();
+        }
+        fixture.back_up();
+        prune_all(&*fixture.store).unwrap();
+        let objects = fixture.manifest().spans.remove(0).objects;
+        let longest = objects.iter().max_by_key(|object| object.bytes).unwrap();
+        assert_eq!(longest.is_compacted(), is_rewritten, "{first_sequence:?}");
     }
 }
 

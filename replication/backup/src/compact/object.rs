@@ -12,6 +12,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::Fault;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
+use cairnlog_format::entries::bundle_bytes;
 use cairnlog_format::living::{LiveRange, LivingRecords};
 use parking_lot::Mutex;
 
@@ -67,6 +68,8 @@ pub(crate) struct Filtered {
     /// The payload of the batches before and after the removal.
     old_payload_bytes: u64,
     new_payload_bytes: u64,
+    /// The length of the bundles before the removal.
+    old_bundle_bytes: u64,
 }
 
 /// Stores the compacted form of an object, unless that gains too little.
@@ -91,7 +94,7 @@ pub(super) fn rewrite(
     let old_bytes = stored_bytes(store, old)?;
     // Nearly every object has dead operations. As in a log, the rest is expected to compress about
     // as well as all records did, which saves the attempt.
-    let is_compressed = old_bytes < old.bytes;
+    let is_compressed = old_bytes < old.bytes || is_most_of(filtered.old_bundle_bytes, old.bytes);
     let is_mostly_kept = is_most_of(filtered.new_payload_bytes, filtered.old_payload_bytes);
     if gain == Gain::Third && is_compressed && is_mostly_kept {
         return Ok(Outcome { new: None, unremoved: filtered.unremoved });
@@ -141,12 +144,14 @@ fn is_known_to_stay(
     }
     Ok(gain == Gain::Third
         && is_most_of(contents.live_bytes_min(live), contents.payload_bytes())
-        && stored_bytes(store, object)? < object.bytes)
+        && (is_most_of(contents.bundle_bytes(), object.bytes)
+            || stored_bytes(store, object)? < object.bytes))
 }
 
-/// Whether a prune expects too little gain from a compressed object that keeps so much.
-fn is_most_of(kept_bytes: u64, payload_bytes: u64) -> bool {
-    kept_bytes > payload_bytes / 4 * 3
+/// A prune expects too little gain from a compressed object that keeps most of its payload. An
+/// object counts as compressed also if most of it is bundles.
+fn is_most_of(part_bytes: u64, whole_bytes: u64) -> bool {
+    part_bytes > whole_bytes / 4 * 3
 }
 
 /// The size of an object in the store, where it may be compressed.
@@ -166,6 +171,7 @@ impl Filter<'_> {
                 Some(header) if !header.body_is_whole(bytes) => return Err(Fault::Body),
                 Some(header) => {
                     filtered.old_payload_bytes += u64::from(header.payload_bytes);
+                    filtered.old_bundle_bytes += bundle_bytes(header, bytes) as u64;
                     filtered.push(compactor.add(header, bytes)?);
                 }
                 None => filtered.content.extend_from_slice(bytes),
