@@ -23,7 +23,7 @@ use super::version::Fault;
 use crate::Lsn;
 
 /// The magic number and the version.
-const SIGNATURE: &[u8] = b"CLix\x01";
+const SIGNATURE: &[u8] = b"CLbi\x01";
 /// The most memory for the entries of a file. Further objects get no entry.
 const FILE_BYTES_MAX: usize = 16 << 20;
 /// The longest encoding of a [`Contents`]. It suffices for about 150,000 streams.
