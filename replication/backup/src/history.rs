@@ -287,16 +287,6 @@ impl<'a> LogBackup<'a> {
             lsns.start = lsns.start.max(first_lsn);
         }
         let stream_ids: BTreeSet<Lsn> = extraction.stream_ids().collect();
-        let backup_index = Index::new(&self.store);
-        // A loss, and compaction by a later checkpoint, explain why records are absent.
-        let is_needless = |object: &Object| {
-            object.horizon_lsn() <= end_lsn
-                && backup_index.get(object).is_some_and(|contents| {
-                    !contents.has_lost_range()
-                        && contents.stream_ids().all(|id| !stream_ids.contains(&id))
-                })
-        };
-
         let visit = &mut |piece: Piece<'_>| {
             match piece {
                 Piece::Batch { header, bytes } => {
@@ -309,9 +299,30 @@ impl<'a> LogBackup<'a> {
             }
             Ok(ControlFlow::Continue(()))
         };
-        let walk = Walk { store: &self.store, lsns, visit, progress };
-        walk.run_without(&self.outline, &is_needless)?;
+        self.walk_streams(&stream_ids, end_lsn, lsns, visit, progress)?;
         Ok(extraction.finish())
+    }
+
+    /// Skips the objects in which the index shows no records of these streams. `end_lsn` is the end
+    /// of the table that tells which of their records are alive.
+    fn walk_streams(
+        &self,
+        stream_ids: &BTreeSet<Lsn>,
+        end_lsn: Lsn,
+        lsns: LsnRange,
+        visit: &mut dyn FnMut(Piece<'_>) -> Visited,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), RestoreError> {
+        let backup_index = Index::new(&self.store);
+        // A loss, and compaction by a later checkpoint, explain why records are absent.
+        let is_needless = |object: &Object| {
+            object.horizon_lsn() <= end_lsn
+                && backup_index.get(object).is_some_and(|contents| {
+                    !contents.has_lost_range()
+                        && contents.stream_ids().all(|id| !stream_ids.contains(&id))
+                })
+        };
+        Walk { store: &self.store, lsns, visit, progress }.run_without(&self.outline, &is_needless)
     }
 
     fn walk(

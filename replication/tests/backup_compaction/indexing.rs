@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -230,6 +231,27 @@ fn read_rare_records(store: &Arc<dyn Store>, expected: &str) -> [usize; 3] {
     [searched, extracted, store.count("segments/") - searched - extracted]
 }
 
+/// Reads the deleted stream as a period. Returns how many objects the second pass reads.
+fn read_rare_period(store: &Arc<dyn Store>) -> usize {
+    let store = Counting::new(store);
+    let backup = LogBackup::all(&store, false).unwrap().remove(0);
+    let is_watched = |name: &str| name == MARKER;
+    let newest = backup.history_near(Target::End, is_watched).unwrap();
+    let period = backup.search_period(&(0..u64::MAX), &newest, is_watched, &mut |_| ()).unwrap();
+    let searched = store.count("segments/");
+
+    let mut offsets = Vec::new();
+    let lacks = period.read(
+        &mut |records| {
+            offsets.extend(records.iter().map(|(_, record)| record.sequence));
+            ControlFlow::Continue(())
+        },
+        &mut |_| (),
+    );
+    assert_eq!((offsets, lacks.unwrap()), (vec![0, 1], Vec::new()));
+    store.count("segments/") - searched
+}
+
 /// CONTENTS-1, BACKUPINDEX-1, LEAP-1.
 #[test]
 fn no_state_of_the_index_changes_a_result() {
@@ -265,7 +287,9 @@ fn no_state_of_the_index_changes_a_result() {
             })
         });
         let reads = read_rare_records(&to_prune, &expected);
+        let period_reads = read_rare_period(&to_prune);
         if state == "intact" {
+            assert_eq!(period_reads, 2);
             assert!(reads[0] + 3 <= without_index[0], "{reads:?} {without_index:?}");
             assert_eq!(reads[1..], [2, 1], "{without_index:?}");
         }

@@ -352,6 +352,7 @@ impl LogPeriod<'_> {
         for section in &self.sections {
             let generations: Vec<&'s Generation> = section.generations.iter().collect();
             let mut extraction = Extraction::new(&generations);
+            let stream_ids: BTreeSet<Lsn> = extraction.stream_ids().collect();
             let mut trimmed = section.trimmed.clone();
             let lsns = section.lsns_to_read(&extraction).filter(|_| flow.is_continue());
             let visit = &mut |piece: Piece<'_>| -> Visited {
@@ -378,7 +379,8 @@ impl LogPeriod<'_> {
                 Ok(flow)
             };
             if let Some(lsns) = lsns {
-                self.backup.walk(lsns, visit, progress)?;
+                let end_lsn = section.checkpoint_lsn;
+                self.backup.walk_streams(&stream_ids, end_lsn, lsns, visit, progress)?;
             }
             lacks.extend(trimmed.into_values());
         }
