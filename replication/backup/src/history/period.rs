@@ -228,7 +228,7 @@ impl<'a> Scan<'a> {
         backup.walk(self.lsns.clone(), &mut |piece| self.visit(piece), progress)?;
         if !self.has_missed_stream && self.replay.open_records(self.lsns.end).is_some() {
             let later = self.replay.history().end_lsn()..range.end;
-            backup.walk(later, &mut |piece| self.visit(piece), &mut |_| ())?;
+            backup.walk(later, &mut |piece| self.visit(piece), progress)?;
         }
         Ok(())
     }
