@@ -80,6 +80,14 @@ fn a_directory_and_its_backup_refuse_a_doubtful_time() {
     };
     assert_refused(&mut restore("30m ago"), 1, candidates);
     stdout_of(&mut restore("3h ago"));
+
+    let read = |time: &str| {
+        let mut read = bare("read --stream a");
+        read.arg("--backup").arg(&backup).args(["--since", time]);
+        read
+    };
+    assert_refused(&mut read("30m ago"), 1, "Choose a wider period");
+    assert_eq!(stdout_of(&mut read("3h ago")), b"recent\njump\norder\n");
 }
 
 #[test]

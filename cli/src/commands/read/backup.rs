@@ -203,11 +203,6 @@ fn search<'a>(
 ) -> Result<Vec<LogPeriod<'a>>, RestoreError> {
     let mut periods = Vec::new();
     for log in logs {
-        for time_ms in [times_ms.start, times_ms.end] {
-            if time_ms > 0 && time_ms < u64::MAX {
-                log.backup.check_time(time_ms)?;
-            }
-        }
         let mut progress = Progress::of_job("searched");
         let period =
             log.backup.search_period(times_ms, &log.newest, wanted.filter(), &mut |read| {

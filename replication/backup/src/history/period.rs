@@ -26,6 +26,7 @@ use cairnlog_engine::{Lsn, LsnRange};
 use super::walk::{Piece, Visited};
 use super::{LogBackup, load, unreadable};
 use crate::plan::Restorable;
+use crate::restore::select::find_doubt;
 use crate::{Progress, RestoreError, Target};
 
 /// Why the records of a period may be incomplete.
@@ -100,7 +101,8 @@ impl<'a> LogBackup<'a> {
     /// 1970. `newest` is the history in the newest checkpoint, and watches the same streams.
     ///
     /// # Errors
-    /// As for [`LogBackup::replay`], or the period has an erasure that no checkpoint reflects.
+    /// As for [`LogBackup::replay`], or the period has an erasure that no checkpoint reflects, or
+    /// it begins or ends at records that were dated ahead.
     pub fn search_period(
         &'a self,
         times_ms: &Range<u64>,
@@ -108,6 +110,14 @@ impl<'a> LogBackup<'a> {
         is_watched: impl Fn(&str) -> bool + Clone + Send + 'static,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<LogPeriod<'a>, RestoreError> {
+        for time_ms in [times_ms.start, times_ms.end] {
+            if (1..u64::MAX).contains(&time_ms)
+                && let Some(doubt) = find_doubt(&self.store, &self.outline, time_ms)?
+            {
+                let text = format!("log {}: {doubt}. Choose a wider period", self.log);
+                return Err(RestoreError::Unavailable(text));
+            }
+        }
         let last = self.outline.object_at(&self.store, times_ms.end)?;
         let end_lsn = last.map_or(self.end_lsn(), |object| object.end.lsn);
         let mut rest = self.end_lsn_before(times_ms.start)?.max(Lsn::FIRST)..end_lsn;

@@ -3,6 +3,7 @@
 //! A server's backup has one manifest for each of its logs. A manifest's `complete_ms` is the time
 //! up to which the backup has all records of that log.
 
+use cairnlog_datadir::dates_ahead::DoubtfulTime;
 use cairnlog_datadir::wall_clock::now_ms;
 use cairnlog_engine::Lsn;
 use cairnlog_format::batch::BatchHeader;
@@ -176,15 +177,25 @@ fn first_usable_batch_since(
     }
 }
 
-/// Fails if a restore to `time_ms` is ambiguous because a clock was ahead: records with a timestamp
-/// at or after that time may have arrived before it. The evidence is the periods that the copier
-/// has noted in the manifest, and timestamps that are still in the future.
+/// Fails if a restore to `time_ms` is ambiguous: see [`find_doubt`].
 pub(crate) fn check_time(
     store: &dyn Store,
     log: u32,
     outline: &Outline,
     time_ms: u64,
 ) -> Result<(), RestoreError> {
+    let Some(doubt) = find_doubt(store, outline, time_ms)? else { return Ok(()) };
+    Err(RestoreError::Unavailable(format!("log {log}: {}", doubt.with_candidates())))
+}
+
+/// Finds the records with a timestamp at or after `time_ms` that may have arrived before it,
+/// because a clock was ahead. The evidence is the periods that the copier has noted in the
+/// manifest, and timestamps that are still in the future.
+pub(crate) fn find_doubt(
+    store: &dyn Store,
+    outline: &Outline,
+    time_ms: u64,
+) -> Result<Option<DoubtfulTime>, RestoreError> {
     let manifest = &outline.sparse;
     let head = match if_usable(read_head(store, MANIFEST))? {
         Some(head) => Some(head),
@@ -199,12 +210,7 @@ pub(crate) fn check_time(
         let batch = first_usable_batch_since(store, manifest, &object, ms, true)?;
         Ok(batch.map_or(object.end.lsn, |batch| batch.base_lsn))
     };
-    match noted.doubt(time_ms, now_ms(), lsn_at_time)? {
-        Some(doubt) => {
-            Err(RestoreError::Unavailable(format!("log {log}: {}", doubt.with_candidates())))
-        }
-        None => Ok(()),
-    }
+    noted.doubt(time_ms, now_ms(), lsn_at_time)
 }
 
 /// The end of the last complete copy, if an interrupted copy has since added compacted objects
