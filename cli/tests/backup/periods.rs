@@ -217,12 +217,31 @@ fn before_the_oldest_checkpoint_dead_records_are_no_success() {
     assert_eq!(all.offsets(), [2, 3, 4]);
     all.assert_says(r#"may lack records of "s""#);
     assert_eq!(place.read(&format!("--stream s --since {middle}"), 0).offsets(), [3, 4]);
-    assert!(place.read(&format!("--stream s --until {before}"), 0).records.is_empty());
+    assert!(place.read(&format!("--stream s --until {before}"), 1).records.is_empty());
 
     let topic = place.read("--topic a", 1);
     assert_eq!(topic.bodies(), ["kept"]);
     topic.assert_says(r#"the partition "a~1""#);
     assert_eq!(place.read("--stream a~0", 0).bodies(), ["kept"]);
+}
+
+/// PERIOD-2. After the erasure, no checkpoint remembers the first stream.
+#[test]
+fn a_period_of_a_forgotten_stream_is_no_success() {
+    let place = Place::new();
+    let [since, until] = place.change(|log| {
+        let since = moment();
+        put(log, "s", "k", "forgotten");
+        let until = moment();
+        log.delete("s").unwrap();
+        put(log, "s", "k", "successor");
+        assert!(log.erase().unwrap().is_complete());
+        [since, until]
+    });
+    for flags in [format!("--since {since}"), format!("--until {until}")] {
+        place.read(&format!("--stream s {flags}"), 1).assert_says("If its name was used before");
+    }
+    assert_eq!(place.read("--stream s", 0).bodies(), ["successor"]);
 }
 
 /// PERIOD-2.

@@ -14,6 +14,7 @@ use std::thread;
 
 use cairnlog_backup::points::Choice;
 use cairnlog_backup::{BackupUrl, Lack, LogBackup, LogPeriod, NamedRecords, RestoreError, Target};
+use cairnlog_datadir::wall_clock::utc;
 use cairnlog_engine::streams::server::{StreamHistory, Unseen};
 use cairnlog_engine::streams::{StreamInfo, StreamRecord};
 use cairnlog_kafka::{
@@ -150,15 +151,21 @@ impl Wanted {
                  the backup no longer shows it"
             ));
         }
-        if let Some(created_ms) = firsts.map(|info| info.created_ms).min()
-            && created_ms > times_ms.start
-            && let Some(time) = local_time(created_ms)
-        {
-            completeness.removed(format_args!(
-                "the {} was created at {time}. If its name was used before, a prune or an erasure \
-                 has removed those records",
-                self.subject
-            ));
+        let created_ms = firsts.map(|info| info.created_ms).min();
+        let Some(created_ms) = created_ms.filter(|time_ms| *time_ms > times_ms.start) else {
+            return;
+        };
+        let text = format!(
+            "the {} was created at {}. If its name was used before, a prune or an erasure has \
+             removed those records",
+            self.subject,
+            utc(created_ms)
+        );
+        // A period without `--since` begins with the creation, unless it ends before that.
+        if times_ms.start == 0 && created_ms < times_ms.end {
+            completeness.removed(text);
+        } else {
+            completeness.incomplete(format_args!("the period may lack records: {text}"));
         }
     }
 }
