@@ -76,7 +76,7 @@ fn transactions_may_be_open_at_both_ends_of_a_period() {
     assert!(batches_with_bundles(&scratch.log()) > 0);
 }
 
-/// The first is compacted and in log 1. The partitions of the second are in the logs 2 and 3.
+/// The first is compacted and in log 1. The second is in log 2.
 const TOPICS: [&str; 2] = ["a", "shop.clicks"];
 const CLICK_PARTITIONS: i32 = 8;
 
@@ -155,7 +155,7 @@ fn expired_periods_equal_what_a_consumer_got() {
     let flags = ["--config", settings.to_str().unwrap()];
 
     let node = start(&scratch, &flags);
-    run(&node, "log add --prefix shop/ --logs 2 --confirm 2", &[]);
+    run(&node, "log add --prefix shop/ --confirm 2", &[]);
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create(TOPICS[0], 1, &[("cleanup.policy", "compact")]), 0);
     assert_eq!(kafka.create(TOPICS[1], CLICK_PARTITIONS, &[]), 0);

@@ -1,22 +1,17 @@
 //! `--backup`: prints a period of a topic or a stream from a backup, and reports what it may lack.
 //!
-//! Each log that can have the streams is searched in turn. Their records are then merged by time.
+//! Each log that can have the streams is searched in turn. Their records are then printed.
 //!
-//! Threads: one for each such log while the records are printed.
-//! Bounds: for each such log, a table of streams, the objects that are read ahead, and 3 batches.
+//! Bounds: a table of streams for each such log, and the objects that are read ahead.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::Peekable;
 use std::ops::{ControlFlow, Range};
-use std::panic::resume_unwind;
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::thread;
 
 use cairnlog_backup::points::Choice;
 use cairnlog_backup::{BackupUrl, Lack, LogBackup, LogPeriod, NamedRecords, RestoreError, Target};
 use cairnlog_datadir::wall_clock::utc;
+use cairnlog_engine::streams::StreamInfo;
 use cairnlog_engine::streams::server::{StreamHistory, Unseen};
-use cairnlog_engine::streams::{StreamInfo, StreamRecord};
 use cairnlog_kafka::{
     NamedStream, PARTITIONS_MAX, Topic, partition_of_stream, stream_of_partition, topic_stream,
 };
@@ -30,7 +25,7 @@ use crate::commands::lacking::{backup_name, describe_absent_log, reason_for};
 use crate::commands::restore::restore_failure;
 use crate::commands::{partitions, points};
 use crate::completeness::Completeness;
-use crate::exit::{Context, Failure};
+use crate::exit::Failure;
 use crate::output::{self, print_message};
 use crate::progress::Progress;
 
@@ -74,7 +69,7 @@ pub(super) fn print(
         logs = replay_to_end(logs).map_err(failure)?;
         periods = search(&logs, &wanted, &times_ms).map_err(failure)?;
     }
-    for (log, lack) in print_records(&periods, &wanted, url, printer)? {
+    for (log, lack) in print_periods(&periods, &wanted, url, printer)? {
         printer.completeness.incomplete(describe(logs[log].backup.log, &lack));
     }
     for log in &logs {
@@ -241,69 +236,48 @@ fn known_streams(logs: &[Log<'_>], periods: &[LogPeriod<'_>]) -> Vec<StreamInfo>
 }
 
 /// The second pass. Returns what the records may lack, each with the index of its period.
-fn print_records(
+fn print_periods(
     periods: &[LogPeriod<'_>],
     wanted: &Wanted,
     url: &BackupUrl,
     printer: &mut Printer<'_>,
 ) -> Result<Vec<(usize, Lack)>, Failure> {
-    // The logs advance together, so one shows the progress. A bar would garble printed records.
-    let shown = periods.iter().position(|period| period.streams().next().is_some());
-    let shown = shown.filter(|_| !output::is_terminal());
-    thread::scope(|scope| {
-        let mut readers = Vec::new();
-        let mut queues = Vec::new();
-        for (index, period) in periods.iter().enumerate() {
-            let progress =
-                if shown == Some(index) { Progress::of_job("read") } else { Progress::hidden() };
-            let (sender, receiver) = sync_channel(1);
-            let read = move || send_records(period, &sender, progress);
-            let reader = thread::Builder::new().spawn_scoped(scope, read);
-            readers.push(reader.context("cannot start a thread")?);
-            queues.push(receiver.into_iter().flatten().peekable());
-        }
-        print_merged(queues, wanted, printer)?;
+    // A topic is in one log. Only a later topic of the same name can be in another.
+    let mut ordered: Vec<_> = periods.iter().enumerate().collect();
+    ordered.sort_by_key(|(_, period)| period.streams().map(|info| info.created_ms).min());
+
+    let mut last_offsets = BTreeMap::new();
+    let mut lacks = Vec::new();
+    for (index, period) in ordered {
+        // A bar would garble printed records.
+        let mut progress =
+            if output::is_terminal() { Progress::hidden() } else { Progress::of_job("read") };
+        let mut printed = Ok(());
+        let take = &mut |records| {
+            printed = print_records(records, &mut last_offsets, wanted, printer);
+            let goes_on = printed.is_ok() && !printer.is_done();
+            if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        let read = period.read(take, &mut |read| progress.show(read.done_bytes, read.total_bytes));
+        progress.clear();
+        printed?;
         printer.flush()?;
-
-        let mut lacks = Vec::new();
-        for (index, reader) in readers.into_iter().enumerate() {
-            let result = reader.join().unwrap_or_else(|panic| resume_unwind(panic));
-            let found = result.map_err(|error| restore_failure(url, error))?;
-            lacks.extend(found.into_iter().map(|lack| (index, lack)));
-        }
-        Ok(lacks)
-    })
+        let found = read.map_err(|error| restore_failure(url, error))?;
+        lacks.extend(found.into_iter().map(|lack| (index, lack)));
+    }
+    Ok(lacks)
 }
 
-/// Reads the records of one log, until nobody receives them.
-fn send_records<'a>(
-    period: &'a LogPeriod<'_>,
-    sender: &SyncSender<NamedRecords<'a>>,
-    mut progress: Progress,
-) -> Result<Vec<Lack>, RestoreError> {
-    let take = &mut |records: NamedRecords<'a>| match sender.send(records) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(_) => ControlFlow::Break(()),
-    };
-    let lacks = period.read(take, &mut |read| progress.show(read.done_bytes, read.total_bytes));
-    progress.clear();
-    lacks
-}
-
-/// Prints the records of all logs by time and LSN, as a read of servers does.
-fn print_merged<'a>(
-    mut queues: Vec<Peekable<impl Iterator<Item = (&'a str, StreamRecord)>>>,
+fn print_records<'a>(
+    records: NamedRecords<'a>,
+    last_offsets: &mut BTreeMap<&'a str, u64>,
     wanted: &Wanted,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
-    let mut last_offsets = BTreeMap::new();
-    while !printer.is_done() {
-        let turns = queues.iter_mut().enumerate().filter_map(|(index, queue)| {
-            let (_, next) = queue.peek()?;
-            Some((next.record.time_ms, next.record.lsn, index))
-        });
-        let Some((_, _, index)) = turns.min() else { break };
-        let (stream, record) = queues[index].next().expect("a log with a turn has a record");
+    for (stream, record) in records {
+        if printer.is_done() {
+            break;
+        }
         if last_offsets.insert(stream, record.sequence) >= Some(record.sequence) {
             print_message(format_args!(
                 "{stream:?} was deleted and created again, so its offsets repeat from LSN {} on",
