@@ -193,4 +193,9 @@ fn an_erasure_that_does_not_fit_is_not_repeated() {
     disk.pass_ms(60_000);
     let status = log.compact().unwrap();
     assert_eq!((status.horizon_lsn, status.waits_for), (blocked.horizon_lsn, blocked.waits_for));
+
+    let before = disk.bytes_read();
+    log.compact().unwrap();
+    let read_bytes = disk.bytes_read() - before;
+    assert!(read_bytes < 1 << 20, "the segment was read again: {read_bytes} bytes");
 }
