@@ -262,6 +262,17 @@ fn damage_counts_only_in_the_period() {
     assert_eq!(place.read(&format!("--stream s --since {since}"), 0).offsets(), [50, 51]);
 }
 
+#[test]
+fn damage_to_the_creation_of_a_stream_hides_no_later_record() {
+    let place = Place::new();
+    place.change(|log| fill(log, "s", 0..50));
+    fs::remove_file(&objects(&place.url())[0]).unwrap();
+    let all = place.read("--stream s", 1);
+    all.assert_says("the backup is corrupt there");
+    let offsets = all.offsets();
+    assert!(offsets.len() < 50 && offsets.ends_with(&[48, 49]), "{offsets:?}");
+}
+
 /// PERIOD-2.
 #[test]
 fn both_sides_of_a_gap_are_printed() {

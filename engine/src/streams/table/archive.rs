@@ -22,6 +22,13 @@ impl StreamTable {
     /// from which it takes the streams that those records have created.
     pub(in crate::streams) fn leap_to(&mut self, end_lsn: Lsn, later: &StreamTable) {
         self.abort_open_transactions();
+        self.adopt_streams_before(end_lsn, later);
+        self.advance(end_lsn);
+        self.settle(end_lsn);
+    }
+
+    /// Creates the streams that `later` has from the records between this table and `end_lsn`.
+    pub(in crate::streams) fn adopt_streams_before(&mut self, end_lsn: Lsn, later: &StreamTable) {
         let lsns = self.end_lsn..end_lsn;
         for stream in later.streams.iter().filter(|stream| lsns.contains(&stream.id)) {
             // The next step of a transactional id creates its stream, together with its state.
@@ -31,8 +38,6 @@ impl StreamTable {
                 self.create(stream.id, &stream.name, stream.created_ms, &settings, branch);
             }
         }
-        self.advance(end_lsn);
-        self.settle(end_lsn);
     }
 
     /// Call this before the replay leaves out records (ARCHIVE-1). A transaction that goes on after

@@ -103,10 +103,12 @@ impl<'a> PeriodHistory<'a> {
         self.history.add(header, batch, Lsn::MAX)
     }
 
-    /// Moves past records that cannot be applied.
+    /// Moves past records that cannot be applied. Streams that they create stay unknown unless the
+    /// newest state has them.
     pub fn skip(&mut self, lsns: LsnRange, cause: UnseenCause) {
         if lsns.end > self.history.end_lsn() {
             self.history.table.abort_open_transactions();
+            self.history.table.adopt_streams_before(lsns.end, &self.newest.table);
         }
         self.history.skip(lsns, cause);
     }
